@@ -1,8 +1,10 @@
-"""A barrier is a point at which the histories of several groups meet: slots leave or arrive, or a prefix is deleted.
-The state machine records barriers, and watches keep their order by them.
+"""Barriers: the points at which the histories of several groups must be ordered against each other.
 
-A barrier is the last thing that its entry adds to a history, and an entry has at most one, since moves and deletions
-exclude each other. ``dkv.watch.merge`` orders the changes of different groups by them.
+A barrier is recorded when slots leave or arrive, and when a prefix is deleted. ``dkv.watch.merge`` uses barriers to
+order the changes of different groups.
+
+A barrier is the last thing that its entry adds to a history. An entry has at most one, since moves and deletions
+exclude each other.
 """
 
 from __future__ import annotations
@@ -17,14 +19,16 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Left(_Stored, frozen=True, tag=1):
-    """Later changes of the slots of this move are in the history of ``target``."""
+    """Slots have left this group with move ``epoch``. Their later changes are in the history of group ``target``."""
 
     epoch: int
     target: int
 
 
 class Arrived(_Stored, frozen=True, tag=2):
-    """Earlier changes of the slots of this move are in the history of ``source``, up to its ``revision``."""
+    """Slots have arrived with move ``epoch``. Their earlier changes are in the history of group ``source``, up to that
+    group's ``revision``.
+    """
 
     epoch: int
     source: int
@@ -32,7 +36,10 @@ class Arrived(_Stored, frozen=True, tag=2):
 
 
 class Cleared(_Stored, frozen=True, tag=3):
-    """This group's part of a deletion, which has the same ``number`` in all of its ``groups``. Numbers only grow."""
+    """This group's part of the deletion of a prefix.
+
+    The deletion has the same ``number`` in all of its ``groups``, and later deletions have greater numbers.
+    """
 
     number: int
     groups: list[int]

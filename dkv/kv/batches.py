@@ -1,10 +1,11 @@
-"""Which pending requests share one Raft entry: a turn's requests, in order, packed into payloads.
+"""Packs the pending requests of a turn, in order, into the payloads of Raft entries.
 
-A request (a list of commands) is atomic, so it is never split. A payload ends at a limit, or when a request
-would mutate a key that an earlier request of the payload mutates as well: a revision is the index of an
-entry, and two requests must be able to tell their writes apart (it is the CAS token). Within one request a
-key may repeat. The deletion of a prefix has a payload of its own: what was written before it is told from what came
-after it by the index.
+A request (a list of commands) is atomic, so it is never split. A new payload begins at a size limit, or when a request
+would write a key that an earlier request of the payload writes too. The reason: a revision is the index of an entry and
+serves as the CAS token, so two requests' writes of one key need different revisions. Within one request a key may
+repeat.
+
+The deletion of a prefix has a payload of its own, so that the index alone tells which rows were written before it.
 """
 
 from __future__ import annotations
@@ -20,26 +21,28 @@ from dkv.kv.properties import REVISING
 from dkv.kv.transactions import commands_in, keys_written
 
 BATCH_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Twice the largest value; pysyncobj fragments entries of 4 MiB and more, which must never happen."""
+"""Twice the largest value by default. pysyncobj fragments entries of 4 MiB and more, which must never happen."""
 
 BATCH_COMMANDS_MAX: Final = 2048
 """Bounds what one ``apply`` costs: about 12 ms with 1e6 keys. Twice what one request may hold."""
 
 BATCH_OVERHEAD_BYTES: Final = 16
-"""Of a payload around its commands: array headers and the time."""
+"""What a payload needs besides its commands: array headers and the time."""
 
 _SCOPE_OVERHEAD: Final = "..."
-"""As long as the headers that a token's name adds to an id."""
+"""A placeholder as long as the MessagePack headers that a token's name adds to an id."""
 
 _MARK_BYTES: Final = 14
 """What a ``MarkedId`` adds to an id: a map with two names, and an integer of nine bytes."""
 
 _ALONE: Final = ("",)
-"""What such a deletion writes: as if each payload had written it already. It is no key."""
+"""Stands for the keys that the deletion of a prefix writes. Every payload starts out as if it had written this key, so
+the deletion always begins a new payload. The empty string is no valid key.
+"""
 
 
 class Payload(msgspec.Struct):
-    """The commands of one entry, and how many of them belong to each of the requests, in order."""
+    """The commands of one entry. ``lengths`` has the number of commands of each request, in order."""
 
     commands: list[Command]
     lengths: list[int]
@@ -54,18 +57,21 @@ def size_bytes(command: Command) -> int:
             id, overhead_bytes = id.id, overhead_bytes + _MARK_BYTES
         if not isinstance(id, str):
             id = f"{id[0]}{id[1]}{_SCOPE_OVERHEAD}"
-    if key.isascii() and value.isascii() and (not id or id.isascii()):  # bytes have isascii as well
+    if key.isascii() and value.isascii() and (not id or id.isascii()):  # Bytes have ``isascii`` too.
         return overhead_bytes + len(key) + len(value) + len(id)
     return overhead_bytes + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)
 
 
 def validate_request(request: Sequence[Command]) -> int:
-    """→ its size in bytes, at most. Raises ``TooLarge`` if one entry cannot hold it; commands are validated apart."""
+    """Return an upper bound of the request's size in bytes, or raise ``TooLarge`` if one entry cannot hold it.
+
+    The single commands are not validated here.
+    """
     if len(request) > BATCH_COMMANDS_MAX:
         raise TooLarge(f"The batch has {len(request)} commands; the limit is {BATCH_COMMANDS_MAX}.")
     request_bytes = size_bytes(request[0]) if len(request) == 1 else sum(size_bytes(each) for each in request)
     if BATCH_OVERHEAD_BYTES + request_bytes > BATCH_BYTES_MAX:
-        # A step wraps what fits an entry, and the log has a megabyte to spare for that.
+        # A sharding step wraps commands that fit into an entry, and the log has a megabyte to spare for the wrapping.
         if request[0].op is Op.SHARD and BATCH_OVERHEAD_BYTES + request_bytes <= BATCH_BYTES_MAX + 1024 * 1024:
             return BATCH_BYTES_MAX - BATCH_OVERHEAD_BYTES
         raise BeyondCeiling(f"The batch has about {request_bytes} bytes; the limit is {BATCH_BYTES_MAX} bytes.")
@@ -73,7 +79,7 @@ def validate_request(request: Sequence[Command]) -> int:
 
 
 def check_values(request: Sequence[Command], limit: int) -> None:
-    """Raises ``TooLarge`` for a value of more than ``limit`` bytes, which the cluster was not told to take."""
+    """Raise ``TooLarge`` if a value of the request exceeds ``limit``, the cluster's setting in bytes."""
     for command in request:
         parts = commands_in(command) if command.op is Op.TXN else (command,)
         for part in parts:
@@ -82,7 +88,10 @@ def check_values(request: Sequence[Command], limit: int) -> None:
 
 
 def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Payload]:
-    """Requests, each with what ``validate_request`` returned → payloads, everything in order. O(1) per command."""
+    """Pack requests into payloads, keeping their order, in O(1) per command.
+
+    Each request comes with the size that ``validate_request`` returned for it.
+    """
     payloads: list[Payload] = []
     payload = Payload([], [])
     mutated = set(_ALONE)
@@ -112,7 +121,7 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
 
 
 def _keys_written(command: Command) -> Sequence[str]:
-    """By what is no set and no delete of a key. A transaction is always a request of its own."""
+    """The keys written by a command other than a set or a delete. A transaction is always a request of its own."""
     if command.op is Op.TXN:
         return keys_written(command)
     if command.op is Op.DELETE_PREFIX:

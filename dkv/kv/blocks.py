@@ -1,8 +1,8 @@
-"""The applied state as a row of blocks: ``Meta``, rows, groups of answered ids, the newest changes, ``End``.
+"""The format of a checkpoint's state: a sequence of blocks from ``Meta`` to ``End``.
 
-A block is small enough to be made, written or read between two turns: ~128 KiB and 500 items, but never
-less than one item (a value may have 1 MiB). ``End`` says what must have come, so a state with anything
-missing does not load.
+The blocks between them hold the rows, the answered idempotency ids, the locks and the newest changes. A block is small
+enough to be made, written or read between two turns: about 128 KiB and 500 items, but at least one item (a value may
+have 1 MiB). ``End`` has the counts and the digest, so an incomplete state does not load.
 """
 
 from __future__ import annotations
@@ -25,16 +25,18 @@ from dkv.kv.structs import HistoryBlock as HistoryBlock
 from dkv.kv.structs import HorizonBlock as HorizonBlock
 
 FORMAT = 4
-"""Rows may hold bytes and when their key was created, and changes follow: from feature level 2 on (``features``)."""
+"""The format from feature level 2 on (``features``). Rows may hold bytes and the revision at which their key was
+created, and the history follows the rows.
+"""
 FORMAT_OF_LEVEL_1 = 3
 FORMAT_OF_BLAKE2 = 2
-"""Rows were hashed by another function (``rows.rehashed``)."""
+"""The oldest format, whose rows were hashed with BLAKE2 (see ``rows.rehashed``)."""
 FORMATS = (FORMAT, FORMAT_OF_LEVEL_1, FORMAT_OF_BLAKE2)
-"""All that are read."""
+"""All formats that can be loaded."""
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1, forbid_unknown_fields=True):
-    """``index``: the last applied entry; ``clock_ms``: the state's clock."""
+    """The first block. ``index`` is the last applied entry, and ``clock_ms`` the state's clock."""
 
     format: int
     index: int
@@ -42,7 +44,7 @@ class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1, forbid
 
 
 class RowsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2, forbid_unknown_fields=True):
-    """Keys and records (``rows``), of users and of dkv, in no order."""
+    """Keys and their records (see ``rows``), unordered. System keys are among them."""
 
     records: dict[str, bytes]
 
@@ -54,7 +56,7 @@ class IdsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3, fo
 
 
 class End(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4, forbid_unknown_fields=True):
-    """What the whole state amounts to."""
+    """The last block: the counts and the digest of the whole state, against which a loaded state is checked."""
 
     rows: int
     system_rows: int
@@ -63,14 +65,19 @@ class End(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4, forbid_
 
 
 class DeletionsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6, forbid_unknown_fields=True):
-    """Prefixes and indices of deletions that are not cleared yet (``deletions``); only where there are some, and before
-    all rows."""
+    """The deleted prefixes whose rows are not all removed yet (``deletions``), each with the index of its entry.
+
+    The block is written only if there are any, and comes before all rows.
+    """
 
     deletions: list[tuple[str, int]]
 
 
 class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unknown_fields=True):
-    """Locks by their names, in no order; only where there has been a lock. ``token``: of the newest grant."""
+    """Locks with their names, unordered. ``token`` is the fencing token of the newest grant.
+
+    The block is written only if a lock has ever been granted.
+    """
 
     token: int
     locks: list[tuple[str, Lock]]
@@ -80,7 +87,7 @@ Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | HorizonBlock
 
 
 def format_at(feature_level: int) -> int:
-    """What a cluster's checkpoints are written in: all of its members have to read them."""
+    """The checkpoint format to write at this feature level. All members of the cluster must be able to read it."""
     return FORMAT if feature_level >= features.TRANSACTIONS else FORMAT_OF_LEVEL_1
 
 
@@ -89,7 +96,7 @@ _decoder: msgspec.msgpack.Decoder[Block] = msgspec.msgpack.Decoder(Block)
 
 
 def decode(data: bytes) -> Block:
-    """Bytes → block. Raises ``BadBlocks``."""
+    """Decode one block. Raises ``BadBlocks``."""
     try:
         return _decoder.decode(data)
     except UNREADABLE as error:
@@ -97,7 +104,9 @@ def decode(data: bytes) -> Block:
 
 
 def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
-    """Records, up to ``BLOCK_ITEMS`` at a time → blocks; a part is asked for only when its first block is."""
+    """Encode records as blocks. Each of ``parts`` has up to ``BLOCK_ITEMS`` records, and is fetched only when
+    needed.
+    """
     for part in parts:
         ends = list(accumulate(map(add, map(len, part), map(len, part.values()))))
         if ends[-1] <= BLOCK_BYTES:
@@ -111,7 +120,7 @@ def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
 
 
 def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes]:
-    """The table of ids → blocks."""
+    """Encode the idempotency table as blocks."""
     if horizon.floor:
         yield encode(horizon)
     block: list[bytes] = []
@@ -127,7 +136,7 @@ def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes
 
 
 def locks_blocks(locks: Locks) -> Iterator[bytes]:
-    """Locks as of this call → blocks, made when they are asked for."""
+    """Encode the locks as blocks. The locks are captured now, and the blocks are made lazily."""
     token, items = locks.token, locks.items()
     if not token:
         return iter(())
@@ -135,7 +144,9 @@ def locks_blocks(locks: Locks) -> Iterator[bytes]:
 
 
 def shard_blocks(first: ShardBlock, records: list[Record], journal: dict[str, int]) -> Iterator[bytes]:
-    """Each is made when it is asked for, since the journal of a move may name every key of its slots."""
+    """Encode a group's sharding state as blocks. They are made lazily, since the journal of a move may name every key
+    of its slots.
+    """
     yield encode(first)
     for record in records:
         yield encode(ShardBlock(records=[record]))
@@ -145,7 +156,7 @@ def shard_blocks(first: ShardBlock, records: list[Record], journal: dict[str, in
 
 
 def followed_by(blocks: Iterator[bytes], end: Callable[[], None]) -> Iterator[bytes]:
-    """``blocks``, with a call of ``end`` when the iterator is exhausted, closed or dropped."""
+    """Wrap ``blocks`` so that ``end`` is called when the iterator is exhausted, closed or dropped."""
 
     def guarded() -> Iterator[bytes]:
         try:
@@ -155,5 +166,5 @@ def followed_by(blocks: Iterator[bytes], end: Callable[[], None]) -> Iterator[by
             end()
 
     begun = guarded()
-    next(begun)  # A generator that never began would not run its "finally".
+    next(begun)  # A generator that was never started would not run its "finally".
     return begun

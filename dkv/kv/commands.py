@@ -1,7 +1,7 @@
-"""What can be asked of the state machine, what it answers, and their bytes.
+"""The commands of the state machine and their results, with encoding and validation.
 
-A *batch* is one Raft entry's payload: commands in order, and the time by the leader (``log_clock``) that gives
-time-to-live its only notion of time (so that expiry is the same on every node and on every replay).
+A *batch* is the payload of one Raft entry: commands in order, and the leader's time (``log_clock``). Times to live are
+measured by that time alone, so keys expire at the same entry on every node and in every replay.
 """
 
 from __future__ import annotations
@@ -15,44 +15,46 @@ from dkv.errors import BadRequest, TooLarge
 
 KEY_BYTES_MAX: Final = 4 * 1024
 VALUE_BYTES_MAX: Final = 1024 * 1024
-"""UTF-8 bytes, both. Of a value it is the default (``settings``)."""
+"""Both limits are in bytes of UTF-8. The limit of a value is the default of a cluster setting (``settings``)."""
 VALUE_BYTES_MOST = 2 * 1024 * 1024 - 8 * 1024
-"""What can be allowed: one entry of the log (``batches.BATCH_BYTES_MAX``), with room for a key and an id."""
+"""The highest that the setting can go: one entry (``batches.BATCH_BYTES_MAX``), less room for a key and an id."""
 
 ID_LENGTH_MAX: Final = 128
-"""Characters. A UUID has 36; the ids of the last minutes are kept in memory on every node."""
+"""The longest idempotency id, in characters. A UUID has 36. Every node keeps the last minutes' ids in memory."""
 
 TTL_MS_MAX = 100 * 365 * 86_400_000
-"""A century: beyond any purpose, and far from where clock + ttl would leave MessagePack's 64 bits."""
+"""A century: more than any use needs, and small enough that clock + ttl stays far within MessagePack's 64 bits."""
 
 TIME_MS_MAX = REVISION_MAX = 2**53
-"""Of a proposer's time and of a log index, for the same reason."""
+"""The limits of a batch's time and of a log index, also far within 64 bits."""
 
 FINGERPRINT_BYTES = 8
 ANY_REVISION: Final = -1
-"""``Command.cas``: no condition. 0 means "only if absent"."""
+"""The value of ``Command.cas`` that means "no condition". 0 means "only if absent"."""
 
 SYSTEM_PREFIX: Final = "\x00"
-"""Keys that begin so belong to dkv itself (the directory of members); users cannot name them."""
+"""The prefix of dkv's own keys, such as the directory of members. Users cannot name such keys."""
 
 
 if TYPE_CHECKING:
     Value = str | bytes
-else:  # msgspec takes no union of both. What comes from outside is checked by ``validate``.
+else:  # msgspec decodes no union of str and bytes. Values from outside are checked by ``validate``.
     Value = Any
-"""Text or bytes. Which of both it is, is stored with it, by MessagePack's own types."""
+"""Text or bytes. MessagePack has a type for each, so a stored value keeps its type."""
 
 
 Id = str | tuple[str, str]
-"""An idempotency id: the client's text, or from feature level 5 on the name of the client's token and that text."""
+"""An idempotency id: the client's text or, from feature level 5 on, the name of the client's token and that text."""
 
 
 NO_MARK: Final = -1
 
 
 class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
-    """An idempotency id with the mark of when its call began (``idempotency``), from feature level 6 on. The ids of a
-    batch have this form even with ``NO_MARK``: it tells a group, which may not know the level, that it may pack them.
+    """An idempotency id with a mark, which says when its call began (see ``idempotency``). From feature level 6 on.
+
+    The ids of a batch have this form even with ``NO_MARK``. The form tells a group, which may not know the feature
+    level, that it may pack the ids (``id_runs``).
     """
 
     id: Id
@@ -71,14 +73,19 @@ def text_of(id: Id | MarkedId) -> str:
 
 
 class Op(IntEnum):
-    """``GET`` is a read through the log (``level=strong``); ``CLOCK`` only moves time on, for expiry. ``TXN`` has a
-    transaction (``transactions``) for its value.
-    ``DELETE_PREFIX`` has the prefix for its key, and an entry of its own (``deletions``).
+    """The kind of a command.
 
-    ``RENEW`` gives a key another time to live, and nothing else changes. The others are about locks (``locks``), whose
-    names are no keys. ``SHARD`` has a step between groups (``sharded.entries``) for its value.
+    - ``GET`` is a read through the log (``level=strong``).
+    - ``CLOCK`` only advances the state's clock, so that keys expire.
+    - ``TXN`` has an encoded transaction as its value (``transactions``).
+    - ``DELETE_PREFIX`` has the prefix as its key, and gets an entry of its own (``deletions``).
+    - ``RENEW`` gives a key a new time to live, and changes nothing else.
+    - ``LOCK``, ``RENEW_LOCK``, ``UNLOCK`` and ``REVOKE_LOCK`` have a lock's name as their key (``locks``). Names of
+      locks are separate from keys.
+    - ``SHARD`` has a step of a two-phase commit or of a move as its value (``sharded.entries``).
 
-    The numbers stand in the log and mean nothing else: each op has a row in ``properties``."""
+    The numbers are written into the log and have no other meaning. Each op has a row in ``properties``.
+    """
 
     SET = 0
     DELETE = 1
@@ -95,9 +102,10 @@ class Op(IntEnum):
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """``id`` is the idempotency id, "" for none. ``ttl_ms`` 0: for ever.
+    """One operation on the state, as it is written into the log.
 
-    An unknown field is an error: to skip it would be to apply something else than other nodes do.
+    ``id`` is the idempotency id, or "" for none. A ``ttl_ms`` of 0 means that the key never expires. An unknown field
+    is an error, because a node that skipped it would apply something else than the other nodes do.
     """
 
     op: Op
@@ -109,9 +117,12 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The payload of one Raft entry. ``time_ms``: as the proposer's ``LogClock`` has it; versions up to 0.1 wrote
-    their wall clock. ``lengths``: how many commands each request has, in a sharded cluster, where a group
-    may have to refuse one as a whole."""
+    """The payload of one Raft entry.
+
+    ``time_ms`` comes from the proposer's ``LogClock``; versions up to 0.1 wrote their wall clock. ``lengths`` has the
+    number of commands of each request. It is set in a sharded cluster, where a group may have to refuse a request as a
+    whole.
+    """
 
     time_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)]
     commands: list[Command]
@@ -127,32 +138,34 @@ class Code(IntEnum):
     ID_REUSED = 3
     TXN_FAILED = 4
     BUSY = 5
-    """Too much of what was asked for waits already; ask again. It is no answer that an id is remembered with."""
+    """A queue is full (locks, waiters or deleted prefixes); try again. This result is not remembered under an id."""
     LOCKED = 6
     LOCK_LOST = 7
     ELSEWHERE = 8
     """A key of the request is in another group, or a transaction over several groups holds it."""
     MARK_EXPIRED = 9
-    """The command was not executed, and an earlier attempt may have been: the table of ids does not reach back to the
-    command's mark. It is no answer that an id is remembered with."""
+    """The idempotency table does not reach back to the command's mark. The command was not executed, but an earlier
+    attempt may have been. This result is not remembered under an id.
+    """
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How a command ended.
+    """The result of one command.
 
-    ``revision``: of the key after the command (for CAS_MISMATCH and NOT_FOUND the present one, 0 if there is
-    none); of a DELETE that found the key the entry's index, its token for "read your writes".
-    ``found``: whether the key had a value before a SET or DELETE, or has one for a GET.
-    ``value``: of a GET, else "".
+    For a command on one key:
 
-    Of a DELETE_PREFIX: the entry's index, whether there was a key, and how many there were.
+    - ``revision`` is the key's revision after the command, or 0 if the key has no value. For a DELETE that found the
+      key it is the entry's index, which a client can use to read its own writes.
+    - ``found`` says whether the key had a value before a SET or DELETE, or has one for a GET.
+    - ``value`` is what a GET read, and otherwise "".
 
-    Of a TXN that ran a branch: the entry's index, whether it was ``then``, and a list of that branch's results; of one
-    that did not (``TXN_FAILED``) the compared key's present revision, whether it has a value, and the place of the
-    comparison.
+    Other commands use the fields as follows:
 
-    Of ``MARK_EXPIRED``: the greatest mark that is refused, and in ``value`` for how many milliseconds back no id has
-    been forgotten.
+                             revision                   found                   value
+        DELETE_PREFIX        the entry's index, or 0    a key was deleted       the number of deleted keys
+        TXN, a branch ran    the entry's index          ``then`` ran            the branch's results
+        TXN_FAILED           that of the compared key   the key has a value     the position of the comparison
+        MARK_EXPIRED         the greatest refused mark                          ``IdempotencyTable.reach_ms``
     """
 
     code: Code
@@ -162,8 +175,12 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A key's value. ``revision``: Raft index of the entry that wrote it. ``expires_ms`` 0: never. ``created``: of the
-    entry since which the key has had values without a break, 0 for this very one (see ``created_revision``)."""
+    """A key's value with its metadata.
+
+    ``revision`` is the index of the entry that wrote the value. An ``expires_ms`` of 0 means never. ``created`` is the
+    revision since which the key has had a value without a break, or 0 if that is ``revision`` itself (see
+    ``created_revision``).
+    """
 
     value: Value
     revision: int
@@ -176,7 +193,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Dates(msgspec.Struct, array_like=True, gc=False):
-    """A ``Row`` without a look at its value, which may be long."""
+    """A ``Row`` whose value, which may be long, is left undecoded."""
 
     value: msgspec.Raw
     revision: int
@@ -188,23 +205,23 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Batch] = msgspec.msgpack.Decoder(Batch)
 
 UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""All that msgspec raises for bytes that are not what was expected."""
+"""Everything that msgspec raises for malformed bytes."""
 
 COMMAND_OVERHEAD_BYTES: Final = 34
-"""Headers of a command's array and strings, its op, and two integers of nine bytes."""
+"""What a command needs besides its strings: the headers of array and strings, the op, and two nine-byte integers."""
 
 
 class BadBatch(Exception):
-    """Bytes that are no batch of ours."""
+    """The bytes of a log entry cannot be decoded as a batch."""
 
 
 def encode_batch(batch: Batch) -> bytes:
-    """Batch → MessagePack arrays. Versions without sharding refuse a third element."""
+    """Encode a batch as MessagePack. Unset ``lengths`` are left out, since versions without sharding refuse them."""
     return _encoder.encode((batch.time_ms, batch.commands) if batch.lengths is None else batch)
 
 
 def decode_batch(payload: bytes) -> Batch:
-    """Bytes → batch. Raises ``BadBatch``: wrong types or fields, numbers out of range, bytes left over."""
+    """Decode a batch. Raises ``BadBatch`` for wrong types or fields, numbers out of range, and trailing bytes."""
     try:
         return _decoder.decode(payload)
     except UNREADABLE as error:
@@ -212,13 +229,13 @@ def decode_batch(payload: bytes) -> Batch:
 
 
 def utf8_bytes(text: Value) -> int:
-    """Length of text in UTF-8, or of bytes. Raises ``UnicodeEncodeError`` for a lone surrogate."""
-    # isascii reads a flag: the common case costs nothing, however long the value.
+    """The length of text in UTF-8, or of bytes. Raises ``UnicodeEncodeError`` for a lone surrogate."""
+    # For text ``isascii`` only reads a flag, so the common case costs nothing, however long the value.
     return len(text) if text.isascii() or isinstance(text, bytes) else len(text.encode())
 
 
 def validate(command: Command) -> None:
-    """Raises ``BadRequest`` or ``TooLarge`` for what a user may not ask; dkv's own writes need not pass."""
+    """Raise ``BadRequest`` or ``TooLarge`` for a command that a user may not send. dkv's own writes are not checked."""
     if _is_plain(command):
         return
     validate_key(command.key)
@@ -235,22 +252,23 @@ def validate(command: Command) -> None:
 
 
 def validate_id(id: str) -> None:
-    """Raises ``BadRequest`` for an idempotency id that a user may not send."""
+    """Raise ``BadRequest`` for an idempotency id that a user may not send."""
     if len(id) > ID_LENGTH_MAX:
         raise BadRequest(f"The id has {len(id)} characters; the limit is {ID_LENGTH_MAX}.")
     _utf8_size("id", id)
 
 
 def value_too_large(value_bytes: int, limit: int) -> TooLarge:
-    """For a value beyond ``limit``."""
+    """Make the error for a value of more than ``limit`` bytes."""
     return TooLarge(f"The value has {value_bytes} bytes; the limit is {limit} bytes, of text in UTF-8.")
 
 
 class BeyondCeiling(TooLarge):
-    """A value, batch or body that no cluster takes, whatever its settings.
+    """A value, batch or body is larger than any cluster accepts, whatever its settings.
 
-    It is refused before the cluster's own limit for a value is looked at, which may be lower. The HTTP edge adds that
-    limit, so that a user who cuts the value down is not refused again. ``value_bytes``: 0 unless one value is at fault.
+    This is raised before the cluster's own limit for a value is checked, which may be lower. The HTTP layer adds that
+    limit to the message, so that a user who shortens the value is not refused again. ``value_bytes`` is 0 unless a
+    single value is too large.
     """
 
     def __init__(self, message: str, value_bytes: int = 0) -> None:
@@ -264,7 +282,9 @@ class BeyondCeiling(TooLarge):
 
 
 def _is_plain(command: Command) -> bool:
-    """ASCII, within the limits, nothing optional: nearly all commands are, and each is checked."""
+    """Whether the command is ASCII, within the limits, and has no optional field. Nearly all commands are, so this is
+    the fast path of ``validate``.
+    """
     key, value = command.key, command.value
     return (
         not command.id

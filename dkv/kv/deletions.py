@@ -1,11 +1,12 @@
-"""Prefixes that were deleted while they had many keys: gone for everybody at once, cleared away later.
+"""Lazy deletion of large prefixes: the keys become invisible at once, and their rows are removed later.
 
-To remove a million rows in one entry would stall every node for seconds. So the entry that deletes a prefix only cuts
-its keys out of the order (``key_order``) and remembers prefix and index; from then on no read, write or comparison sees
-a row of that prefix that is older. Each later entry removes some of them, in the order of their keys.
+Removing a million rows in one entry would stall every node for seconds. So the entry that deletes a prefix only cuts
+its keys out of the order (``key_order``), and records the prefix and its own index. From then on the older rows of that
+prefix are *hidden*: no read, write or comparison sees them. Each later entry removes some of them, in key order.
 
-Invariant: which rows are hidden follows from the rows and the list of deletions alone, and what an entry removes from
-the hidden rows alone. So all nodes have the same state at the same index, also one that loaded a checkpoint in between.
+Invariant: the rows and the list of deletions alone decide which rows are hidden, and the hidden rows alone decide which
+ones an entry removes. So all nodes have the same state at the same index, even a node that loaded a checkpoint in
+between.
 """
 
 from __future__ import annotations
@@ -19,21 +20,23 @@ from dkv.kv.digest import hash_part
 from dkv.kv.key_order import KeyOrder
 
 DELETIONS_MAX = 16
-"""That wait to be cleared at once: each read looks at all of them."""
+"""How many deletions may be pending at once. Each read checks all of them."""
 
 CLEARED_ROWS_MAX: Final = 500
-"""Removed with an entry: one to two milliseconds, after which others have their turn. A prefix with no more keys is
-cleared at once."""
+"""Hidden rows removed by one entry, in one to two milliseconds. A prefix with no more keys is removed at once."""
 
 EXPIRED_KEYS_MAX: Final = 10_000
-"""Keys that expired and wait to be removed are no part of the number that a deletion tells, if there are no more of
-them than these: to look at each takes a microsecond."""
+"""The number of keys that a deletion reports leaves out expired keys whose rows are still there, but only if there are
+at most this many. Checking one takes a microsecond.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Deletion:
-    """``index``: of its entry. ``order``: the keys of the rows that it hides."""
+    """A deleted prefix whose rows are not all removed yet. ``index`` is its entry, and ``order`` has the hidden
+    keys.
+    """
 
     __slots__ = ("index", "order", "prefix")
 
@@ -41,12 +44,14 @@ class Deletion:
         self.prefix, self.index, self.order = prefix, index, order
 
     def hides(self, key: str, revision: int) -> bool:
-        """Its entry has no other command, so a row of the same index was written by none before it."""
+        """Whether the row was written before this deletion. The deletion is alone in its entry, so no earlier write has
+        the same index.
+        """
         return revision < self.index and key.startswith(self.prefix)
 
 
 def find(deletions: Iterable[Deletion], key: str, revision: int) -> Deletion | None:
-    """The one that hides the row: the oldest, where several would."""
+    """Return the oldest deletion that hides the row, or None."""
     for deletion in deletions:
         if deletion.hides(key, revision):
             return deletion
@@ -54,11 +59,11 @@ def find(deletions: Iterable[Deletion], key: str, revision: int) -> Deletion | N
 
 
 def described(deletions: Iterable[Deletion]) -> list[tuple[str, int]]:
-    """As a checkpoint holds them, oldest first."""
+    """The prefix and index of each deletion, oldest first, as a checkpoint holds them."""
     return [(deletion.prefix, deletion.index) for deletion in deletions]
 
 
 def digest(deletions: Iterable[Deletion]) -> int:
-    """Their part of the state's; 0 for none, as for all states before there were any."""
+    """What the deletions add to the state's digest. It is 0 for none, as in versions without lazy deletion."""
     pairs = described(deletions)
     return hash_part(_encode(pairs)) if pairs else 0

@@ -1,10 +1,11 @@
-"""What a replica's state hashes to: the sum of the hashes of its parts, so that order and path do not matter.
+"""The digest of a replica's state: the sum of the hashes of its parts.
 
-Every part (a row with its key behind it, a group of answered ids, the clock) is hashed over its MessagePack bytes,
-whose shapes differ, so no part can stand for another. Sums add and subtract, which makes the digest incremental.
+A sum does not depend on the order of the changes, and can be updated by adding and subtracting. Every part (a row
+followed by its key, a group of answered ids, the clock) is hashed over its MessagePack bytes. Their shapes differ, so
+no part can be mistaken for another kind.
 
-Rows, one for each set, have XXH3: it is to find flipped bits and nodes that went apart, not to withstand anybody, and
-takes a fifth of BLAKE2b's time.
+Rows are hashed on every set, so they use XXH3, which takes a fifth of BLAKE2b's time. The digest is meant to find
+flipped bits and diverged nodes, not to withstand an attacker.
 """
 
 from __future__ import annotations
@@ -28,19 +29,19 @@ hash_row_bytes: Final = xxh3_128_digest
 """128 bits of XXH3."""
 
 number: Final = int.from_bytes
-"""What a hash adds to the sum."""
+"""Converts a hash to the integer that it adds to the sum."""
 
 
 def hash_part(data: bytes) -> int:
-    """What a part of these bytes adds to the sum."""
+    """The integer that a part with these bytes adds to the sum."""
     return number(hash_bytes(data))
 
 
 def digest_hex(total: int) -> str:
-    """The sum of all parts → 32 hexadecimal digits."""
+    """Format the sum of all parts as 32 hexadecimal digits."""
     return f"{total % MODULUS:032x}"
 
 
 def sum_of(hashes: Iterable[bytes]) -> int:
-    """What they add together."""
+    """The sum of these hashes as integers."""
     return sum(map(number, hashes))

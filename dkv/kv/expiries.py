@@ -1,10 +1,15 @@
-"""Which keys are to be removed next: a calendar of slots, each a set of keys that expire within the same 64 ms.
+"""The calendar of expiries, which says which keys are to be removed next.
 
-A key that gets another time to live leaves its old slot at once, so nothing piles up under a key that is refreshed
-for ever. What ``take`` returns depends on the set of (key, expires_ms) and the clock alone, never on the order in
-which they came: slots by time, keys by code points. Only slots that are wholly past are taken, and since a new key
-always expires after the clock, a slot that is being taken can only shrink; so its keys are sorted once. A slot is
-divided by a stable hash of the key: a million keys that all expire at midnight are sorted a few at a time.
+The calendar consists of time slots, each a set of keys that expire within the same 64 ms. (They have nothing to do with
+the slots of sharding.) A key that gets a new time to live leaves its old slot at once, so a key that is refreshed for
+ever leaves nothing behind.
+
+Invariant: what ``take`` returns depends only on the clock and the set of (key, expires_ms), not on the order in which
+the keys were added. Slots are taken by time, and keys by code points.
+
+Only slots that are wholly past are taken. A new key always expires after the clock, so a slot that is being taken can
+only shrink, and its keys are sorted once. Each 64 ms are divided further by a stable hash of the key, so that a million
+keys that all expire at midnight are sorted a few at a time.
 """
 
 from __future__ import annotations
@@ -17,23 +22,24 @@ from zlib import crc32
 SLOT_MS: Final = 64
 DIVISIONS: Final = 64
 STALE_SLOTS_MAX: Final = 1024
-"""Beyond these (and as many as there are live ones) the heap is made anew."""
+"""The heap is rebuilt when its stale slots outnumber the live ones by more than this."""
 
 
 class Expiries:
-    """``(key, expires_ms)`` pairs; a slot's number is its time × ``DIVISIONS`` + its key's division."""
+    """A set of ``(key, expires_ms)`` pairs, from which the due ones are taken in a deterministic order.
+
+    A slot's number is its time × ``DIVISIONS`` + the division of its keys.
+    """
 
     __slots__ = ("_draining", "_draining_slot", "_heap", "_slots")
 
     def __init__(self) -> None:
         self._slots: dict[int, dict[str, None]] = {}
         self._heap: list[int] = []
-        """Every live slot at least once, besides ones that emptied meanwhile."""
+        """Has every live slot at least once, and stale slots that have become empty."""
         self._draining: list[str] = []
         self._draining_slot = 0
-        """The slot that is being taken, and its keys, last one first; some of them may have left it
-        meanwhile.
-        """
+        """The slot that is being taken, and its keys in reverse order. Some of them may have left the slot since."""
 
     def add(self, key: str, expires_ms: int) -> None:
         slot = _slot(key, expires_ms)
@@ -51,14 +57,14 @@ class Expiries:
         self._remove(key, _slot(key, expires_ms))
 
     def next_ms(self) -> int | None:
-        """When the first slot is wholly past, on the state's clock; None: nothing expires."""
+        """The time on the state's clock at which the first slot is wholly past, or None if nothing expires."""
         heap, slots = self._heap, self._slots
         while heap and heap[0] not in slots:
             heappop(heap)
         return (heap[0] // DIVISIONS + 1) * SLOT_MS if heap else None
 
     def take(self, clock_ms: int, count_max: int) -> list[str]:
-        """Removes and returns up to ``count_max`` keys that are due."""
+        """Remove and return up to ``count_max`` keys that are due."""
         taken: list[str] = []
         while (self._heap or self._draining) and len(taken) < count_max:
             if not self._draining:
@@ -74,8 +80,11 @@ class Expiries:
         return taken
 
     def due(self, clock_ms: int, count_max: int) -> list[str]:
-        """Those that have expired and were not taken yet, and some that will within the slot; none at all if there are
-        more than ``count_max``: which ones would depend on the order in which they came."""
+        """List the keys that have expired but are not taken yet, and those that expire later in the current slot.
+
+        Returns none at all if there are more than ``count_max``, because a selection would depend on the order in which
+        they were added.
+        """
         behind = (clock_ms // SLOT_MS + 1) * DIVISIONS
         heap, slots, places = self._heap, self._slots, [0]
         found: dict[int, dict[str, None]] = {}

@@ -1,23 +1,21 @@
-"""Which kinds of log entries and checkpoints a cluster may use: those that all of its members read.
+"""Feature levels: which kinds of log entries and checkpoints a cluster may use, because all its members read them.
 
-A node that meets an entry that it does not know must end, for to skip it would be to have another state than the rest.
-So new kinds wait for the *feature level*, a system row that the leader writes once every member speaks it
-(``dkv.cluster.upgrade``). It never falls. Invariant: only a node that has applied the row proposes what it allows; so
-whoever reads such an entry has read the row before it.
+A node that meets an unknown entry must stop, since skipping the entry would give it another state than the others. So a
+new kind is used only from a certain *feature level* on. The level is a system row, which the leader writes once every
+member supports it (``dkv.cluster.upgrade``). It never falls.
 
-Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key was
-created, and the checkpoints that hold these.
+Invariant: only a node that has applied the row proposes what the level allows. So every node that reads such an entry
+has read the row before it.
 
-Level 3: several groups. It is written only when a cluster below level 4 is sharded.
-
-Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and the
-members compare their digests. It includes level 3, whether the cluster is sharded or not.
-
-Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has
-to claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
-
-Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
-(``id_runs``); segments of the log have a new layout.
+- Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key
+  was created, and the checkpoints that hold these.
+- Level 3: several groups. It is written only when a cluster below level 4 is sharded.
+- Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and
+  the members compare their digests. It includes level 3, whether the cluster is sharded or not.
+- Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has
+  to claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
+- Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
+  (``id_runs``); segments of the log have a new layout.
 """
 
 from __future__ import annotations
@@ -42,19 +40,19 @@ GROUPS_PER_NODE: Final = 5
 MARKED_CALLS: Final = 6
 SEGMENT_INDEX: Final = 6
 LATEST: Final = 6
-"""What this version speaks, and all levels below it."""
+"""This version supports this level and all below it."""
 
 AUTOMATIC: Final = (LATEST, SCOPED_IDS, JOURNAL, TRANSACTIONS)
-"""Where a cluster goes by itself, highest first."""
+"""The levels to which a cluster upgrades by itself, highest first."""
 
 _SPOKEN_SINCE: Final = (((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
-"""Version of dkv → the level that it speaks, newest first. Nodes tell their version in gossip and when they join."""
+"""Version of dkv → the level that it supports, newest first. Nodes announce their version in gossip and on joining."""
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
 
 
 def spoken_by(version: str) -> int:
-    """The level of a node of that version; of one that tells none, the first."""
+    """The highest level that a node of this version supports. An unreadable version counts as the first level."""
     match = _VERSION.match(version)
     if match is not None:
         numbers = int(match[1]), int(match[2])
@@ -65,18 +63,18 @@ def spoken_by(version: str) -> int:
 
 
 def level_in(system: Mapping[str, Row]) -> int:
-    """Of the cluster, by its system rows."""
+    """Read the cluster's feature level from its system rows."""
     row = system.get(KEY)
     return FIRST if row is None else int(row.value)
 
 
 def unsharded(level: int) -> int:
-    """Of a cluster with one group that is made from the data of a cluster at ``level``."""
+    """The level of a cluster with one group that is made from the data of a cluster at ``level``."""
     return TRANSACTIONS if level == SHARDED else level
 
 
 def needed_by(command: Command) -> int:
-    """The least level at which it may be proposed."""
+    """The lowest level at which the command may be proposed."""
     row = PROPERTIES[command.op]
     stores_bytes = row.subject is Subject.KEY and isinstance(command.value, bytes)
     return max(row.level, TRANSACTIONS) if stores_bytes else row.level

@@ -1,12 +1,15 @@
-"""The newest changes of users' keys, in the order of the log: what a watcher reads, from wherever it stands.
+"""The history: the newest changes of users' keys in log order, from which watches read.
 
-Invariants: the changes of an entry, and their order, follow from the state and the entry alone, so a place means the
-same on every node. What is between ``oldest`` and the last closed entry is here without a gap. It is no part of the
-digest: nodes that remember more or less of it are equal all the same.
+Invariants:
 
-A change is a key and the very bytes that its table holds, so a set costs two appends. Changes lie in segments that are
-packed while nobody reads them, and dropped whole, oldest first. In a sharded cluster an entry's index here is its
-revision.
+- The changes of an entry, and their order, follow from the state and the entry alone. So a ``Place`` means the same on
+  every node.
+- The history has no gap between ``oldest`` and the last closed entry.
+- The history is not part of the digest: nodes that keep more or less of it are still equal.
+
+A change is a key and the same bytes object that its table holds, so a set costs two appends. Changes are kept in
+segments, which are packed while they are not read, and dropped whole, oldest first. In a sharded cluster, an entry's
+"index" in this module is its revision.
 """
 
 from __future__ import annotations
@@ -27,60 +30,71 @@ from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.structs import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, Excerpt, HistoryBlock
 
 CHANGES_MAX = 100_000
-"""Five seconds at the highest rate of writes, and hours of a quiet store; some 20 MB with small values."""
+"""The changes kept: five seconds at the highest rate of writes, or hours of a quiet store. With small values they take
+some 20 MB.
+"""
 
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
-"""Of keys, values and what Python takes for each: what counts where values are large."""
+"""The limit for keys, values and Python's overhead together. With large values it is reached first."""
 
 CHANGE_OVERHEAD_BYTES: Final = 100
-"""Of two objects, beyond what they hold."""
+"""Python's overhead for the two objects of a change."""
 
 JUNCTION_BYTES: Final = 500
-"""What Python takes for a ``Crossing``."""
+"""The memory that a ``Crossing`` takes."""
 
 SEGMENT_CHANGES = 1000
 SEGMENT_BYTES: Final = 1024 * 1024
-"""A segment ends with the entry that reaches one of these. To drop one takes a tenth of a millisecond."""
+"""A segment ends with the entry that reaches one of these limits. Dropping one takes a tenth of a millisecond."""
 
 PACKED_CHANGE_BYTES_MAX: Final = 256
 PACKED_CHANGES_MAX: Final = 4096
-"""Larger values stay shared with their rows, and so many are packed or unpacked in a third of a millisecond."""
+"""Limits for packing a segment. Larger values stay shared with their rows, and this many changes are packed or unpacked
+in a third of a millisecond.
+"""
 
 _pack: Final = msgspec.msgpack.Encoder().encode
 _unpack: Final = msgspec.msgpack.Decoder(tuple[list[str], list[bytes]]).decode
 
 SEGMENTS_PER_READ: Final = 4
-"""A read looks at so many and then tells how far it came: each may have to be sorted first, in 0.2 ms."""
+"""A read returns after this many segments, because each may have to be sorted first, in 0.2 ms."""
 
 SCANNED_MAX = 64
-"""Fewer changes than this are looked at one by one rather than sorted."""
+"""Fewer changes than this are scanned rather than sorted."""
 
 SAVED_BYTES_MIN, SAVED_BYTES_MAX = 4 * 1024 * 1024, 16 * 1024 * 1024
-"""Of what a checkpoint holds of it: a quarter of the state, within these. Whoever deletes keys to make room on a disk
-must not find them in the next checkpoint again."""
+"""A checkpoint holds history worth a quarter of the state's size, within these bounds. The upper bound matters to an
+operator who deletes keys to make room on a disk: they must not all come back in the next checkpoint.
+"""
 
 DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
-"""In the place of a record, which is longer than ``DIGEST_BYTES``. ``CLEARED``: all keys that begin with the change's
-went at once."""
+"""Markers that take the place of a record, and are shorter than any record (``DIGEST_BYTES``). ``CLEARED`` means that
+the change's key is a prefix, all of whose keys were deleted.
+"""
 
 JUNCTION: Final = ""
-"""In the place of a key, which is never empty: the record is a ``Barrier``, and no reader gets it as a change."""
+"""The key of a change whose record is an encoded ``Barrier``. No real key is empty, and readers never get this
+change.
+"""
 
 
 class Place(NamedTuple):
-    """Behind the first ``count`` changes of the entry at ``index``; 0: behind all of them."""
+    """A position in the history: after the first ``count`` changes of the entry at ``index``.
+
+    A ``count`` of 0 means after all changes of that entry.
+    """
 
     index: int  # type: ignore[assignment]  # hides two methods of tuple, which nobody needs here
     count: int = 0  # type: ignore[assignment]
 
 
 def whole(place: Place) -> int:
-    """The last entry of which no change comes behind ``place``."""
+    """The index of the last entry whose changes all come before ``place``."""
     return place.index - 1 if place.count else place.index
 
 
 class Crossing(NamedTuple):
-    """A barrier of the entry with this ``revision``. ``before`` is the place right before it."""
+    """A barrier with its position: ``revision`` is its entry, and ``before`` the place just before the barrier."""
 
     revision: int
     before: Place
@@ -88,7 +102,10 @@ class Crossing(NamedTuple):
 
 
 class Change(NamedTuple):
-    """``place``: the one behind it. ``record``: the row's (``rows.Record``), or one of the above."""
+    """One change of a key, with the ``place`` just after it.
+
+    ``record`` is the row's record (``rows.Record``), or ``DELETED``, ``EXPIRED`` or ``CLEARED``.
+    """
 
     place: Place
     key: str
@@ -96,8 +113,11 @@ class Change(NamedTuple):
 
 
 class Segment:
-    """Whole entries. ``entries``: indexes of those that changed something; ``ends``: where the changes of each end;
-    ``cleared``: where a whole prefix went."""
+    """The changes of consecutive whole entries, as parallel lists of keys and records.
+
+    ``entries`` has the indexes of the entries that changed something, and ``ends`` the offset at which the changes of
+    each end. ``cleared`` has the offsets of deleted prefixes.
+    """
 
     __slots__ = ("_keys", "_order", "_packed", "_records", "cleared", "ends", "entries", "size_bytes")
 
@@ -124,9 +144,10 @@ class Segment:
         return self._records
 
     def pack(self) -> None:
-        """Let a closed segment of small changes rest as one object, until somebody reads it.
+        """Encode a closed segment of small changes into one bytes object, until it is read again.
 
-        Their memory then serves the next sets while it is in the processor's cache, which saves a fifth of a batch.
+        The freed memory is reused by the next sets while it is still in the processor's cache, which saves a fifth of a
+        batch's time.
         """
         if self.size_bytes <= PACKED_CHANGE_BYTES_MAX * len(self._keys) and len(self._keys) <= PACKED_CHANGES_MAX:
             self._packed, self._keys, self._records = _pack((self._keys, self._records)), [], []
@@ -136,7 +157,7 @@ class Segment:
         self._packed = b""
 
     def offset(self, place: Place) -> int:
-        """Of the first change behind ``place``."""
+        """The offset of the first change after ``place``."""
         at = bisect_left(self.entries, place.index)
         start = self.ends[at - 1] if at else 0
         if at == len(self.entries) or self.entries[at] != place.index:
@@ -151,7 +172,7 @@ class Segment:
         return Change(Place(self.entries[at], count), self.keys[offset], self.records[offset])
 
     def matches(self, prefix: str, start: int, end: int, *, closed: bool) -> list[int]:
-        """The offsets from ``start`` to ``end`` of what concerns keys that begin with ``prefix``, in order."""
+        """The offsets from ``start`` to ``end``, in order, of the changes that affect keys with this prefix."""
         if not prefix:
             return [offset for offset in range(start, end) if self.keys[offset] != JUNCTION]
         found = self._matches(prefix, start, end, closed=closed)
@@ -177,7 +198,10 @@ class Segment:
 
 
 class History:
-    """``keys`` and ``records`` are open to ``Rows``, which adds to both, until ``close`` ends the entry."""
+    """The newest changes of one group.
+
+    While an entry is applied, ``Rows`` appends directly to ``keys`` and ``records``. Then ``close`` ends the entry.
+    """
 
     __slots__ = (
         "_changes",
@@ -195,11 +219,11 @@ class History:
 
     def __init__(self) -> None:
         self.oldest = 0
-        """Everything behind the entry at this index is here."""
+        """The history has all changes after the entry at this index."""
         self.is_trimmed = False
-        """Whether something was dropped for want of room: from then on each change drives out another."""
+        """Whether the history has reached its limit. From then on new changes push old ones out."""
         self.count = 0
-        """Of all changes that ever came."""
+        """The number of changes ever added."""
         self._moves: list[Crossing] = []
         self._deletions: list[Crossing] = []
         self._closed: deque[Segment] = deque()
@@ -217,28 +241,30 @@ class History:
     # Writing
 
     def note(self, key: str, record: bytes) -> None:
-        """One more change of the entry that is being applied. dkv's own keys are nobody's business."""
+        """Add a change of the entry that is being applied. System keys are left out."""
         if key >= "\x01":
             self.keys.append(key)
             self.records.append(record)
 
     def clear(self, prefix: str) -> None:
-        """All keys that begin so went at once: one change, however many they were."""
+        """Add the deletion of a prefix, which is one change however many keys it had."""
         self._open.cleared.append(len(self.keys))
         self.note(prefix, CLEARED)
 
     def expire(self, keys: list[str]) -> None:
-        """Swept ones, of users. Their bytes are in no payload, and nobody else keeps them."""
+        """Add the expiry of these users' keys. Their bytes are counted here: they are in no payload, and only the
+        history still holds them.
+        """
         self.keys += keys
         self.records += [EXPIRED] * len(keys)
         self._open.size_bytes += sum(map(len, keys))
 
     def weigh(self, size_bytes: int) -> None:
-        """The entry that is being applied writes so many bytes that are not in its payload."""
+        """Count bytes that the current entry writes although they are not in its payload."""
         self._open.size_bytes += size_bytes
 
     def withdraw_clear(self) -> bool:
-        """Take back a ``clear`` that was just made, because a barrier will tell of it → whether there was one."""
+        """Take back the current entry's ``clear``, which a barrier will replace. Return whether there was one."""
         segment = self._open
         if not segment.cleared or segment.cleared[-1] < (segment.ends[-1] if segment.ends else 0):
             return False
@@ -248,13 +274,13 @@ class History:
         return True
 
     def join(self, barrier: Barrier) -> None:
-        """The last thing that the entry adds."""
+        """Add a barrier, which must be the entry's last change."""
         self.keys.append(JUNCTION)
         self.records.append(barriers.encode(barrier))
         self.weigh(JUNCTION_BYTES + 2 * len(self.records[-1]))
 
     def close(self, index: int, size_bytes: int) -> None:
-        """The entry at ``index`` was applied; its payload had ``size_bytes``, more than what it changed."""
+        """End the entry at ``index``. ``size_bytes`` is the size of its payload, an upper bound of what it changed."""
         segment = self._open
         count = len(segment.keys)
         before = segment.ends[-1] if segment.ends else 0
@@ -269,7 +295,7 @@ class History:
         self.count += count - before
         segment.size_bytes += size_bytes + (count - before) * CHANGE_OVERHEAD_BYTES
         if count >= SEGMENT_CHANGES or segment.size_bytes >= SEGMENT_BYTES:
-            if self._closed:  # Watchers that keep up still need the newest.
+            if self._closed:  # The newest segment stays unpacked, for watchers that keep up.
                 self._closed[-1].pack()
             self._closed.append(segment)
             self._changes += count
@@ -289,15 +315,15 @@ class History:
             for crossings in (self._moves, self._deletions):
                 del crossings[: _count_until(crossings, self.oldest)]
 
-    # Between nodes
+    # Excerpts, which are sent between nodes
 
     def segment_start(self, index: int) -> int:
-        """Behind which entry the longest excerpt begins that ends with the one at ``index``."""
+        """The ``after`` of the longest excerpt that ends with the entry at ``index``."""
         at = bisect_left(self._closed, index, key=_last_entry)
         return self._closed[at - 1].entries[-1] if at else self.oldest
 
     def excerpt(self, after: int, until: int) -> Excerpt:
-        """It ends before ``until`` where a segment does."""
+        """Copy the entries after ``after``, up to ``until`` or the end of their segment, whichever comes first."""
         assert after >= self.oldest, f"an excerpt behind {after} of a history that begins behind {self.oldest}"
         segment, at = self._open, bisect_right(self._closed, after, key=_last_entry)
         if at < len(self._closed):
@@ -309,7 +335,7 @@ class History:
         return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
 
     def append(self, excerpt: Excerpt) -> None:
-        """Add what came next, in a group whose deletions are all barriers."""
+        """Add an excerpt at the end. It must come from a group that records every deleted prefix as a barrier."""
         start = 0
         for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
             keys, records = excerpt.keys[start:end], excerpt.records[start:end]
@@ -319,7 +345,7 @@ class History:
             start = end
 
     def prepend(self, excerpt: Excerpt) -> None:
-        """Add what came right before ``oldest``."""
+        """Add the excerpt that ends at ``oldest``."""
         assert excerpt.until == self.oldest, f"an excerpt up to {excerpt.until} before a history behind {self.oldest}"
         older = History()
         older.oldest = excerpt.after
@@ -334,11 +360,13 @@ class History:
         self._moves = older._moves + self._moves
         self._trim()
 
-    # In checkpoints
+    # Checkpoints
 
     def saved(self, state_bytes: int, current: Callable[[str], bytes | None]) -> Iterator[HistoryBlock]:
-        """The newest changes as of this call, in blocks; the history may go on meanwhile. ``current``: a key's record
-        among the rows that the same checkpoint holds."""
+        """Return the newest changes as of this call, as blocks. The history may change while the blocks are read.
+
+        ``current`` returns a key's record among the rows of the same checkpoint.
+        """
         left = min(max(state_bytes // 4, SAVED_BYTES_MIN), SAVED_BYTES_MAX) - self._open.size_bytes
         segments, oldest = [self._open], self.oldest
         for segment in reversed(self._closed):
@@ -350,7 +378,7 @@ class History:
         return _blocks(oldest, segments[::-1], len(self._open.entries), current)
 
     def restore(self, block: HistoryBlock, current: Callable[[str], bytes | None]) -> None:
-        """Add what came behind the blocks before. Raises ``BadBlocks``."""
+        """Append the next block of a checkpoint. Raises ``BadBlocks``."""
         if not len(self):
             self.oldest = block.oldest
         start = 0
@@ -369,7 +397,7 @@ class History:
             start = end
 
     def begin_behind(self, index: int) -> None:
-        """Nothing is known of the entries up to ``index``: the state as of there was loaded."""
+        """Start an empty history after the entry at ``index``, because the state as of that entry was loaded."""
         assert not len(self), "a history that holds changes cannot begin anew"
         self.oldest = index
 
@@ -386,12 +414,13 @@ class History:
     # Reading
 
     def reaches(self, place: Place) -> bool:
-        """Whether all that came behind ``place`` is here."""
+        """Whether the history has all changes after ``place``."""
         return place.index > self.oldest or (place.index == self.oldest and not place.count)
 
     def read(self, place: Place, prefix: str, until: int, count_max: int) -> tuple[list[Change], Place]:
-        """Changes behind ``place``, of entries up to ``until`` → up to ``count_max`` of those whose keys begin with
-        ``prefix``, and the place from which to go on: ``Place(until)`` once everything was looked at.
+        """Read up to ``count_max`` changes of keys with this prefix, after ``place`` and up to the entry ``until``.
+
+        Returns the changes and the place from which to go on, which is ``Place(until)`` once everything has been read.
         """
         assert self.reaches(place), f"{place} is older than the history, which begins behind {self.oldest}"
         segments = [*self._closed, self._open]
@@ -411,21 +440,22 @@ class History:
         return found, Place(until)
 
     def moves_behind(self, place: Place) -> list[Crossing]:
+        """The barriers of moves after ``place``."""
         return self._moves[_count_until(self._moves, whole(place)) :]
 
     def next_deletion(self, place: Place) -> Crossing | None:
-        """The first barrier behind ``place`` that is a deletion."""
+        """The first barrier of a deleted prefix after ``place``."""
         return _first_behind(self._deletions, place)
 
     def next_crossing(self, place: Place, until: int) -> Crossing | None:
-        """The first one behind ``place``, of the entries up to ``until``."""
+        """The first barrier of any kind after ``place``, up to the entry ``until``."""
         first, deletion = _first_behind(self._moves, place), _first_behind(self._deletions, place)
         if first is None or (deletion is not None and deletion.revision < first.revision):
             first = deletion
         return first if first is not None and first.revision <= until else None
 
     def cleared_between(self, after: int, until: int) -> Iterator[str]:
-        """The prefixes that went as a whole with the entries behind ``after``, up to ``until``."""
+        """The prefixes deleted by the entries after ``after``, up to ``until``."""
         for crossing in self._deletions[_count_until(self._deletions, after) : _count_until(self._deletions, until)]:
             if isinstance(crossing.barrier, Cleared):
                 yield crossing.barrier.prefix
@@ -437,7 +467,7 @@ class History:
                     yield segment.keys[at]
 
     def keys_between(self, after: int, until: int) -> Iterator[tuple[int, str]]:
-        """The keys of all changes of the entries behind ``after``, up to ``until``, each with its entry's index."""
+        """Yield (entry's index, key) for each change of the entries after ``after``, up to ``until``."""
         segments = [self._open]
         for segment in reversed(self._closed):
             if segment.entries[-1] <= after:
@@ -482,8 +512,12 @@ def _barrier_in(record: bytes) -> Barrier:
 def _blocks(
     oldest: int, segments: list[Segment], open_entries: int, current: Callable[[str], bytes | None]
 ) -> Iterator[HistoryBlock]:
-    """``open_entries``: how many the last segment had, which may grow. An entry is never divided."""
-    if len(segments) == 1 and not open_entries:  # A new group has no changes, and its watchers have missed none.
+    """Turn segments into blocks, without dividing an entry.
+
+    The last segment may grow meanwhile, so only its first ``open_entries`` entries are taken.
+    """
+    # Even an empty history is saved, to show that watchers have missed nothing.
+    if len(segments) == 1 and not open_entries:
         yield HistoryBlock(oldest, [], [], [], [])
     for segment in segments:
         at, start = 0, 0
@@ -507,5 +541,5 @@ _decode = msgspec.msgpack.Decoder(Row).decode
 
 
 def row_of(change: Change) -> Row:
-    """What a set wrote."""
+    """Decode the row that a set wrote."""
     return _decode(change.record[DIGEST_BYTES:])

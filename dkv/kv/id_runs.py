@@ -1,4 +1,4 @@
-"""Runs: the answers to numbered idempotency ids, packed at about 11 bytes an id instead of 300. Pure.
+"""Packs the answers to numbered idempotency ids into *runs*, at about 11 bytes an id instead of 300. Pure.
 
 The commands of a batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids fall into *blocks* of 256 consecutive
 numbers, and a run holds the answers that one entry gave to ids of one block. Only the storage differs: an id in a run
@@ -14,17 +14,19 @@ from dkv.kv.commands import FINGERPRINT_BYTES, Id, Result
 from dkv.kv.structs import Answer, Run
 
 BLOCK_IDS: Final = 256
-"""So that an id's place in its block is one byte."""
+"""With 256 ids in a block, an id's place in it fits into one byte."""
 
 RUN_IDS_MIN = 4
-"""A run costs as much as two or three single ids."""
+"""Fewer ids are not packed, because a run costs as much as two or three single ids."""
 
 _DIGITS_MAX: Final = 9
 
 
 def block_of(id: Id) -> tuple[Id, int] | None:
-    """The name of a numbered id's block and the id's place in it: ``a/300`` is at 44 in ``a/1``. None for an id that
-    does not end in a slash or a hyphen and a number without leading zeros."""
+    """Return the name of a numbered id's block and the id's place in it: ``a/300`` is at 44 in ``a/1``.
+
+    Returns None unless the id ends in a slash or a hyphen and a number without leading zeros.
+    """
     text = id if isinstance(id, str) else id[1]
     stem = text.rstrip("0123456789")
     digits = len(text) - len(stem)
@@ -39,12 +41,12 @@ def block_of(id: Id) -> tuple[Id, int] | None:
 
 
 def pack(answers: dict[Id, Answer]) -> tuple[dict[Id, Answer], list[Run]]:
-    """The answers of one entry → those that stay single, and runs of the others."""
+    """Divide the answers of one entry into those that stay single, and runs of the others."""
     by_block: dict[tuple[Id, int], dict[int, Answer]] = {}
     singles: dict[Id, Answer] = {}
     for id, answer in answers.items():
         found = block_of(id)
-        if found is None or answer.result.value != "":  # That of a transaction is a list, of any length.
+        if found is None or answer.result.value != "":  # A transaction's result has a list of any length.
             singles[id] = answer
             continue
         key = (found[0], len(answer.fingerprint))
@@ -69,14 +71,16 @@ def _run_of(block: Id, members: dict[int, Answer]) -> Run:
 
 
 def answer_in(run: Run, id: Id, place: int) -> Answer:
-    """The answer to ``id``, which is at that place of the run's block."""
+    """The answer to ``id``, which is at ``place`` in the run's block."""
     position, width = run.places.index(place), _width(run)
     return Answer(id, run.fingerprints[position * width : (position + 1) * width], run.results[run.outcomes[position]])
 
 
 def in_slots(run: Run, slots: Collection[int]) -> Run | None:
-    """The part of the run whose ids are kept with one of ``slots``; None if that is empty. An id from before the
-    cluster was sharded goes with every slot."""
+    """The part of the run whose ids belong to one of ``slots``, or None if that is empty.
+
+    An id from before the cluster was sharded belongs to every slot.
+    """
     width = _width(run)
     if width == FINGERPRINT_BYTES:
         return run

@@ -1,23 +1,24 @@
-"""The idempotency table remembers which ids were answered, and how, so that a write takes effect once. It is replicated
-state, which the state machine asks before each command that has an id.
+"""The idempotency table, which remembers the answer to each id so that a write takes effect once.
 
-The ids of one entry are kept in *groups* of up to 64, each as the bytes that the digest hashes and a snapshot
-carries: one hash and one small object for many ids. Groups stand in the order of first use and are forgotten
-oldest first, whole, by number and by age on the state's clock. A repetition, being rare, pays for decoding
-its group. Groups stand in segments, lists that only grow and are dropped whole, so a snapshot shares them
-without copying.
+The table is replicated state. The state machine consults it before each command that has an id.
 
-Each token has ids of its own. An id without a token's name was sent anonymously, before feature level 5, or by way of a
-node that had not heard of that level yet. So two attempts of one write may have both forms, in either order: an id with
-a name and one without are the same id if they come with the same command.
+Storage. The ids of one entry are kept in *groups* of up to 64 (these are no Raft groups). A group is stored as the
+bytes that the digest hashes and a snapshot carries, so many ids cost one hash and one small object. A repeated command,
+which is rare, pays for decoding its group. Groups are forgotten whole and oldest first, when there are too many or they
+are too old on the state's clock. They are kept in segments: lists that only grow and are dropped whole, so that a
+snapshot shares them without copying.
 
-An id that is not found may have been forgotten. So all attempts of a call carry the same *mark* (``MarkedId``), each
-group keeps the greatest mark of its ids, and the table's *floor* is the greatest mark of any group that it has
-forgotten. Invariant: an attempt whose id is not found runs only if its mark is above the floor. Had an earlier attempt
-run and been forgotten, the floor would have reached that mark. No clock is part of this argument: marks only have to
-grow, so that new calls are above the floor (``log_clock.MarkClock``).
+Scopes. Each access token has ids of its own. An id has no token's name if it was sent anonymously, before feature level
+5, or through a node that did not know of that level yet. So two attempts of one write may have both forms, in either
+order. An id with a name and one without count as the same id if they come with the same command.
 
-The numbers below decide what an entry does, so they are the same on all nodes: another one needs a feature level.
+Marks. An id that is not found may have been forgotten. So all attempts of a call carry the same *mark* (``MarkedId``),
+and each group keeps the greatest mark of its ids. The table's *floor* is the greatest mark of any forgotten group.
+Invariant: an attempt whose id is not found runs only if its mark is above the floor. Had an earlier attempt run and
+been forgotten, the floor would have reached that mark. This argument needs no clock: marks only have to grow, so that
+new calls are above the floor (``log_clock.MarkClock``).
+
+The constants below decide what an entry does, so all nodes must agree on them. Changing one needs a feature level.
 """
 
 from __future__ import annotations
@@ -37,20 +38,23 @@ from dkv.kv.digest import hash_part
 from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run
 
 IDS_MAX = 200_000
-"""Of the table's weight, in single ids: some 60 MB, and six seconds at the highest rate of single writes."""
+"""The table's greatest weight, in single ids: some 60 MB, and six seconds at the highest rate of single writes."""
 
 RUN_BYTES_PER_ID: Final = 120
-"""So many bytes of a run weigh as much as a single id. The table then holds two million ids of large batches, in less
-memory than the single ones would take."""
+"""This many bytes of a run weigh as much as a single id. The table then holds two million ids of large batches, in less
+memory than ``IDS_MAX`` single ids take.
+"""
 
 ID_AGE_MS_MAX = 10 * 60_000
-"""Longer than any client tries again."""
+"""Longer than any client retries."""
 
 GROUP_IDS_MAX = 64
 """Bounds what finding one repeated id costs: about 15 µs. No run weighs more than such a group either."""
 
 AGED_GROUPS_MAX = 256
-"""How many are forgotten for their age in one entry: after a quiet night the table does not go at once."""
+"""One entry forgets at most this many groups for their age, so that after a quiet night the table is not dropped all at
+once.
+"""
 
 SEGMENT_GROUPS = 512
 
@@ -59,38 +63,42 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Group).decode
 _decode_ids: Final = msgspec.msgpack.Decoder(GroupIds).decode
 _new_hash: Final = blake2b(digest_size=FINGERPRINT_BYTES).copy
-"""A copy costs less than a new one."""
+"""Copying a hash object is cheaper than making a new one."""
 
 
 def fingerprint(command: Command) -> bytes:
-    """Eight bytes of what the command does, whatever its id: a repetition has the same ones."""
+    """An eight-byte hash of the command without its id. A repetition of the command has the same fingerprint."""
     return fingerprint_of(command.op, command.key, command.value, command.cas, command.ttl_ms)
 
 
 def fingerprint_of(op: object, key: object, value: object, cas: object, ttl_ms: object) -> bytes:
-    """The same, for who has the command's fields at hand."""
+    """Like ``fingerprint``, for a caller that has the command's fields at hand."""
     hashed = _new_hash()
     hashed.update(_encode((op, key, value, cas, ttl_ms)))
     return hashed.digest()
 
 
 def encode_group(group: Group) -> bytes:
-    """Without a mark and a run it has the three fields that versions before 0.8 write and hash."""
+    """Encode a group. Without a mark and a run it has just the three fields that versions before 0.8 write and hash."""
     return _encode(group if group.mark or group.run is not None else (group.index, group.time_ms, group.answers))
 
 
 def weight_of(singles: int, data: bytes) -> int:
-    """What a group of these bytes counts against ``IDS_MAX``. One without single ids is a run."""
+    """What an encoded group counts against ``IDS_MAX``. A group without single ids is a run."""
     return singles or 1 + len(data) // RUN_BYTES_PER_ID
 
 
 def hash_horizon(horizon: HorizonBlock) -> int:
-    """What it adds to the state's digest."""
+    """What the horizon adds to the state's digest."""
     return hash_part(_encode(horizon)) if horizon.floor else 0
 
 
 class IdempotencyTable:
-    """``recall`` and ``record`` while an entry is applied, ``close`` at its end; ``digest`` sums all groups."""
+    """The answers to the idempotency ids of the last minutes.
+
+    Call ``recall`` and ``record`` while an entry is applied, and ``close`` at its end. ``digest`` is the sum of the
+    hashes of all groups.
+    """
 
     __slots__ = (
         "_cached",
@@ -121,26 +129,26 @@ class IdempotencyTable:
         self._ids_in_runs = 0
         self._weight = 0
         self.size_bytes = 0
-        """Of all groups, as a checkpoint has them."""
+        """The encoded size of all groups, as in a checkpoint."""
         self.floor = 0
         self.newest_mark = 0
-        """The greatest one that the table has or has had."""
+        """The greatest mark that the table has ever held."""
         self._inherited_ms = 0
         self._segments: deque[list[bytes]] = deque()
         self._first = 0
-        """Where the oldest group stands in the first segment."""
+        """The position of the oldest group in the first segment."""
         self._oldest: GroupIds | None = None
-        """The oldest group, decoded once; None where it is not decoded yet or there is none."""
+        """The oldest group, decoded once. None if it is not decoded yet, or if there is none."""
         self._fresh: dict[Id, Answer] = {}
-        """Of the entry that is being applied."""
+        """The answers of the entry that is being applied."""
         self._fresh_runs: list[Run] = []
         self._fresh_mark = 0
         self._may_pack = False
-        """The same entry has a ``MarkedId``, so all nodes read runs."""
+        """Whether the current entry has a ``MarkedId``, which proves that all nodes can read runs."""
         self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
-        """The last group that was looked into: a repeated batch asks for one group again and again."""
+        """The last group that was decoded. A repeated batch asks for the same group again and again."""
         self._scopes: dict[str, int] = {}
-        """Name of a token → how many single ids, fresh ones included, and runs are that token's. Never 0."""
+        """Name of a token → the number of its single ids, fresh ones included, and runs. Never 0."""
         self.digest = 0
 
     def __len__(self) -> int:
@@ -159,14 +167,17 @@ class IdempotencyTable:
         return Result(Code.MARK_EXPIRED, self.floor, False, self.reach_ms(clock_ms))
 
     def reach_ms(self, clock_ms: int) -> int:
-        """For how long back no id has been forgotten, at least. A table that is not full has last forgotten for age."""
+        """For how many milliseconds back, at least, no id has been forgotten.
+
+        A table that is not full has last forgotten ids for their age.
+        """
         reach_ms = ID_AGE_MS_MAX
         if self._weight + GROUP_IDS_MAX > IDS_MAX:
             reach_ms = clock_ms - _decode_ids(self._segments[0][self._first]).time_ms if self._segments else 0
         return min(reach_ms, clock_ms - self._inherited_ms) if self._inherited_ms else reach_ms
 
     def note(self, id: Id | MarkedId) -> Id:
-        """The id under which to ``record`` an answer in this entry. The mark will be kept with the entry's groups."""
+        """Note the id's mark for this entry's groups, and return the id under which to ``record`` the answer."""
         if not isinstance(id, MarkedId):
             return id
         self.note_mark(id.mark)
@@ -178,7 +189,7 @@ class IdempotencyTable:
             self._fresh_mark = mark
 
     def recall(self, id: Id, fingerprint: bytes) -> Answer | None:
-        """The answer to an earlier attempt of this command, or to another command under this very id."""
+        """Find the answer to an earlier attempt of this command, or to another command with exactly this id."""
         answer = self.find(id)
         if answer is not None or (isinstance(id, str) and not self._scopes):
             return answer
@@ -217,8 +228,11 @@ class IdempotencyTable:
         self._count(id, 1)
 
     def inherit(self, runs: list[Run], floor: int, newest_mark: int, forgotten_ms: int) -> None:
-        """Ids arrive from another group's table: ``runs``, and those that are recorded in this entry. The other
-        arguments are that table's, since a call whose id it has forgotten will send its next attempt here."""
+        """Take over ids from another Raft group's table, when slots arrive.
+
+        The ids are ``runs``, and the single ones that the caller records in this entry. The other arguments describe
+        the source's table: a call whose id the source has forgotten will send its next attempt here.
+        """
         self.note_mark(newest_mark)
         for run in runs:
             kept = id_runs.without(run, b"".join([places for places, _ in self._runs.get(run.block, [])]))
@@ -228,11 +242,12 @@ class IdempotencyTable:
             self.restore_horizon(HorizonBlock(max(self.floor, floor), max(self._inherited_ms, forgotten_ms)))
 
     def _count(self, id: Id, change: int) -> None:
+        """Update ``_scopes`` for an id or block that has a token's name."""
         if not isinstance(id, str) and (count := self._scopes.pop(id[0], 0) + change):
             self._scopes[id[0]] = count
 
     def close(self, index: int, clock_ms: int) -> None:
-        """The entry at ``index`` has been applied: keep its ids, forget the oldest ones."""
+        """End the entry at ``index``: store its ids as groups, and forget the oldest groups."""
         if self._may_pack and len(self._fresh) >= id_runs.RUN_IDS_MIN:
             self._pack()
         mark = self._fresh_mark
@@ -313,17 +328,19 @@ class IdempotencyTable:
 
     @property
     def has_marks_or_runs(self) -> bool:
-        """Whether it holds anything of feature level 6."""
+        """Whether the table holds anything that needs feature level 6."""
         return self.newest_mark > 0 or self._ids_in_runs > 0
 
     def groups(self) -> Iterator[bytes]:
-        """All groups as of this call, oldest first; the table may go on meanwhile."""
+        """All groups as of this call, oldest first. The table may change while they are read."""
         segments, first = list(self._segments), self._first
         last_length = len(segments[-1]) if segments else 0
         return _walk(segments, first, last_length)
 
     def behind(self, index: int) -> Iterator[tuple[Group, int]]:
-        """The groups of the entries behind ``index``, each with its bytes. Only while nobody writes."""
+        """Yield each group of the entries after ``index``, with its encoded size. The table must not change
+        meanwhile.
+        """
         segments = list(self._segments)
         for number in range(bisect_right(segments, index, key=lambda each: _index_of(each[-1])), len(segments)):
             segment = segments[number]
@@ -331,7 +348,7 @@ class IdempotencyTable:
                 yield _decode(data), len(data)
 
     def restore(self, groups: list[bytes]) -> None:
-        """Add groups behind those already there. Raises ``commands.UNREADABLE`` for bytes that are none."""
+        """Append encoded groups from a checkpoint. Raises ``commands.UNREADABLE`` for malformed bytes."""
         for data in groups:
             group = _decode(data)
             ids = [answer.id for answer in group.answers]

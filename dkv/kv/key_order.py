@@ -1,15 +1,17 @@
-"""Keys in the order of their UTF-8 bytes, beside tables that have none: what pages of a scan are read from.
+"""A lazily sorted index of keys, from which the pages of a scan are read. The tables of ``rows`` have no order.
 
-Chunks of a few thousand keys, each some sorted parts and a tail of whatever came since. A key is put into its chunk and
-not into its place, for most keys are written far more often than anybody looks at them; a reader makes a part of the
-tail that it comes to. So no call sorts more than one chunk, under a million new keys or while a state is loaded.
+The index consists of *chunks* of a few thousand keys, each for one range of keys. A chunk has some sorted parts and an
+unsorted tail. A new key is only appended to its chunk, since most keys are written far more often than they are
+scanned. A reader sorts the tail of a chunk when it gets there. So no call sorts more than one chunk, even under a
+million new keys or while a state is loaded.
 
-A key that goes is only counted: its name stays until as many of a chunk are gone as it was made for. Readers pass over
-names without a row, and over one that stands twice because its key went and came back. Invariant: a chunk's names less
-those counted as gone are its keys, and where none is gone each name stands once.
+A removed key is only counted. Its *name* stays in the chunk until ``CHUNK_KEYS`` of the chunk's keys are gone. So
+readers must skip names without a row, and a name that occurs twice because its key was removed and set again.
+Invariant: a chunk has as many keys as it has names less those counted as gone, and if none is gone, each name occurs
+once.
 
-Python compares text by code points, and UTF-8 keeps their order: both orders are one. The cyclic collector looks at
-each name, a million in 70 ms; it does so once, when a node starts, and then leaves them alone.
+The order is that of the keys' UTF-8 bytes, which is the same as Python's order by code points. The cyclic garbage
+collector visits each name, a million in 70 ms. It does so once, when a node starts, and then leaves them alone.
 """
 
 from __future__ import annotations
@@ -21,30 +23,38 @@ from typing import Any, Final
 from dkv.kv.deferred_free import emptied
 
 CHUNK_KEYS = 4096
-"""A chunk is divided at twice as many. To sort one takes two milliseconds at most; a million keys have 150 to 200."""
+"""A chunk is split at twice this size. Sorting one takes two milliseconds at most. A million keys make 150 to 200."""
 
 WAITING_MAX = 8192
-"""Keys that came or went and are not in their chunks yet: so many are placed together in two or three milliseconds,
-some forty in each chunk. With half as many, and chunks half as long, a new key cost a third more."""
+"""How many added or removed keys may wait before they are distributed to their chunks. That then takes two or three
+milliseconds, with some forty keys for each chunk. With half as many, and chunks half as long, a new key cost a third
+more.
+"""
 
 RUN_KEYS, RUNS_MAX = 256, 16
-"""A run, or a part of a chunk, takes no more keys once it has so many. A page looks into each of them."""
+"""The size at which a run, or a sorted part of a chunk, takes no more keys, and how many there may be. A page has to
+search each of them.
+"""
 
 ATTENDED_MAX: Final = 2
-"""Chunks divided or tidied with an entry. They fill at the same pace, so that all of them are due at nearly the same
-time: 200 in a row would take half a second."""
+"""How many chunks one entry splits or tidies. Chunks fill at the same pace, so all are due at nearly the same time, and
+200 in a row would take half a second.
+"""
 
 LAST_CHARACTER: Final = "\U0010ffff"
 
 
 def end_of(prefix: str) -> str | None:
-    """The least text behind all that begin with ``prefix``; None: nothing is behind them."""
+    """The smallest string that sorts after all strings with this prefix, or None if there is no such string."""
     stem = prefix.rstrip(LAST_CHARACTER)
     return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None
 
 
 def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterator[list[str]]:
-    """From ``first`` on, ``size`` names of the chunk's first part at a time, with those of its others among them."""
+    """Merge the sorted parts of a chunk, from the name ``first`` on.
+
+    Each yielded list has ``size`` names of the first part, and the names of the other parts that sort among them.
+    """
     taken = [bisect_left(chunk, first, ends[part - 1] if part else 0, ends[part]) for part in range(len(ends))]
     for begin in range(taken[0], ends[0], size):
         names = chunk[begin : min(begin + size, ends[0])]
@@ -59,22 +69,24 @@ def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterato
 
 
 class KeyOrder:
-    """Append each new key to ``fresh`` and each that has gone to ``lost``; call ``settle`` after each entry.
+    """A sorted set of keys that is cheap to change.
 
-    ``with_rows``: those of some names that have a row. It is asked for a whole chunk, to save a call for each name.
+    The owner appends each new key to ``fresh`` and each removed key to ``lost``, and calls ``settle`` after each entry.
+    The argument ``with_rows`` of several methods returns those of the given names that have a row. It takes a whole
+    chunk, to save a call for each name.
     """
 
     __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs")
 
     def __init__(self) -> None:
         self.fresh: list[str] = []
-        """Not in their chunks yet."""
+        """New keys that are not in their chunks yet."""
         self.runs: list[list[str]] = []
-        """Nor are these, which readers have sorted."""
+        """More such keys, in lists that readers have sorted."""
         self.lost: list[str] = []
-        """Not counted yet."""
+        """Removed keys that are not counted in ``_gone`` yet."""
         self._bounds = [""]
-        """What each chunk begins with, at the least; the lists beside it go by the same places."""
+        """The lower bound of each chunk. ``_chunks``, ``_ends`` and ``_gone`` are parallel to this list."""
         self._chunks: list[list[str]] = [[]]
         self._ends = [[0]]
         """Where each sorted part of a chunk ends. There is always a first one, which may be empty."""
@@ -83,7 +95,7 @@ class KeyOrder:
         """A name of each chunk that has become too long, or has too many names without a row."""
 
     def settle(self, with_rows: Callable[[list[str]], list[str]]) -> None:
-        """Now and then put the keys where they belong, and see to some chunks that need it."""
+        """Distribute the waiting keys if there are enough of them, and split or tidy a few chunks that are due."""
         if self._waiting() + len(self.lost) >= WAITING_MAX or len(self.runs) > RUNS_MAX:
             self._catch_up()
         if not self._due:
@@ -92,7 +104,10 @@ class KeyOrder:
             self._attend(self._due.pop(), with_rows)
 
     def slices(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
-        """Names from ``first`` on and before ``end``, sorted, up to ``size`` at a time. Only while nobody writes."""
+        """Yield the names from ``first`` up to but excluding ``end``, in sorted lists of up to ``size``.
+
+        The keys must not change meanwhile.
+        """
         if self.fresh:
             self._sort_fresh()
         for place in range(self._place(first), len(self._chunks)):
@@ -108,26 +123,29 @@ class KeyOrder:
                     return
 
     def __len__(self) -> int:
-        """How many keys there are; as many steps as there are chunks."""
+        """The number of keys. Takes time in proportion to the number of chunks."""
         return sum(map(len, self._chunks)) - sum(self._gone) + self._waiting() - len(self.lost)
 
     def cut(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> KeyOrder:
-        """Take out all names from ``first`` on and before ``end``, whole chunks at once: two have to be looked into."""
+        """Remove and return the names from ``first`` up to but excluding ``end``.
+
+        Whole chunks are moved, and only the two at the ends are split.
+        """
         self._catch_up()
         low = self._begin_chunk(first, with_rows)
         high = len(self._chunks) if end is None else self._begin_chunk(end, with_rows)
         taken = KeyOrder()
         for ours, theirs in zip(self._columns(), taken._columns(), strict=True):
-            theirs[:] = ours[low:high]  # the lists of a chunk change hands
+            theirs[:] = ours[low:high]  # The chunks are moved, not copied.
             del ours[low:high]
         self._be_whole()
         taken._be_whole()
-        self._join_if_short(low)  # Else each cut would leave a short chunk more.
+        self._join_if_short(low)  # Otherwise each cut would leave one more short chunk.
         self._join_if_short(low - 1)
         return taken
 
     def take(self, count: int, with_rows: Callable[[list[str]], list[str]]) -> list[str]:
-        """Take out the first ``count`` keys, or all if there are fewer."""
+        """Remove and return the first ``count`` keys, or all if there are fewer."""
         self._catch_up()
         taken: list[str] = []
         while len(taken) < count and self._chunks:
@@ -145,7 +163,7 @@ class KeyOrder:
         return taken
 
     def retire(self) -> Iterator[None]:
-        """Drop all names, a chunk a step, and the last ones slowly."""
+        """Drop all names, one chunk in each step, and the last chunks more slowly (see ``deferred_free``)."""
         chunks = self._chunks
         self._bounds, self._chunks, self._ends, self._gone = [""], [[]], [[0]], [0]
         self._due, self.fresh, self.lost, self.runs = [], [], [], []
@@ -155,7 +173,7 @@ class KeyOrder:
         return bisect_right(self._bounds, key) - 1
 
     def _complete(self, place: int) -> None:
-        """Put the keys of the runs into this chunk alone: a reader of a page needs no other."""
+        """Move the runs' keys that belong to this one chunk into it. The reader of a page needs no other chunk."""
         following = place + 1
         for run in self.runs:
             start = bisect_left(run, self._bounds[place])
@@ -165,7 +183,9 @@ class KeyOrder:
                 del run[start:stop]
 
     def _sort_fresh(self) -> None:
-        """Make a run of them. To sort all that wait anew for each page would fetch thousands of names from memory."""
+        """Sort the fresh keys into a run. Sorting all waiting keys for each page would fetch thousands of names from
+        memory.
+        """
         if not self.runs or len(self.runs[-1]) >= RUN_KEYS:
             self.runs.append([])
         self.runs[-1] += self.fresh
@@ -182,7 +202,7 @@ class KeyOrder:
         chunk += keys
 
     def _catch_up(self) -> None:
-        """Put the fresh keys into their chunks, and count the lost ones."""
+        """Put the waiting keys into their chunks, and count the removed ones."""
         while self.runs:
             self.fresh += self.runs.pop()
         if self.fresh:
@@ -198,7 +218,7 @@ class KeyOrder:
             self.lost.clear()
 
     def _by_chunk(self, keys: list[str]) -> Iterator[tuple[int, list[str]]]:
-        """All that go to the same chunk together: to look for the place of each would cost four times as much."""
+        """Sort the keys and group them by chunk. Looking up the chunk of each key would cost four times as much."""
         keys.sort()
         bounds, start, place = self._bounds, 0, 0
         while start < len(keys):
@@ -208,7 +228,10 @@ class KeyOrder:
             start = stop
 
     def _make_parts(self, place: int) -> None:
-        """Leave no tail. Parts stay apart while the chunk grows: to join them would fetch each name from memory."""
+        """Sort the chunk's tail, so that it has only sorted parts.
+
+        The parts stay separate while the chunk grows, because merging them would fetch each name from memory.
+        """
         chunk, ends = self._chunks[place], self._ends[place]
         if ends[-1] == len(chunk):
             if len(chunk) - ends[0] > CHUNK_KEYS // 32:
@@ -231,10 +254,11 @@ class KeyOrder:
         return chunk
 
     def _attend(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> None:
+        """Tidy the chunk of ``name``. Then split it if it is too long, or join it with its neighbour if it is short."""
         place = self._place(name)
         if self.lost or self._gone[place]:
-            # A name may stand twice: to divide between the two would count one of them for ever. And which names have
-            # rows can be asked only when all that has changed is known.
+            # A name may occur twice, and a split between the two would count one of them for ever. So the chunk is
+            # tidied first, and ``with_rows`` may be asked only after all changes are distributed.
             self._catch_up()
         if self._gone[place]:
             self._tidy(place, with_rows)
@@ -245,7 +269,7 @@ class KeyOrder:
             self._join_if_short(place)
 
     def _join_if_short(self, place: int) -> None:
-        """With the chunk before it."""
+        """Join the chunk with the one before it, if both together are short."""
         chunks, gone = self._chunks, self._gone
         if 0 < place < len(chunks) and len(chunks[place - 1]) + len(chunks[place]) < CHUNK_KEYS:
             chunks[place - 1] += chunks[place]
@@ -253,13 +277,13 @@ class KeyOrder:
             self._drop(place)
 
     def _tidy(self, place: int, with_rows: Callable[[list[str]], list[str]]) -> None:
-        """Keep each key that has a row, once."""
+        """Remove duplicates and names without a row from the chunk."""
         chunk = self._chunks[place]
         left = with_rows(chunk) if self._gone[place] < len(chunk) else ()
         self._chunks[place], self._ends[place], self._gone[place] = list(set(left)), [0], 0
 
     def _begin_chunk(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
-        """Let a chunk begin at ``name``: its place."""
+        """Split a chunk so that one begins at ``name``, and return that chunk's position."""
         place = self._place(name)
         if self._bounds[place] == name:
             return place
@@ -275,11 +299,11 @@ class KeyOrder:
         return place + 1
 
     def _columns(self) -> tuple[list[Any], ...]:
-        """The lists that go by the same places."""
+        """The parallel lists that have one item for each chunk."""
         return self._bounds, self._chunks, self._ends, self._gone
 
     def _be_whole(self) -> None:
-        """After a cut: every key has a chunk to go to."""
+        """After chunks were removed, make sure that every possible key belongs to a chunk again."""
         if self._chunks:
             self._bounds[0] = ""
         else:

@@ -1,14 +1,16 @@
-"""Locks: who holds each one, who waits for it, and since which grant. Replicated state beside the keys.
+"""Distributed locks as replicated state: the holder of each lock, its queue of waiters, and its fencing token.
 
-Invariants: every grant has a greater *token* than all grants before it, whichever lock it is of; who waits is served in
-the order of coming, and whoever no longer waits is passed over; a time to live begins with the grant, and ends by an
-entry of the log and nothing else. So what is guarded by a lock need only refuse a token that is lower than one it has
-seen.
+Invariants:
 
-Nobody knows whether a waiter still lives. So from feature level 5 on a lock that is passed on lasts ``UNCLAIMED_MS`` at
-most, until its new holder claims it by a renewal.
+- Every grant has a greater fencing *token* than all earlier grants, of any lock. So a resource that a lock guards only
+  has to refuse a token that is lower than one it has seen.
+- Waiters are served in order of arrival. A waiter whose waiting time is over is skipped.
+- A time to live begins with the grant, and only a log entry ends it.
 
-The numbers below decide what an entry does, so they are the same on all nodes: another one needs a feature level.
+A waiter may have died. So from feature level 5 on, a lock that is passed on lasts at most ``UNCLAIMED_MS``, until its
+new holder claims it by a renewal.
+
+The constants below decide what an entry does, so all nodes must agree on them. Changing one needs a feature level.
 """
 
 from __future__ import annotations
@@ -39,25 +41,30 @@ from dkv.kv.digest import hash_part
 from dkv.kv.expiries import Expiries
 
 CLAIMS_MAX: Final = 100_000
-"""Of all who hold a lock or wait for one: some 50 MB, and a checkpoint begins with a list of them in 1 ms."""
+"""Holders and waiters of all locks together. They take some 50 MB, and a checkpoint lists them in 1 ms."""
 
 WAITING_MAX: Final = 1000
-"""For one lock. Each change of it hashes them all: 0.1 ms."""
+"""Waiters for one lock. Each change of the lock hashes them all, in 0.1 ms."""
 
 NAME_BYTES_MAX: Final = 512
 LABEL_BYTES_MAX: Final = 256
-"""UTF-8 bytes, both."""
+"""Both limits are in bytes of UTF-8."""
 
 UNCLAIMED_MS: Final = 5000
-"""As long as a waiter has for asking again (``dkv.store.locks.PLACE_S``): enough for an election."""
+"""As long as a waiter keeps its place without asking again (``dkv.store.locks.PLACE_S``): enough for an election."""
 
 GRANTS_KEPT: Final = 4096
-"""Of the newest grants, for whoever wakes those who wait; no part of the state. A turn brings fewer."""
+"""How many of the newest grants are kept, so that the store can wake their waiters. One turn makes fewer. They are not
+part of the replicated state.
+"""
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """``id``: whose it is. ``label``: what others are told of them. ``until_ms``, on the state's clock: when the lock
-    is taken from its holder, or how long somebody waits for it. ``ttl_ms`` 0: an admin has revoked it."""
+    """A holder of a lock, or a waiter for it.
+
+    ``id`` identifies the client, and ``label`` is what other clients see of it. ``until_ms``, on the state's clock, is
+    when the holder loses the lock or the waiter its place. A ``ttl_ms`` of 0 means that an admin has revoked the grant.
+    """
 
     id: str
     label: str
@@ -71,7 +78,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """``token``: of the grant by which ``holder`` has it. ``waiting``: in the order in which they came."""
+    """A held lock. ``token`` is the fencing token of the holder's grant, and ``waiting`` is in order of arrival."""
 
     token: int
     holder: Claim
@@ -79,7 +86,7 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Grant(NamedTuple):
-    """``name`` was given to ``id``."""
+    """The lock ``name`` was granted to the client ``id``, with this fencing token."""
 
     token: int
     name: str
@@ -87,7 +94,7 @@ class Grant(NamedTuple):
 
 
 class _Ask(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The value of a ``LOCK``."""
+    """The value of a ``LOCK`` command."""
 
     id: str
     label: str
@@ -95,15 +102,18 @@ class _Ask(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknow
 
 
 _AT_ONCE: Final = "now"
-"""The value of a ``REVOKE_LOCK`` that does not wait for the end of the holder's time."""
+"""The value of a ``REVOKE_LOCK`` that passes the lock on without waiting for the holder's time to end."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_ask: Final = msgspec.msgpack.Decoder(_Ask).decode
 
 
 def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, command_id: str = "") -> Command:
-    """Ask for the lock, and keep a place in its queue for so long if it is taken. Whoever has the lock renews it, and
-    whoever waits keeps the place. Raises ``BadRequest`` or ``TooLarge``."""
+    """Make the command that asks for a lock and, if the lock is taken, queues for ``wait_ms``.
+
+    If the holder sends it, the lock is renewed. If a waiter does, the waiter keeps its place. Raises ``BadRequest`` or
+    ``TooLarge``.
+    """
     _validate(name, id, ttl_ms, command_id)
     if _size("label", label) > LABEL_BYTES_MAX:
         raise TooLarge(f"The label has more than {LABEL_BYTES_MAX} bytes of UTF-8. Nothing was done.")
@@ -111,19 +121,24 @@ def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, 
 
 
 def renew_lock(name: str, id: str, ttl_ms: int, token: int, command_id: str = "") -> Command:
-    """Let the grant with this token last for ``ttl_ms`` from now on. Raises ``BadRequest`` or ``TooLarge``."""
+    """Make the command that lets the grant ``token`` last for ``ttl_ms`` more. Raises ``BadRequest`` or
+    ``TooLarge``.
+    """
     _validate(name, id, ttl_ms, command_id)
     return Command(Op.RENEW_LOCK, name, id, token, ttl_ms, command_id)
 
 
 def unlock(name: str, id: str, command_id: str = "") -> Command:
-    """Give the lock back, or the place in its queue. Raises ``BadRequest`` or ``TooLarge``."""
+    """Make the command that releases a lock or leaves its queue. Raises ``BadRequest`` or ``TooLarge``."""
     _validate(name, id, 1, command_id)
     return Command(Op.UNLOCK, name, id, ANY_REVISION, 0, command_id)
 
 
 def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str = "") -> Command:
-    """Refuse the renewals of the grant with this token, or of any. Raises ``BadRequest`` or ``TooLarge``."""
+    """Make the command that refuses further renewals of the grant ``token`` or, with None, of the current grant.
+
+    With ``at_once`` the lock is passed on immediately. Raises ``BadRequest`` or ``TooLarge``.
+    """
     validate_name(name)
     validate_id(command_id)
     if at_once and token is None:
@@ -136,13 +151,13 @@ def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str 
 
 
 def claimant(command: Command) -> str:
-    """Who asks in a command that ``lock`` made."""
+    """The id of the client in a command that ``lock`` made."""
     assert isinstance(command.value, bytes), f"{command.op.name} carries no claim"
     return _decode_ask(command.value).id
 
 
 def validate_name(name: str) -> None:
-    """Raises ``BadRequest`` or ``TooLarge``."""
+    """Raise ``BadRequest`` or ``TooLarge`` for an invalid name of a lock."""
     if not name:
         raise BadRequest("The lock has no name; one goes into the path, as /v1/locks/NAME.")
     if name.startswith(SYSTEM_PREFIX):
@@ -174,7 +189,11 @@ def _size(what: str, text: str) -> int:
 
 
 class Locks:
-    """``token``: of the newest grant. ``count``: of all who hold or wait. ``grants``: the newest, oldest first."""
+    """All locks of the cluster.
+
+    ``token`` is the newest grant's fencing token, ``count`` the number of holders and waiters, and ``grants`` has the
+    newest grants, oldest first.
+    """
 
     __slots__ = (
         "_digest",
@@ -195,7 +214,7 @@ class Locks:
         self.must_be_claimed = False
         """Whether a lock that is passed on lasts ``UNCLAIMED_MS`` at most. The feature level decides."""
         self._kept_since = 0
-        """The newest token that is not among them."""
+        """The newest token that is no longer in ``grants``."""
         self._locks: dict[str, Lock] = {}
         self._hashes: dict[str, int] = {}
         self._expiries = Expiries()
@@ -204,10 +223,10 @@ class Locks:
     # Writing
 
     def execute(self, command: Command, index: int, clock_ms: int) -> Result:
-        """A command about a lock, of the entry at ``index``. The result's ``revision`` is the token by which the lock
-        is held after it, by whomever; ``found``: whether it is, or was, that of who asks.
+        """Apply a lock command of the entry at ``index``.
 
-        Raises ``BadBatch`` for a value that is none.
+        The result's ``revision`` is the lock's fencing token, whichever client holds it. ``found`` says whether the
+        asking client holds the lock or, for a release, held it. Raises ``BadBatch`` for a malformed value.
         """
         self._settle(command.key, index, clock_ms)
         if command.op is Op.LOCK:
@@ -264,7 +283,7 @@ class Locks:
         return Result(Code.OK, 0 if lock is None else lock.token, False)
 
     def _revoke(self, command: Command, index: int, clock_ms: int) -> Result:
-        """The result has the token of the grant that was met, and ``found`` whether there was one."""
+        """Revoke a grant. The result has the current grant's token, and ``found`` says whether there was a grant."""
         name, lock = command.key, self._locks.get(command.key)
         if lock is None:
             return Result(Code.OK, 0, False)
@@ -277,18 +296,18 @@ class Locks:
         return Result(Code.OK, lock.token, True)
 
     def sweep(self, index: int, clock_ms: int, count_max: int) -> None:
-        """At the beginning of an entry: take up to so many locks from those whose time is over."""
+        """Pass on or free up to ``count_max`` expired locks. Called at the beginning of an entry."""
         for name in self._expiries.take(clock_ms, count_max):
             self._replace(name, self._pass_on(name, self._locks[name], index, clock_ms))
 
     def _settle(self, name: str, index: int, clock_ms: int) -> None:
-        """A lock whose time is over may not have been swept yet."""
+        """Pass on or free this lock if it has expired and ``sweep`` has not reached it yet."""
         lock = self._locks.get(name)
         if lock is not None and lock.holder.until_ms <= clock_ms:
             self._put(name, self._pass_on(name, lock, index, clock_ms))
 
     def _pass_on(self, name: str, lock: Lock, index: int, clock_ms: int) -> Lock | None:
-        """To the first who still waits."""
+        """Grant the lock to its first remaining waiter. Returns None if there is none."""
         waiting = _waiting(lock, clock_ms)
         if not waiting:
             return None
@@ -296,7 +315,7 @@ class Locks:
         return self._grant(name, waiting[0], waiting[1:], index, clock_ms + ttl_ms)
 
     def _grant(self, name: str, claim: Claim, waiting: tuple[Claim, ...], index: int, until_ms: int) -> Lock:
-        # An entry may grant one lock more than once: its index alone would not tell the holders apart.
+        # One entry may grant a lock more than once, so its index alone would not tell the holders apart.
         self.token = max(index, self.token + 1)
         if len(self.grants) == GRANTS_KEPT:
             self._kept_since = self.grants[0].token
@@ -310,7 +329,7 @@ class Locks:
         self._replace(name, lock)
 
     def _replace(self, name: str, lock: Lock | None) -> None:
-        """``name`` stands in the calendar no more."""
+        """Store or remove a lock. The caller has already taken ``name`` out of ``_expiries``."""
         old = self._locks.pop(name, None)
         if old is not None:
             self.count -= 1 + len(old.waiting)
@@ -325,14 +344,14 @@ class Locks:
     # Reading
 
     def get(self, name: str, clock_ms: int) -> Lock | None:
-        """None: free, or about to be: its holder's time is over."""
+        """The lock with its remaining waiters, or None if it is free or its holder's time is over."""
         lock = self._locks.get(name)
         if lock is None or lock.holder.until_ms <= clock_ms:
             return None
         return Lock(lock.token, lock.holder, _waiting(lock, clock_ms))
 
     def page(self, prefix: str, after: str, limit: int, clock_ms: int) -> list[tuple[str, Lock]]:
-        """The first ``limit`` locks that are held, in the order of their names, behind ``after``."""
+        """The first ``limit`` held locks whose names have this prefix and sort after ``after``."""
         names = (
             name
             for name, lock in self._locks.items()
@@ -341,22 +360,22 @@ class Locks:
         return [(name, lock) for name in nsmallest(limit, names) if (lock := self.get(name, clock_ms)) is not None]
 
     def grants_since(self, token: int) -> list[Grant] | None:
-        """Those after the one with this token; None: some of them are no longer kept."""
+        """The grants after the one with this token, or None if some of them are no longer kept."""
         if token < self._kept_since:
             return None
         return [grant for grant in self.grants if grant.token > token]
 
     def next_expiry_ms(self) -> int | None:
-        """As ``Expiries.next_ms``."""
+        """When the next lock is due to be swept: see ``Expiries.next_ms``."""
         return self._expiries.next_ms()
 
     @property
     def digest(self) -> int:
-        """0 as long as there has been no lock, as in a cluster whose members know none."""
+        """What the locks add to the state's digest. It is 0 until the first grant, as in versions without locks."""
         return self._digest + _hash_token(self.token)
 
     def recompute_digest(self) -> int:
-        """The same from the parts themselves."""
+        """Compute ``digest`` from scratch."""
         return sum(_hash(name, lock) for name, lock in self._locks.items()) + _hash_token(self.token)
 
     # Snapshots
@@ -366,7 +385,7 @@ class Locks:
         return list(self._locks.items())
 
     def restore(self, token: int, locks: list[tuple[str, Lock]]) -> None:
-        """Locks that are not there yet."""
+        """Add locks from a checkpoint. None of them may be present yet."""
         self.token = self._kept_since = token
         for name, lock in locks:
             self._replace(name, lock)
@@ -380,14 +399,16 @@ class Locks:
 
 
 def _waiting(lock: Lock, clock_ms: int) -> tuple[Claim, ...]:
-    """Those who still do."""
+    """The waiters whose waiting time is not over."""
     if all(claim.until_ms > clock_ms for claim in lock.waiting):
         return lock.waiting
     return tuple(claim for claim in lock.waiting if claim.until_ms > clock_ms)
 
 
 def _with(waiting: tuple[Claim, ...], claim: Claim, *, is_patient: bool) -> tuple[Claim, ...]:
-    """Who asks again keeps the place; who does not want to wait has none."""
+    """The queue after ``claim`` has asked. A client that asks again keeps its place, unless it no longer wants to
+    wait.
+    """
     if not is_patient:
         return tuple(other for other in waiting if other.id != claim.id)
     if any(other.id == claim.id for other in waiting):
@@ -404,7 +425,7 @@ def _hash_token(token: int) -> int:
 
 
 def parts(items: list[tuple[str, Lock]], size: int) -> Iterator[list[tuple[str, Lock]]]:
-    """Locks with up to ``size`` claims together, but never less than one lock."""
+    """Divide locks into lists of up to ``size`` holders and waiters, with at least one lock in each."""
     part: list[tuple[str, Lock]] = []
     claims = 0
     for name, lock in items:

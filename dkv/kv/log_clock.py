@@ -1,9 +1,10 @@
-"""What time a leader writes into its entries: the state's clock, carried on by the leader's monotonic one.
+"""The time that a leader writes into its entries: the state's clock, advanced by the leader's monotonic clock.
 
-Wall clocks are set, and no two machines agree on theirs; what counts for a time to live, and for how long an answered
-id is remembered, is how much time has passed. So a leader goes on from where the state's clock stood when this node
-last applied a batch. Invariant: time that nobody could measure does not count. While no node runs, or its machine
-sleeps, the state's clock rests: a key may live longer than it was given, and never shorter.
+Wall clocks can be set, and no two machines agree. Times to live and the age of idempotency ids need only the time that
+has passed. So a leader continues from where the state's clock stood when this node last applied a batch.
+
+Invariant: time that no node could measure does not count. While no node runs, or its machine sleeps, the state's clock
+stands still. So a key may live longer than its time to live, but never shorter.
 """
 
 from __future__ import annotations
@@ -11,11 +12,16 @@ from __future__ import annotations
 from typing import Final
 
 MARK_STEP_MS: Final = 100
-"""Marks are multiples of this. Requests then repeat their heads, which a node keeps parsed (``dkv.api.heads``)."""
+"""Marks are multiples of this. Successive requests then have identical HTTP heads, whose parsed form a node caches
+(``dkv.api.heads``).
+"""
 
 
 class LogClock:
-    """One node's. ``state_ms``: the state's clock; ``now``: seconds of a monotonic one."""
+    """One node's estimate of the log's time.
+
+    In all methods ``state_ms`` is the state's clock, and ``now`` is monotonic time in seconds.
+    """
 
     __slots__ = ("_ahead_ms", "_index")
 
@@ -25,10 +31,10 @@ class LogClock:
         """How far the time of entries is ahead of the monotonic clock."""
 
     def follow(self, index: int, state_ms: int, now: float, *, leads: bool) -> None:
-        """Once a turn. ``index``: of the last batch that was applied.
+        """Synchronize with the state's clock, once a turn. ``index`` is that of the last applied batch.
 
-        A batch of another leader tells the time anew. One of our own does not: it was written a moment before it was
-        applied, and that moment would be lost with each entry.
+        Only another leader's batch sets the clock. A batch of our own was written a moment before it was applied, and
+        following it would lose that moment with each entry.
         """
         if index != self._index:
             self._index = index
@@ -36,19 +42,22 @@ class LogClock:
                 self._ahead_ms = state_ms - int(now * 1000)
 
     def time_ms(self, state_ms: int, now: float) -> int:
-        """For the next entry, if this node leads. Whose state has no time yet gives the wall clock's."""
+        """The time for the next entry, if this node leads.
+
+        If the state has no time yet, the caller passes the wall clock as ``state_ms``.
+        """
         now_ms = int(now * 1000)
-        # A former leader's last entries may be applied only after this one began, and tell a later time.
+        # A former leader's last entries may be applied after this leader began, and carry a later time.
         if self._ahead_ms is None or self._ahead_ms < state_ms - now_ms:
             self._ahead_ms = state_ms - now_ms
         return now_ms + self._ahead_ms
 
 
 class MarkClock:
-    """Gives out the marks that one node's replies carry (``idempotency``).
+    """Gives out the marks that one node's replies carry (see ``idempotency``).
 
-    A mark is the time of the log, but never behind a mark that this node's groups have recorded, and always above
-    their floors. So new calls pass although the clocks of groups differ, or a client has made a mark up.
+    A mark is the log's time, but never less than a mark that this node's groups have recorded, and always above their
+    floors. So new calls are accepted even if the groups' clocks differ, or a client has made up a mark.
     """
 
     __slots__ = ("_clock",)
@@ -57,7 +66,10 @@ class MarkClock:
         self._clock = LogClock()
 
     def mark(self, least: int, floor: int, now: float) -> int:
-        """Never less than the last one. ``least``: the log's time, or the newest recorded mark if that is greater."""
+        """Return a mark that is never less than the previous one.
+
+        ``least`` is the log's time, or the newest recorded mark if that is greater.
+        """
         above_floor = (floor // MARK_STEP_MS + 1) * MARK_STEP_MS
         time_ms = self._clock.time_ms(max(least, above_floor), now)
         return time_ms - time_ms % MARK_STEP_MS

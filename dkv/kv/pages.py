@@ -1,8 +1,8 @@
-"""A page of a scan: some keys in a row with their values, all as of one state.
+"""Reads one page of a scan: consecutive keys with their values, all from one state.
 
-A page ends after so many keys, so many bytes, or so many names looked at, so that none holds up the node longer than
-a large batch does. Keys that expired wait to be removed, and keys that went leave their names for a while: a page may
-end among them with few keys or none, and says where the next one begins.
+A page is limited in keys, in bytes and in the names that are examined, so that it holds up the node no longer than a
+large batch does. The order may contain expired keys and the names of removed keys (``key_order``). So a page may have
+few keys or none, and still say where the next page begins.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from dkv.kv.structs import Page, Query
 from dkv.slots import slot_of
 
 PAGE_KEYS_MAX: Final = 1000
-"""Some 2 ms with their answer, as long as a turn's largest entry."""
+"""Reading and answering this many keys takes some 2 ms, as long as a turn's largest entry."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""Of the values: as much as a single one may have. Whatever comes first is served, however large."""
+"""The limit for a page's values, equal to that of a single value. The first row is always served, however large."""
 
 PAGE_NAMES_MAX = 10_000
-"""Names looked at for one page, with a row or without: some 3 ms."""
+"""Names examined for one page, with a row or without: some 3 ms."""
 
 SLICE_NAMES = 256
 SLICE_NAMES_MIN: Final = 32
-"""A short page takes about as many names from the order as it needs, since each may have to be fetched from memory."""
+"""A short page takes only about as many names from the order as it needs, since each may be a cache miss."""
 
 
 _row = msgspec.msgpack.Decoder(Row).decode
@@ -41,7 +41,10 @@ _dates = msgspec.msgpack.Decoder(Dates).decode
 
 
 def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = None, visible: bytes = b"") -> Page:
-    """Of the state as it is, or as it was when ``hold`` began. ``visible``: see ``Shard``."""
+    """Read a page of the current state or, if ``hold`` is given, of the state when that view was opened.
+
+    ``visible`` says which slots may be shown: see ``Shard.visible``.
+    """
     if hold is not None:
         clock_ms, visible = hold.clock_ms, hold.visible
     found: list[tuple[str, Row]] = []
@@ -49,7 +52,7 @@ def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = N
     for looked, name in enumerate(_names(query, rows, hold)):
         if looked == PAGE_NAMES_MAX:
             return Page(found, last, clock_ms)
-        if name == last:  # it went and came back
+        if name == last:  # A duplicate: the key was removed and set again.
             continue
         if visible and not visible[slot_of(name)]:
             last = name
@@ -66,7 +69,11 @@ def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = N
 
 
 def _is_seen(key: str, row: Row, clock_ms: int, hold: ReadView | None) -> bool:
-    """A row that a deleted prefix hides is not in the order; but a hold may have seen it go, or come before it."""
+    """Whether the row belongs on the page: it has not expired, and no deleted prefix hides it.
+
+    Hidden rows are not in the current order, so only a view needs the second check. Its names include hidden keys,
+    since the view may be older than their deletion.
+    """
     if row.expires_ms and row.expires_ms <= clock_ms:
         return False
     return hold is None or not hold.hides(key, row.revision)

@@ -18,7 +18,7 @@ class Subject(Enum):
 
     KEY = auto()
     TRANSACTION = auto()
-    """The keys that the transaction in its value names."""
+    """The keys named by the transaction in the command's value."""
     PREFIX = auto()
     LOCK = auto()
     STEP = auto()
@@ -30,11 +30,11 @@ class Space(Enum):
     """How a node treats the command when its memory or its disk is full."""
 
     TAKES = auto()
-    """It may add to the state, so a full store refuses it, and so does a full disk."""
+    """The command may add to the state, so it is refused when memory or disk is full."""
     NEUTRAL = auto()
-    """A full store takes it, and a full disk does not."""
+    """The command is accepted when memory is full, and refused when the disk is."""
     FREES = auto()
-    """Both take it: it brings room back, or a lock's holder would lose the lock without it."""
+    """The command is always accepted: it frees room, or a lock's holder would lose the lock without it."""
 
 
 class Properties(NamedTuple):
@@ -42,12 +42,12 @@ class Properties(NamedTuple):
 
     subject: Subject
     level: int
-    """The least feature level at which it may be proposed (``features``)."""
+    """The lowest feature level at which the command may be proposed (``features``)."""
     space: Space
     revises_key: bool
-    """It gives the key in ``Command.key`` a new revision, so no other request of its entry may do so as well."""
+    """The command gives ``Command.key`` a new revision, so no other request of its entry may write that key."""
     is_urgent: bool
-    """It is proposed at once and not paced, since others may be waiting for its keys or its lock."""
+    """The command is proposed without a batch delay, since other requests may be waiting for its keys or its lock."""
 
 
 # fmt: off
@@ -78,7 +78,7 @@ def _ops(has: Callable[[Properties], bool]) -> frozenset[Op]:
 KEYED: Final = _ops(lambda row: row.subject is Subject.KEY)
 ON_LOCKS: Final = _ops(lambda row: row.subject is Subject.LOCK)
 UNROUTED: Final = _ops(lambda row: row.subject in (Subject.LOCK, Subject.STEP))
-"""No slot decides where these go."""
+"""The ops that are not routed by the slot of a key."""
 REVISING: Final = _ops(lambda row: row.revises_key)
 URGENT: Final = _ops(lambda row: row.is_urgent)
 GROWING: Final = _ops(lambda row: row.space is Space.TAKES)
@@ -86,4 +86,4 @@ FREEING: Final = _ops(lambda row: row.space is Space.FREES)
 LEVEL_OF_ALL: Final = max(row.level for row in PROPERTIES.values())
 """From this feature level on every op may be proposed."""
 LEVEL_OF_BATCHES: Final = max(PROPERTIES[op].level for op in KEYED)
-"""The same for the ops of a batch. Any other command is a request of its own."""
+"""The same for the ops that a batch may contain. Any other command is a request of its own."""

@@ -1,11 +1,10 @@
-"""A read view keeps the state of one moment readable while writes go on. A scan with ``snapshot`` reads all its pages
-through one.
+"""Read views, which keep the state of one moment readable while writes go on.
 
-Nothing is copied when a view begins. While it lasts, the first change of a key notes the record that the key had, or
-that it had none; a reader asks these notes first, and the tables for everything else. Several can be open at once, each
-with its own moment, and a checkpoint does not hear of them.
+A scan with ``snapshot`` reads all its pages through one view. Nothing is copied when a view is opened. While it is
+open, the first change of a key notes the key's old record, or that it had none. A reader looks in these notes first,
+and then in the tables. Several views can be open at once, each with its own moment. Checkpoints do not depend on them.
 
-Invariant: a view either shows exactly the state of its moment or says that it is lost; it never shows a part.
+Invariant: a view either shows exactly the state of its moment or says that it is lost. It never shows a part.
 """
 
 from __future__ import annotations
@@ -16,19 +15,25 @@ from dkv.kv.deletions import Deletion, find
 from dkv.kv.key_order import KeyOrder
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""Of the notes of one view. At 18,000 changes of 100 bytes a second it is reached after a quarter of a minute, in which
-two million keys are read."""
+"""The limit for one view's notes. At 18,000 changes of 100 bytes a second it is reached after a quarter of a minute, in
+which two million keys can be read.
+"""
 
 NOTE_BYTES = 120
-"""What a note takes beside its record, which the tables would have let go: a place in a dict, its key, its order."""
+"""What a note costs besides the record that it keeps alive: its place in a dict, its key, and its place in the
+order.
+"""
 
 RELEASE_STEP = 2000
 """Notes dropped in a turn: some 0.2 ms."""
 
 
 class ReadView:
-    """``clock_ms``: the state's clock at its moment, by which keys had expired or not; ``deletions``: those that hid
-    rows then; ``visible``: as ``Shard.visible`` was."""
+    """The old records of the keys that have changed since the view was opened.
+
+    ``clock_ms``, ``deletions`` and ``visible`` are the state's clock, the pending deletions and ``Shard.visible`` at
+    that moment. They decide which rows were expired or hidden then.
+    """
 
     __slots__ = ("_deletions", "_names", "_notes", "clock_ms", "is_lost", "size_bytes", "visible")
 
@@ -37,14 +42,16 @@ class ReadView:
         self.clock_ms = clock_ms
         self._deletions = deletions
         self.is_lost = False
-        """It has noted more than it may, or the state that it belongs to was replaced."""
+        """Whether the view is unusable: its notes exceeded the limit, or its state was replaced."""
         self.size_bytes = 0
         self._notes: dict[str, bytes | None] = {}
         self._names = KeyOrder()
-        """Of the keys that had a record: the tables' own order forgets those that go."""
+        """The changed keys that had a record. They are needed here because the tables' own order forgets removed
+        keys.
+        """
 
     def note(self, key: str, record: bytes | None) -> None:
-        """``key`` changes, and had this record; only its first change counts."""
+        """Note the record that ``key`` had before a change. Only the key's first change counts."""
         if key in self._notes or self.is_lost:
             return
         self._notes[key] = record
@@ -60,19 +67,19 @@ class ReadView:
         return [key for key in keys if key in self._notes]
 
     def record(self, key: str, present: bytes | None) -> bytes | None:
-        """What ``key`` had; ``present``: what the tables have for it."""
+        """The key's record at the view's moment, given the ``present`` one in the tables."""
         return self._notes.get(key, present)
 
     def hides(self, key: str, revision: int) -> bool:
-        """Whether the row was deleted with its prefix already."""
+        """Whether the row's prefix had already been deleted at the view's moment."""
         return find(self._deletions, key, revision) is not None
 
     def names(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
-        """As ``KeyOrder.slices``: keys that had a record and were changed since."""
+        """The keys that had a record and have changed since, in the manner of ``KeyOrder.slices``."""
         return self._names.slices(first, end, size)
 
     def release(self) -> Iterator[None]:
-        """Drop the notes, some a step: all at once would stall the loop."""
+        """Drop the notes in steps. Dropping all at once would stall the event loop."""
         self.is_lost = True
         notes = self._notes
         while notes:

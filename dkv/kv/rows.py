@@ -1,15 +1,17 @@
-"""Keys and their rows in many tables; what is written while a snapshot reads them is kept apart from them.
+"""The in-memory storage of keys and their rows, which a snapshot can read while writes go on.
 
-A row rests as its *record*: the hash that it adds to the digest, then its MessagePack bytes. So a write encodes and
-hashes once, the hash of what it replaces is at hand, a snapshot is written and loaded without looking into it, and only
-a reader decodes; and one object of bytes takes less than a row's two or three (with values of 100 bytes 170 for 240).
+A row is stored as a *record*: the hash that the row adds to the digest, followed by its MessagePack bytes. So a write
+encodes and hashes once, the hash of the replaced row is at hand, a snapshot is written and loaded without decoding, and
+only readers decode. One bytes object is also smaller than a row's two or three objects: 170 bytes instead of 240, for a
+value of 100 bytes.
 
-While a snapshot runs the tables stand still and changes go into one dict beside them, which is asked first; afterwards
-they are merged, a few with each entry. So a write under a snapshot costs no more than any other, and nobody waits. Many
-tables by the key's hash, because a single dict of a million rows would stand still while it grows; the few system keys
-apart, and copied for a snapshot. Dicts that hold nothing but text and bytes are invisible to the cyclic collector: a
-million rows cost it nothing. (Which hash picks the table may differ from process to process: tables are never seen
-outside.)
+While a snapshot runs, the tables are left unchanged. Changes go into an overlay dict, which lookups check first, and
+are merged into the tables afterwards, a few with each entry. So a write during a snapshot costs no more than any other,
+and never waits. The few system keys have a table of their own, which is copied for a snapshot.
+
+Keys are spread over many tables by their hash, because a single dict of a million rows would stall the node when it
+grows. That hash may differ from process to process, since the tables are never seen from outside. Dicts that hold only
+text and bytes are invisible to the cyclic garbage collector, so a million rows cost it nothing.
 """
 
 from __future__ import annotations
@@ -34,17 +36,19 @@ from dkv.kv.key_order import KeyOrder, end_of
 from dkv.kv.read_views import ReadView
 
 TABLES = 127
-"""With 1e6 rows 8,000 each: one that grows takes a quarter of a millisecond. With 4096 small ones a checkpoint of 1e6
-rows took a fifth longer to load, for want of room in the processor's caches. A prime: the remainder of the hash then
-tells nothing of its low bits, by which a table finds its rows (were it a power of two, all keys of a table would
-collide)."""
+"""With 1e6 rows each table has 8,000, and growing one takes a quarter of a millisecond. With 4096 small tables a
+checkpoint of 1e6 rows took a fifth longer to load, because of cache misses. The number is prime, so that the choice of
+the table says nothing about the hash's low bits, by which a dict finds its keys. With a power of two, all keys of a
+table would collide.
+"""
 
 UNCOUNTED_MAX: Final = 256
-"""Hashes that are summed together: enough to make it cheap, and still in the processor's cache."""
+"""How many hashes are added to the digest at once: enough to make it cheap, and few enough to stay in the cache."""
 
 MERGE_STEP = 256
-"""Changes merged with an entry, beside one for each of its commands: some 0.2 ms. A checkpoint comes after many
-thousand entries, or as many bytes of commands, so nearly always everything is merged before the next one begins."""
+"""Changes that an entry merges from the overlay, plus one for each of its commands: some 0.2 ms. Checkpoints are many
+thousand entries apart, or as many bytes of commands, so the overlay is nearly always empty before the next one.
+"""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -52,20 +56,24 @@ _decode: Final = msgspec.msgpack.Decoder(Row).decode
 _decode_dates = msgspec.msgpack.Decoder(Dates).decode
 
 Record = bytes
-"""``hash_row`` of a row, then its MessagePack: an array of value and revision; of when it expires, if it does; and of
-its creation, if that was earlier."""
+"""A row's ``hash_row``, followed by the row as a MessagePack array: value, revision, the time of expiry if there is
+one, and the revision of the key's creation if that was earlier.
+"""
 
-# How an array begins, at ``DIGEST_BYTES`` of a record, tells whether the row expires: one that is written with four
-# elements and does, has the longer header that MessagePack allows as well.
+# The array's header, at offset ``DIGEST_BYTES`` of a record, tells whether the row expires. An expiring row with four
+# elements is therefore written with the longer header that MessagePack also allows.
 _PLAIN: Final = 0x92
 _AGED: Final = 0x94
-"""Of rows that never expire: with two elements, and with four, the last of which is when its key was created."""
+"""The headers of rows that never expire. A *plain* row has two elements. An *aged* row has four, the last of which is
+the revision of the key's creation.
+"""
 _EXPIRES: Final = b"\xdc\x00\x04"
 _AGED_HEADER: Final = b"\x94"
 _ETERNAL: Final = (b"\x92", _AGED_HEADER)
 _AGE_BYTES: Final = 10
-"""How an aged row ends: with 0, for it never expires, and a revision of eight bytes and their type. So the next value
-of the key takes over these bytes as they are: to read them was a tenth of what a set in a batch costs."""
+"""The length of an aged row's end: a 0 for "never expires", and the creation as a type byte and eight bytes. The key's
+next row copies these bytes unchanged, because decoding them was a tenth of the cost of a set in a batch.
+"""
 
 _hash_of = itemgetter(slice(DIGEST_BYTES))
 _data_of = itemgetter(slice(DIGEST_BYTES, None))
@@ -74,12 +82,12 @@ Table = dict[str, Record]
 
 
 def hash_row(key: str, data: bytes) -> bytes:
-    """``data``: the row's MessagePack, which says where it ends, so that the key behind it is told apart."""
+    """Hash a row with its key. ``data`` is the row's MessagePack, which delimits itself, so no separator is needed."""
     return hash_row_bytes(data + key.encode())
 
 
 def rehashed(records: Table) -> tuple[Table, int]:
-    """Records with any other hash → with ours, and by how much the digest was greater with theirs."""
+    """Replace the hashes of records from an older format. Returns the new records, and the old sum less the new sum."""
     ours = {key: hash_row(key, _data_of(record)) + _data_of(record) for key, record in records.items()}
     return ours, _sum(records) - _sum(ours)
 
@@ -99,7 +107,7 @@ def _expires_ms(record: Record) -> int:
 
 
 def _encoded(value: Value | msgspec.Raw, revision: int, expires_ms: int, created: int) -> bytes:
-    """A row as MessagePack. ``created`` 0: by this very entry."""
+    """Encode a row as MessagePack. A ``created`` of 0 means that this entry created the key."""
     if not created:
         return _encode((value, revision, expires_ms) if expires_ms else (value, revision))
     data = _encode((value, revision, expires_ms))[1:] + b"\xcf" + created.to_bytes(8, "big")
@@ -107,7 +115,11 @@ def _encoded(value: Value | msgspec.Raw, revision: int, expires_ms: int, created
 
 
 class Rows:
-    """``digest``: sum of all rows' hashes. ``size_bytes``: of their encoded sizes. ``count``: of users' rows."""
+    """All rows of one state, with their order, expiries and history.
+
+    ``digest`` is the sum of the rows' hashes, ``size_bytes`` the sum of their encoded sizes, and ``count`` the number
+    of users' rows.
+    """
 
     __slots__ = (
         "_came",
@@ -133,28 +145,28 @@ class Rows:
         self._tables: list[Table] = [{} for _ in range(TABLES)]
         self._system: Table = {}
         self._system_rows: Mapping[str, Row] | None = None
-        """The same, decoded, until one of them changes."""
+        """A cache of the decoded system rows, until one of them changes."""
         self._changes: dict[str, Record | None] = {}
-        """Newer than the tables; None: removed."""
+        """The overlay: changes that are not in the tables yet. None means that the key was removed."""
         self._shared = False
         """Whether a running snapshot reads the tables."""
         self.count = 0
         self.expiries = Expiries()
         self.history = History()
         self.order = KeyOrder()
-        """Of users' keys that no deletion hides."""
+        """The users' keys that no deletion hides."""
         self.deletions: list[Deletion] = []
-        """Of prefixes, those that are not cleared yet, oldest first."""
+        """The deleted prefixes whose rows are not all removed yet, oldest first."""
         self.holds: list[ReadView] = []
-        """Those that are open: each is told what a key had before it changes."""
+        """The open read views. Each is given a key's old record when the key changes."""
         self.deferred_free = DeferredFree()
         self._digest = 0
         self._came: list[bytes] = []
         self._went: list[bytes] = []
-        """Hashes that the digest does not count yet."""
+        """The hashes of added and of replaced rows that are not in ``_digest`` yet."""
         self.size_bytes = 0
         self.keeps_created = False
-        """Whether rows tell when their key was created: from feature level 2 on."""
+        """Whether rows record when their key was created, which they do from feature level 2 on."""
 
     @property
     def digest(self) -> int:
@@ -166,7 +178,7 @@ class Rows:
         self._came, self._went = [], []
 
     def settle(self) -> None:
-        """After each entry."""
+        """Do the deferred work on digest and order. Called after each entry."""
         if len(self._came) >= UNCOUNTED_MAX:
             self._count_hashes()
         self.order.settle(self.all_of)
@@ -176,14 +188,14 @@ class Rows:
         return None if record is None else _decode(record[DIGEST_BYTES:])
 
     def all_of(self, keys: list[str]) -> list[str]:
-        """Those that have a row, which may have expired."""
+        """Return those of ``keys`` that have a row, expired or not."""
         if self._changes:
             return [key for key in keys if self._find(key) is not None]
-        tables = self._tables  # users' keys: dkv's own are in no order
+        tables = self._tables  # System keys are never asked for, since they are in no order.
         return [key for key in keys if key in tables[hash(key) % TABLES]]
 
     def record(self, key: str) -> Record | None:
-        """As it rests, expired or not."""
+        """The key's stored record, expired or not."""
         return self._find(key)
 
     def _find(self, key: str) -> Record | None:
@@ -193,9 +205,9 @@ class Rows:
         return (self._system if key < "\x01" else self._tables[hash(key) % TABLES]).get(key)
 
     def put(self, key: str, value: Value, revision: int, expires_ms: int, clock_ms: int) -> bool:
-        """Whether it replaces a row that had not expired at ``clock_ms``."""
-        # Nearly every set is of a key of a user that never expires, and was set before or is new. Everything else goes
-        # the long way, which would do for these as well; in a batch it would cost a third more.
+        """Set a key, and return whether that replaces a row that had not expired at ``clock_ms``."""
+        # The fast path, for a user's key without a time to live. That is nearly every set. ``_put`` handles all other
+        # cases, and would handle this one too, but in a batch it would cost a third more.
         if expires_ms or self._shared or self._changes or self.holds or key < "\x01":
             return self._put(key, value, revision, expires_ms, clock_ms)
         table = self._tables[hash(key) % TABLES]
@@ -206,7 +218,7 @@ class Rows:
                 data = _AGED_HEADER + data[1:] + old[len(old) - _AGE_BYTES :]
             elif self.keeps_created or old[DIGEST_BYTES] != _PLAIN:
                 return self._put(key, value, revision, expires_ms, clock_ms)
-        # hash_row is spelled out here: as a call it was a part of what an entry costs.
+        # hash_row is inlined, because the call was a measurable part of an entry's cost.
         name = key.encode()
         hashed = hash_row_bytes(data + name)
         table[key] = record = hashed + data
@@ -224,7 +236,7 @@ class Rows:
         return True
 
     def _put(self, key: str, value: Value, revision: int, expires_ms: int, clock_ms: int) -> bool:
-        """Any."""
+        """The general case of ``put``."""
         old = self._find(key)
         found, created = (False, 0) if old is None else self._give_way(key, old, clock_ms)
         data = _encoded(value, revision, expires_ms, created)
@@ -248,7 +260,7 @@ class Rows:
         return found
 
     def _note(self, key: str, record: Record | None) -> None:
-        """For the holds that are open: ``key`` had this."""
+        """Give the open read views the record that ``key`` had before this change."""
         if key < "\x01":
             return
         for hold in self.holds:
@@ -257,7 +269,9 @@ class Rows:
             self.holds = [hold for hold in self.holds if not hold.is_lost]
 
     def _put_aside(self, key: str, record: Record) -> None:
-        """For a key whose table is not all there is to it."""
+        """Store a record in the right place: the system table, the overlay during a snapshot, or else the key's
+        table.
+        """
         if key < "\x01":
             self._system[key], self._system_rows = record, None
         elif self._shared:
@@ -267,7 +281,7 @@ class Rows:
             self._tables[hash(key) % TABLES][key] = record
 
     def _give_way(self, key: str, old: Record, clock_ms: int) -> tuple[bool, int]:
-        """A row is replaced → whether it had not expired; and when its key was created, if the next row tells it."""
+        """Prepare to replace a row. Returns whether the row had not expired, and the ``created`` of the next row."""
         dates = _decode_dates(old[DIGEST_BYTES:])
         if dates.expires_ms:
             self.expiries.discard(key, dates.expires_ms)
@@ -277,7 +291,7 @@ class Rows:
         return True, (dates.created or dates.revision) if self.keeps_created else 0
 
     def renew(self, key: str, expires_ms: int) -> None:
-        """A key that has a row lives until then; its value and revision stay."""
+        """Give an existing row a new time of expiry. Its value and revision stay."""
         old = self._find(key)
         assert old is not None, f"{key!r} is to live longer, and has no row"
         dates = _decode_dates(old[DIGEST_BYTES:])
@@ -293,18 +307,18 @@ class Rows:
         self.expiries.add(key, expires_ms)
 
     def remove(self, key: str) -> None:
-        """A key that has a row."""
+        """Delete a key, which must have a row."""
         self._unlist(key, self._clear(key))
         self.history.note(key, DELETED)
 
     def sweep(self, clock_ms: int, count_max: int) -> None:
-        """Remove up to ``count_max`` rows that expired."""
+        """Remove up to ``count_max`` expired rows."""
         keys = self.expiries.take(clock_ms, count_max)
         if keys:
             self.expire(keys)
 
     def expire(self, keys: list[str]) -> None:
-        """Remove rows that were taken from the calendar."""
+        """Remove expired rows whose keys were already taken from ``expiries``."""
         self.history.expire([key for key in keys if self._unlist(key, self._sweep_away(key))])
 
     def _sweep_away(self, key: str) -> Record:
@@ -313,23 +327,24 @@ class Rows:
         return record
 
     def _clear(self, key: str) -> Record:
+        """Remove a row and its expiry, and return its record. The order and the history are left to the caller."""
         record = self._delete(key)
         if (expires_ms := _expires_ms(record)) != 0:
             self.expiries.discard(key, expires_ms)
         return record
 
     def _unlist(self, key: str, record: Record) -> bool:
-        """``key`` had this record, and has none any more. Whether readers saw it until then."""
+        """Take a key whose row was removed out of its order, and return whether the key was visible to readers."""
         if key < "\x01":
             return False
         deletion = self._hidden_by(key, record) if self.deletions else None
         (self.order if deletion is None else deletion.order).lost.append(key)
         return deletion is None
 
-    # Rows on their way between groups. To watchers they do not change.
+    # Rows that move between groups. Watchers see no change.
 
     def adopt(self, key: str, row: Row) -> None:
-        """Keep a user's row as another group had it."""
+        """Store a user's row that arrives from another group, with its revisions."""
         if self._find(key) is None:
             self.order.fresh.append(key)
             self._note(key, None)
@@ -350,7 +365,7 @@ class Rows:
             self._unlist(key, self._clear(key))
 
     def reprieve(self, key: str, expires_ms: int) -> None:
-        """A row that was taken from the calendar lives until then after all."""
+        """Postpone the expiry of a row whose key was already taken from ``expiries``."""
         record = self._find(key)
         assert record is not None, f"the calendar of expiries named {key!r}, which has no row"
         self.expiries.add(key, _expires_ms(record))
@@ -359,8 +374,11 @@ class Rows:
     # Deleted prefixes
 
     def delete_prefix(self, prefix: str, index: int, clock_ms: int, count_max: int) -> int:
-        """Hide all keys that begin so → how many of them had not expired. ``index``: of the entry. Up to ``count_max``
-        rows are removed at once."""
+        """Delete all keys with this prefix, and return how many of them had not expired.
+
+        ``index`` is that of the entry. With up to ``count_max`` keys the rows are removed at once, and otherwise only
+        hidden.
+        """
         due = [key for key in self.expiries.due(clock_ms, EXPIRED_KEYS_MAX) if key.startswith(prefix)]
         expired = sum(self._is_expired(key, clock_ms) for key in due)
         deletion = Deletion(prefix, index, self.order.cut(prefix, end_of(prefix), self.all_of))
@@ -375,7 +393,7 @@ class Rows:
         return count - expired
 
     def clear(self, count_max: int) -> None:
-        """Remove up to so many rows that deletions hide: of the oldest one first, in the order of their keys."""
+        """Remove up to ``count_max`` hidden rows: the oldest deletion first, and in key order."""
         while self.deletions and count_max:
             deletion = self.deletions[0]
             for key in deletion.order.take(count_max, partial(self._all_hidden_by, deletion)):
@@ -385,7 +403,7 @@ class Rows:
                 self.deletions.pop(0)
 
     def uncover(self, key: str) -> None:
-        """Before ``key`` is written: a row that is hidden makes room, as if it had gone with its prefix."""
+        """Remove the key's row if a deleted prefix hides it. Called before the key is written."""
         record = self._find(key)
         if record is not None and self._hidden_by(key, record) is not None:
             self._unlist(key, self._clear(key))
@@ -398,7 +416,7 @@ class Rows:
         return [key for key, record in records if record is not None and self._hidden_by(key, record) is deletion]
 
     def _is_expired(self, key: str, clock_ms: int) -> bool:
-        """Whether it is one that readers would see if it had not."""
+        """Whether the key has a row that has expired and is not hidden."""
         record = self._find(key)
         return record is not None and _expires_ms(record) <= clock_ms and self._hidden_by(key, record) is None
 
@@ -422,11 +440,11 @@ class Rows:
         return record
 
     def restore(self, records: Table) -> None:
-        """Many at once, none of them present yet (a key that comes twice shows in the digest).
+        """Add records from a checkpoint. None of the keys may be present yet; a duplicate shows in the digest.
 
-        They are believed to be what their hashes say: ``share`` saw to it, and what carries them (a checkpoint) vouches
-        for each bit; to hash them again would make a start half as long again. Raises ``commands.UNREADABLE`` for one
-        that expires and is no record.
+        The records' hashes are trusted: ``share`` checked them, and the checkpoint has checksums of its own. Hashing
+        them again would make a start take half as long again. Raises ``commands.UNREADABLE`` for a malformed record of
+        an expiring row.
         """
         tables, fresh = self._tables, self.order.fresh
         before = len(fresh)
@@ -446,7 +464,10 @@ class Rows:
         self.size_bytes += sum(map(len, records.values())) - DIGEST_BYTES * len(records) + utf8_bytes("".join(records))
 
     def _sort_out(self, records: Table, first: int) -> None:
-        """Keys that are hidden go where they belong: of the fresh ones, those from ``first`` on are new."""
+        """Move newly restored keys that are hidden into the order of their deletion.
+
+        The new keys are ``order.fresh[first:]``.
+        """
         new = self.order.fresh[first:]
         del self.order.fresh[first:]
         for key in new:
@@ -462,7 +483,7 @@ class Rows:
         return self._system_rows
 
     def records(self) -> Iterator[tuple[str, Record]]:
-        """All of them, while nobody writes."""
+        """Yield all keys with their records. The rows must not change meanwhile."""
         for table in (self._system, *self._tables):
             for key, record in table.items():
                 if key not in self._changes:
@@ -472,29 +493,30 @@ class Rows:
                 yield key, changed
 
     def current(self, key: str) -> Record | None:
-        """The record of a key; while ``share`` goes on, the one that it tells of."""
+        """The key's record in the tables, ignoring the overlay. During a snapshot this is the snapshot's record."""
         return self._tables[hash(key) % TABLES].get(key)
 
     def share(self, step: int) -> Iterator[Table]:
-        """All records as of this call, up to ``step`` at a time, while writes go on. ``unshare`` is owed at its end.
+        """Begin a snapshot: return all records as of this call, up to ``step`` at a time, while writes go on.
 
-        Raises ``AssertionError`` for a row that is not what its hash says: nobody looks again when they are loaded.
+        The caller must call ``unshare`` at the end. Raises ``AssertionError`` for a row that does not match its hash,
+        since the hashes are not checked again when a checkpoint is loaded.
         """
         self.merge(len(self._changes))
         self._shared = True
         return _checked(_one_by_one([self._system.copy(), *self._tables]), step)
 
     def unshare(self) -> None:
-        """Nobody reads what ``share`` returned any more."""
+        """End the snapshot that ``share`` began."""
         self._shared = False
 
     @property
     def is_merged(self) -> bool:
-        """Whether the tables are all there is."""
+        """Whether the overlay is empty."""
         return not self._changes
 
     def merge(self, count_max: int) -> None:
-        """Take up to so many changes into the tables, unless a snapshot reads them."""
+        """Move up to ``count_max`` changes from the overlay into the tables, unless a snapshot is reading them."""
         if self._shared or not self._changes:
             return
         for _ in range(min(count_max, len(self._changes))):
@@ -505,10 +527,10 @@ class Rows:
             else:
                 table[key] = record
         if not self._changes:
-            self._changes = {}  # a dict that was emptied keeps the room of its largest size
+            self._changes = {}  # An emptied dict keeps the memory of its largest size.
 
     def retire(self, step: int) -> Iterator[None]:
-        """Drop everything, ``step`` rows at a time; tables that a snapshot reads are left to it."""
+        """Drop everything, ``step`` rows at a time. Tables that a snapshot is reading are left to the snapshot."""
         tables: list[Table | dict[str, Record | None]] = [self._system, self._changes]
         if not self._shared:
             tables += self._tables
@@ -530,13 +552,14 @@ class Rows:
 
 
 def _one_by_one(tables: list[Table]) -> Iterator[ItemsView[str, Record]]:
-    # Nobody else may hold the tables any more (``retire``): each is dropped when it was read, not all at the end.
+    # After ``retire`` this may be the last reference to the tables. So each is dropped once it is read, not all at the
+    # end.
     while tables:
         yield tables.pop().items()
 
 
 def _checked(tables: Iterator[ItemsView[str, Record]], step: int) -> Iterator[Table]:
-    # No line of Python for each row: a checkpoint looks at all of them, and the node does nothing else meanwhile.
+    # No Python code runs for each row: a checkpoint checks all rows, and the node does nothing else meanwhile.
     pairs = chain.from_iterable(tables)
     while part := dict(islice(pairs, step)):
         records = part.values()

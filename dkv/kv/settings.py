@@ -1,4 +1,4 @@
-"""Settings that are the cluster's and not a node's: system rows, so that every node goes by the same."""
+"""Settings of the whole cluster. They are system rows, so that all nodes use the same values."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ VALUE_BYTES_MAX_KEY: Final = SYSTEM_PREFIX + "value-bytes-max"
 
 
 def value_bytes_max(system: Mapping[str, Row]) -> int:
-    """The largest value that may be set, by the system rows. It only grows: what is stored must be settable again."""
+    """Read the limit for a value's size from the system rows. It only grows, so that every stored value can be set
+    again.
+    """
     row = system.get(VALUE_BYTES_MAX_KEY)
     return VALUE_BYTES_MAX if row is None else int(row.value)

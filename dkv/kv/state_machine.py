@@ -1,12 +1,11 @@
-"""The replicated state machine: keys, answered ids and a clock, changed by nothing but log entries.
+"""The replicated state machine: keys, locks, answered idempotency ids and a clock, changed only by log entries.
 
-Invariant: the same entries give the same results and the same ``digest`` on every node, by whatever path a node
-came there (all entries applied, or a snapshot loaded and the rest applied). It implements
-``dkv.raft.contracts.StateMachine``.
+It implements ``dkv.raft.contracts.StateMachine``. Invariant: the same entries give the same results and the same
+``digest`` on every node, whether the node applied all entries, or loaded a snapshot and applied the rest.
 
-Time is the greatest ``time_ms`` of any entry. A key is gone for every command and read from the instant at
-which that clock reaches its ``expires_ms``; its row is removed a little later, at the beginning of a
-following entry, up to ``SWEEP_ROWS_MAX`` of them each, in an order that the state alone decides.
+The state's clock is the greatest ``time_ms`` of any entry. A key is invisible to every command and read as soon as that
+clock reaches its ``expires_ms``. Its row is *swept* a little later: each entry begins by removing up to
+``SWEEP_ROWS_MAX`` expired rows, in an order that the state alone decides.
 """
 
 from __future__ import annotations
@@ -58,21 +57,22 @@ from dkv.kv.structs import Answer, Page, Query
 from dkv.slots import SLOTS, slot_of
 
 SWEEP_ROWS_MAX = 1000
-"""Two to three milliseconds."""
+"""Sweeping this many rows takes two to three milliseconds."""
 
 PREPARE_STEP = 2000
 """Changes merged in a turn when a checkpoint is due: some two milliseconds."""
 
 RETIRE_STEP: Final = 2000
-"""Rows or ids; well below a millisecond."""
+"""Rows or ids dropped in one step, in well under a millisecond."""
 
 MARK_ENTRIES: Final = 256
 MARKS_KEPT: Final = 16
-"""Busy replicas are never at the same entry, so they compare their digests at these. They have one in common as long
-as they are some seconds apart at most."""
+"""A replica keeps its digest at every 256th entry, for the last 16 of them. Busy replicas are never at the same entry,
+so they compare these digests. They have one in common as long as they are at most some seconds apart.
+"""
 
 _fields: Final[Callable[[Command], tuple[object, str, Value, int, int, Any]]] = astuple
-"""Compiled code asks for each field of a Struct by its name, which costs as much as this does for all."""
+"""Gets all fields of a command. In compiled code that costs as much as getting one field of a Struct by name."""
 _SLOT_BYTES: Final = [bytes((slot,)) for slot in range(SLOTS)]
 _SET: Final = Op.SET
 _GET: Final = Op.GET
@@ -86,7 +86,10 @@ _ID_REUSED: Final = Code.ID_REUSED
 
 @mypyc_attr(allow_interpreted_subclasses=True)  # Fault points and the simulator wrap ``apply``.
 class KeyValue:
-    """Not for threads: ``apply``, reads and the steps of a snapshot belong to one loop."""
+    """The state of one Raft group.
+
+    It is not thread-safe: ``apply``, reads and the steps of a snapshot all run on one event loop.
+    """
 
     __slots__ = (
         "_answered",
@@ -105,13 +108,13 @@ class KeyValue:
     )
 
     cleared_rows_max: ClassVar[int] = CLEARED_ROWS_MAX
-    """Of deleted prefixes, with an entry. Every node of a cluster has the same."""
+    """How many rows of deleted prefixes an entry removes. It must be the same on all nodes of a cluster."""
 
     def __init__(self) -> None:
         self.applied_index = 0
         """The last entry that ``apply`` saw, 0 for none."""
         self.revision = 0
-        """What that entry gave to the keys that it wrote: its index, or more once slots have arrived here."""
+        """The revision of that entry's writes: its index, plus an offset once slots have arrived here."""
         self.shard: Shard | None = None
         """None as long as the cluster is not sharded, or this group is new."""
         self.clock_ms = 0
@@ -120,22 +123,22 @@ class KeyValue:
         self.locks = Locks()
         """Changed by ``apply`` alone."""
         self.marks: dict[int, str] = {}
-        """Index → ``digest`` as of that entry, for the latest multiples of ``MARK_ENTRIES``. No checkpoint has them."""
+        """Index → ``digest`` at that entry, for the latest multiples of ``MARK_ENTRIES``. Not saved in checkpoints."""
         self._freezing = False
         self._set_results = (Result(_OK, 0, False), Result(_OK, 0, True))
-        """What every set of the entry that is being applied answers, by whether its key had a value."""
+        """The result of every set of the current entry, indexed by whether its key had a value."""
         self._system: Mapping[str, Row] = {}
         self.feature_level = features.FIRST
-        """See ``features``. What an entry allows begins with the next one."""
+        """See ``features``. A new level takes effect with the entry after the one that wrote it."""
         self.value_bytes_max = VALUE_BYTES_MAX
         """See ``settings``."""
 
     # Writing
 
     def apply(self, index: int, payload: bytes) -> list[Result]:
-        """The entry at ``index``, a batch → a result for each of its commands.
+        """Apply the batch of the entry at ``index``, and return a result for each of its commands.
 
-        Raises ``FatalError`` for a payload that is no batch: it was one when it was proposed.
+        Raises ``FatalError`` if the payload is no batch. It was one when it was proposed, so the log is damaged.
         """
         assert index > self.applied_index, f"entry {index} comes after {self.applied_index} was applied"
         try:
@@ -186,12 +189,15 @@ class KeyValue:
                 results.append(self._execute_once(command))
             elif cas != ANY_REVISION or ttl_ms or rows.deletions:
                 results.append(self._set(command))
-            else:  # Most commands come here, and the call of ``_set`` would be a tenth of their cost.
+            else:  # Most commands come here, and calling ``_set`` would add a tenth to their cost.
                 results.append(replaced if rows.put(key, value, revision, 0, clock_ms) else created)
         return results
 
     def _run_admitted(self, batch: Batch, shard: Shard) -> list[Result]:
-        """Each request runs or is refused as a whole. A leader that did not know of the shard yet made them one."""
+        """Run or refuse each request of the batch as a whole.
+
+        A batch without ``lengths`` is from a leader that did not know of the sharding yet, and counts as one request.
+        """
         commands = batch.commands
         if shard.admits_all(commands):
             return self._run(commands)
@@ -202,6 +208,7 @@ class KeyValue:
         return results
 
     def _follow_system(self) -> None:
+        """Update the feature level and the settings from the system rows."""
         self._system = self._rows.system
         self.feature_level = max(features.level_in(self._system), 0 if self.shard is None else features.SHARDED)
         self._rows.keeps_created = self.feature_level >= features.TRANSACTIONS
@@ -211,7 +218,7 @@ class KeyValue:
         self.value_bytes_max = settings.value_bytes_max(self._system) if is_home else VALUE_BYTES_MOST
 
     def execute(self, command: Command) -> Result:
-        """One command of the entry that is being applied."""
+        """Execute one command of the entry that is being applied."""
         if command.op is _GET:
             return self._get(command)
         if command.op is _CLOCK:
@@ -219,6 +226,7 @@ class KeyValue:
         return self._execute_once(command) if command.id else self._change(command)
 
     def _execute_once(self, command: Command) -> Result:
+        """Execute a command that has an idempotency id, unless the id was answered before."""
         op, key, value, cas, ttl_ms, sent_id = _fields(command)
         mark: int = NO_MARK
         if isinstance(sent_id, MarkedId):
@@ -226,13 +234,13 @@ class KeyValue:
             self._answered.note_mark(mark)
         command_id: Id = sent_id
         what = fingerprint_of(op, key, value, cas, ttl_ms)
-        if self.shard is not None:  # As ``votes.slotted_fingerprint`` has it.
+        if self.shard is not None:  # The same as ``votes.slotted_fingerprint``.
             what += _SLOT_BYTES[slot_of(key) if op is _SET else anchor_slot(command)]
         answer = self._answered.recall(command_id, what)
         if answer is None and self._answered.has_expired(mark):
             return self._answered.refusal(self.clock_ms)
         if answer is None and op is _SET and cas == ANY_REVISION and not ttl_ms and not self._rows.deletions:
-            # Every plain set of dkv's clients comes here, and the long way would double what its id costs.
+            # Every plain set of dkv's clients comes here, and the general path would double the cost of its id.
             created, replaced = self._set_results
             result = replaced if self._rows.put(key, value, self.revision, 0, self.clock_ms) else created
             self._answered.record(Answer(command_id, what, result))
@@ -287,7 +295,7 @@ class KeyValue:
         if branch is None:
             assert failed is not None, "the branch of a transaction that holds is never missing"
             return transactions.failure(failed, self.get(transaction.compares[failed].key))
-        self._rows.merge(len(branch))  # The entry's own merging has counted these as one.
+        self._rows.merge(len(branch))  # ``apply`` merged only one change for the whole transaction.
         return Result(_OK, self.revision, failed is None, [self.execute(each) for each in branch])
 
     def _set(self, command: Command) -> Result:
@@ -311,7 +319,7 @@ class KeyValue:
             return Result(_CAS_MISMATCH, row.revision, True)
         self._rows.renew(command.key, self.clock_ms + command.ttl_ms)
         if self.shard is not None:
-            self.shard.migration.note((command.key,))  # A renewal is in no history.
+            self.shard.migration.note((command.key,))  # The journal is filled from the history, which has no renewals.
         return Result(_OK, row.revision, True)
 
     def _delete(self, command: Command) -> Result:
@@ -333,7 +341,7 @@ class KeyValue:
     # Reading
 
     def get(self, key: str) -> Row | None:
-        """None: no such key, or expired, or deleted with its prefix."""
+        """The key's row, or None if the key is absent, expired, or deleted with its prefix."""
         row = self._rows.get(key)
         if row is None or (row.expires_ms and row.expires_ms <= self.clock_ms):
             return None
@@ -342,54 +350,56 @@ class KeyValue:
         return row
 
     def has_answered(self, command: Command) -> bool:
-        """Whether the command, which has an idempotency id, would not be executed: it would be told how its first
-        attempt ended, or that its mark has expired."""
+        """Whether this command with an idempotency id would be answered without being executed.
+
+        That is so if its first attempt is remembered, or if its mark has expired.
+        """
         id = command.id
         if isinstance(id, MarkedId) and self._answered.has_expired(id.mark):
             return True
         return self._answered.recall(unmarked(id), fingerprint(command)) is not None
 
     def page(self, query: Query, hold: ReadView | None = None) -> Page:
-        """Keys in order, of the state as it is, or as it was when ``hold`` began, which must not be lost."""
+        """Read a page of the current state or, if ``hold`` is given, of that view. The view must not be lost."""
         return read_page(query, self._rows, self.clock_ms, hold, b"" if self.shard is None else self.shard.visible)
 
     def hold(self) -> ReadView:
-        """Keep the state as of this call for readers, until ``let_go``; see ``holds``."""
+        """Open a read view of the current state (``read_views``). The caller must close it with ``let_go``."""
         hold = ReadView(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
         self._rows.holds.append(hold)
         return hold
 
     def let_go(self, hold: ReadView) -> Iterator[None]:
-        """Nobody reads it any more; its notes are dropped in steps."""
+        """Close a read view. The returned iterator drops the view's notes in steps."""
         if hold in self._rows.holds:
             self._rows.holds.remove(hold)
         return hold.release()
 
     @property
     def count(self) -> int:
-        """Keys of users, with those that expired and were not removed yet."""
+        """The number of users' keys, including expired keys that are not swept yet."""
         return self._rows.count - sum([len(deletion.order) for deletion in self._rows.deletions])
 
     @property
     def ids_count(self) -> int:
-        """Answered ids that are remembered."""
+        """The number of idempotency ids that are remembered."""
         return len(self._answered)
 
     @property
     def ids(self) -> IdempotencyTable:
-        """For reading only."""
+        """The idempotency table. Callers must not change it."""
         return self._answered
 
     @property
     def size_bytes(self) -> int:
-        """Of all keys and rows, encoded: what a checkpoint takes, but for the answered ids. Memory is about
-        twice it.
+        """The encoded size of all keys and rows: a checkpoint's size without the ids. Memory use is about twice
+        this.
         """
         return self._rows.size_bytes
 
     @property
     def system(self) -> Mapping[str, Row]:
-        """dkv's own keys (``SYSTEM_PREFIX``), as of now."""
+        """dkv's own keys (``SYSTEM_PREFIX``) with their current rows."""
         return self._rows.system
 
     @property
@@ -398,10 +408,10 @@ class KeyValue:
         return self._rows.history
 
     def next_expiry_ms(self) -> int | None:
-        """When rows or locks will be due for an entry that removes them (a CLOCK if nothing else comes); None: nothing
-        expires.
+        """When an entry is next needed to remove expired rows or locks, or None if nothing expires.
 
-        Up to 64 ms after the first one's end; in the past where one entry did not remove all.
+        If no write comes by then, the leader proposes a ``CLOCK``. The time is up to 64 ms after the first expiry. It
+        is in the past if the last entry did not remove everything that was due.
         """
         if self._rows.deletions:
             return 0
@@ -409,7 +419,7 @@ class KeyValue:
         return row_ms if lock_ms is None or (row_ms is not None and row_ms < lock_ms) else lock_ms
 
     def digest(self) -> str:
-        """32 hexadecimal digits of rows, answered ids, locks and clock: equal at equal index, on every node."""
+        """The state's digest as 32 hexadecimal digits. It is equal on all nodes at the same index."""
         return digest_hex(self._hash())
 
     def _hash(self) -> int:
@@ -421,30 +431,32 @@ class KeyValue:
         return pending + (0 if self.shard is None else self.shard.digest())
 
     def recompute_digest(self) -> str:
-        """The same from the parts themselves, slowly."""
+        """Compute ``digest`` from scratch, which is slow."""
         rows = sum(number(hash_row(key, record[DIGEST_BYTES:])) for key, record in self._rows.records())
         groups = sum(hash_part(group) for group in self._answered.groups())
         others = self.locks.recompute_digest() + self._hash_pending()
         return digest_hex(rows + groups + others + _hash_clock(self.clock_ms))
 
     def tidy(self) -> bool:
-        """After each turn: give back some memory of what was removed; whether all of it is."""
+        """Free some memory of removed rows, and return whether all of it is freed. Called after each turn."""
         return self._rows.deferred_free.drop()
 
     # Snapshots
 
     def prepare(self) -> bool:
-        """Merge some of what was written under the last snapshot; whether nothing of it is left.
+        """Merge some of the writes made during the last snapshot, and return whether all are merged.
 
-        ``freeze`` would merge all of it at once: 0.7 s after 400,000 sets under a busy node's checkpoint.
+        Otherwise ``freeze`` would merge them at once, which took 0.7 s after 400,000 sets during a busy node's
+        checkpoint.
         """
         self._rows.merge(PREPARE_STEP)
         return self._rows.is_merged
 
     def freeze(self) -> Iterator[bytes]:
-        """The state as of this call, as blocks; ``apply`` may go on between two of them.
+        """Return the state as of this call, as blocks. ``apply`` may be called between two blocks.
 
-        One at a time: it ends when it is exhausted, closed or dropped. A block has at most ~128 KiB, or one row.
+        Only one such iterator may be open. It ends when it is exhausted, closed or dropped. A block has at most about
+        128 KiB, or one row.
         """
         assert not self._freezing, "the state is being frozen already: exhaust or close that iterator first"
         rows = self._rows
@@ -473,7 +485,7 @@ class KeyValue:
 
     @classmethod
     def load(cls, data: Iterator[bytes]) -> KeyValue:
-        """Blocks of ``freeze``, also of older formats → the state that was frozen, verified. Raises ``BadBlocks``."""
+        """Rebuild and verify a state from the blocks of ``freeze``, also of older formats. Raises ``BadBlocks``."""
         machine = cls()
         meta = blocks.decode(next(data, b""))
         if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
@@ -523,7 +535,7 @@ class KeyValue:
             raise BadBlocks(f"A row cannot be read: {error}.") from None
 
     def _restore_deletions(self, block: blocks.DeletionsBlock) -> None:
-        """Before all rows: they say which of them are hidden."""
+        """Restore the pending deletions. They must come before all rows, since they decide which rows are hidden."""
         if self._rows.count:
             raise BadBlocks("Deleted prefixes come behind rows.")
         self._rows.deletions = [Deletion(prefix, index, KeyOrder()) for prefix, index in block.deletions]
@@ -535,13 +547,15 @@ class KeyValue:
             raise BadBlocks(f"A group of answered ids cannot be read: {error}.") from None
 
     def _verify(self, end: blocks.End, greater: int) -> None:
-        """``greater``: by how much the digest was, for its rows' hashes were others."""
+        """Check the loaded state against its last block. ``greater`` corrects the digest for rows that were
+        rehashed.
+        """
         loaded = blocks.End(self._rows.count, len(self.system), len(self._answered), digest_hex(self._hash() + greater))
         if loaded != end:
             raise BadBlocks(f"The blocks hold {loaded}; their end says {end}.")
 
     def retire(self) -> Iterator[None]:
-        """Take the state apart, a little a step: to drop a large one at once would stall the loop."""
+        """Free the state in small steps. Dropping a large state at once would stall the event loop."""
         yield from self._rows.retire(RETIRE_STEP)
         yield from self._answered.retire(RETIRE_STEP)
         yield from self.locks.retire(RETIRE_STEP)

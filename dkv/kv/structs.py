@@ -1,5 +1,6 @@
-"""The structs of the state machine that nodes decode: pages, answers to idempotency ids, parts of a history. A
-compiled module cannot hold such structs, so they stand here.
+"""The state machine's structs that nodes decode: pages, answers to idempotency ids, and parts of a history.
+
+They have a module of their own because a compiled module cannot define such structs.
 """
 
 from __future__ import annotations
@@ -10,12 +11,16 @@ from dkv.kv.commands import Id, Result, Row
 
 BLOCK_BYTES = 128 * 1024
 BLOCK_ITEMS = 500
-"""Of a checkpoint's blocks. Rows of 100 bytes then make blocks of 75 kB, in 0.3 ms. A request needs two or three passes
-of the loop, and waits for as many blocks while a checkpoint is written."""
+"""The limits of a checkpoint's block. Rows of 100 bytes then make blocks of 75 kB, in 0.3 ms. A request needs two or
+three passes of the event loop, so it waits for that many blocks while a checkpoint is written.
+"""
 
 
 class Query(msgspec.Struct, frozen=True, gc=False):
-    """Keys that begin with ``prefix``, behind ``after``, up to ``limit`` of them. ``keys_only``: values are ""."""
+    """A request for one page: up to ``limit`` keys with this prefix, after the key ``after``.
+
+    With ``keys_only`` all values are "".
+    """
 
     prefix: str
     after: str
@@ -24,8 +29,11 @@ class Query(msgspec.Struct, frozen=True, gc=False):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """``rows`` in order. ``last``: the next page begins behind this key; None: nothing is there. ``clock_ms``: by which
-    the rows had not expired."""
+    """One page of a scan, with its ``rows`` in key order.
+
+    The next page begins after the key ``last``, which is None on the last page. ``clock_ms`` is the state's clock by
+    which expiry was judged.
+    """
 
     rows: list[tuple[str, Row]]
     last: str | None
@@ -33,7 +41,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a command with this id did (``idempotency.fingerprint``) and how it ended."""
+    """The remembered answer to an idempotency id, with its command's fingerprint (``idempotency.fingerprint``)."""
 
     id: Id
     fingerprint: bytes
@@ -41,8 +49,11 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The answers to numbered ids of one ``block`` (``id_runs``). The three byte strings have an item for each id: its
-    place in the block, its fingerprint, and which of the ``results`` it got."""
+    """The packed answers to numbered ids of one ``block`` (see ``id_runs``).
+
+    The three byte strings have an item for each id: its place in the block, its fingerprint, and the position of its
+    result in ``results``.
+    """
 
     block: Id
     places: bytes
@@ -52,8 +63,10 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Ids of the entry at ``index``, first used when the state's clock stood at ``time_ms``: single ``answers``, or a
-    ``run``. None of them came with a greater mark than ``mark``."""
+    """Idempotency ids of the entry at ``index``, stored and forgotten together: either single ``answers`` or a ``run``.
+
+    ``time_ms`` is the state's clock at that entry. None of the ids came with a greater mark than ``mark``.
+    """
 
     index: int
     time_ms: int
@@ -63,6 +76,8 @@ class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AnswerId(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An ``Answer`` of which only the id is decoded."""
+
     id: Id
 
 
@@ -77,16 +92,18 @@ class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9, forbid_unknown_fields=True):
-    """What a table of ids knows of the ids that it no longer has; in a checkpoint only once there has been a marked
-    one. ``floor``: the greatest of their marks. ``inherited_ms``: up to when, on the state's clock, the groups from
-    which ids came here had forgotten some."""
+    """What an idempotency table knows about the ids that it has forgotten. Saved once a marked id has been forgotten.
+
+    ``floor`` is the greatest of their marks. ``inherited_ms``, on the state's clock, is the time up to which ids were
+    forgotten by the groups from which slots came here.
+    """
 
     floor: int = 0
     inherited_ms: int = 0
 
 
 class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The entries behind ``after`` up to ``until``, laid out as in a ``dkv.kv.history.Segment``."""
+    """A piece of a history: the entries after ``after`` up to ``until``, laid out as in a ``history.Segment``."""
 
     after: int
     until: int
@@ -97,9 +114,11 @@ class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5, forbid_unknown_fields=True):
-    """Whole entries of the history (``history``), from format 4 on; no part of the state that ``End`` tells of.
-    ``oldest``: behind which entry the first block begins; ``ends``: where the changes of each entry end. A record is
-    None where it is the very one of the rows: most are."""
+    """A checkpoint block with whole entries of the history, from format 4 on. ``End`` does not cover these blocks.
+
+    The saved history begins after the entry ``oldest``. ``ends`` has the offset at which each entry's changes end. A
+    record is None if it equals the key's record among the checkpoint's rows, as most do.
+    """
 
     oldest: int
     entries: list[int]
@@ -109,4 +128,4 @@ class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5
 
 
 class BadBlocks(Exception):
-    """Blocks that are not one whole state as ``freeze`` writes it."""
+    """The blocks are not one whole state as ``KeyValue.freeze`` writes it."""

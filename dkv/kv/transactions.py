@@ -1,8 +1,8 @@
-"""Transactions: compare some keys, then run one of two lists of commands, all in one entry of the log.
+"""Transactions: compare some keys, then run one of two lists of commands, all in one log entry.
 
-A transaction travels as the value of a single command (``Op.TXN``), so that one idempotency id covers it. Its commands
-are checked before it is proposed and cannot fail when they are applied: all of a branch takes effect, or none. No key
-is written twice in a branch, because a revision, which is the entry's index, must tell a key's values apart.
+A transaction is the value of a single command (``Op.TXN``), so that one idempotency id covers it. Its commands are
+validated before it is proposed, and cannot fail when they are applied. So a branch takes effect entirely or not at all.
+A branch may not write a key twice, because both values would have the same revision.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from dkv.kv.commands import (
 from dkv.kv.properties import REVISING
 
 TXN_OPERATIONS_MAX: Final = 128
-"""Of comparisons, and of commands in each branch: etcd's number. They are applied without a pause."""
+"""The limit for comparisons, and for the commands of each branch, as in etcd. They are applied without a pause."""
 
 
 class Target(IntEnum):
-    """What of a key is compared. A key without a value has the revisions 0, and no value equals its."""
+    """Which property of a key is compared. For an absent key both revisions are 0, and no value is equal."""
 
     VALUE = 0
     REVISION = 1
@@ -43,7 +43,7 @@ class Target(IntEnum):
 
 
 class Relation(IntEnum):
-    """How the key's own (left) stands to the operand (right)."""
+    """The operator of a comparison, with the key's property on the left and the operand on the right."""
 
     EQUAL = 0
     NOT_EQUAL = 1
@@ -52,7 +52,7 @@ class Relation(IntEnum):
 
 
 class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """``operand``: text or bytes for a value, else a revision. Values are compared by their bytes."""
+    """One comparison of a transaction. ``operand`` is a revision, or text or bytes. Values are compared as bytes."""
 
     key: str
     target: Target
@@ -61,7 +61,7 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Transaction(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """``otherwise`` None: it fails if a comparison does not hold."""
+    """Comparisons and two branches. If ``otherwise`` is None, a failed comparison fails the transaction."""
 
     compares: list[Compare]
     then: list[Command]
@@ -73,14 +73,17 @@ _decode: Final = msgspec.msgpack.Decoder(Transaction).decode
 
 
 def command_of(transaction: Transaction, command_id: str = "", commands_max: int = TXN_OPERATIONS_MAX) -> Command:
-    """As it goes through the log. ``commands_max``: of each branch. Raises ``BadRequest`` or ``TooLarge``."""
+    """Validate a transaction and encode it as a command. Raises ``BadRequest`` or ``TooLarge``.
+
+    ``commands_max`` is the limit for each branch.
+    """
     _validate(transaction, commands_max)
     validate_id(command_id)
     return Command(Op.TXN, "", _encode(transaction), ANY_REVISION, 0, command_id)
 
 
 def transaction_of(command: Command) -> Transaction:
-    """The reverse. Raises ``BadBatch`` for what is none."""
+    """Decode the transaction in a ``TXN`` command. Raises ``BadBatch``."""
     if not isinstance(command.value, bytes):
         raise BadBatch("a transaction that is text")
     try:
@@ -90,23 +93,23 @@ def transaction_of(command: Command) -> Transaction:
 
 
 def keys_written(command: Command) -> Sequence[str]:
-    """Of a TXN: by either branch."""
+    """The keys that either branch of a ``TXN`` command writes."""
     return [each.key for each in commands_in(command) if each.op in REVISING]
 
 
 def commands_in(command: Command) -> Sequence[Command]:
-    """Of a TXN: both branches."""
+    """The commands of both branches of a ``TXN`` command."""
     transaction = transaction_of(command)
     return [*transaction.then, *(transaction.otherwise or ())]
 
 
 def first_failure(compares: Sequence[Compare], get: Callable[[str], Row | None]) -> int | None:
-    """The place of the first comparison that does not hold; None: all do."""
+    """The position of the first comparison that fails, or None if all hold."""
     return next((place for place, compare in enumerate(compares) if not _holds(compare, get(compare.key))), None)
 
 
 def failure(place: int, row: Row | None) -> Result:
-    """Of a transaction without an else, whose comparison at ``place`` met this row."""
+    """The result of a transaction without an else branch, whose comparison at ``place`` failed on this row."""
     return Result(Code.TXN_FAILED, 0 if row is None else row.revision, row is not None, place)
 
 
@@ -133,7 +136,7 @@ def _bytes(value: Value) -> bytes:
 
 
 def remembered(result: Result) -> Result:
-    """What is kept for a repetition of the command: everything but the values that were read."""
+    """The result as it is remembered under an idempotency id: without the values that were read."""
     if not isinstance(result.value, list):
         return result
     return msgspec.structs.replace(
@@ -143,13 +146,16 @@ def remembered(result: Result) -> Result:
 
 
 def repeated(result: Result, command: Command, get: Callable[[str], Row | None]) -> Result:
-    """A kept result, completed. A value that was read is told again if the key still has it; else it is None: the
-    transaction took effect, and what it read is gone."""
+    """Complete a remembered result for a repeated command.
+
+    A value that was read is returned again if the key still has it. Otherwise the value is None: the transaction took
+    effect, but what it read is gone.
+    """
     if not isinstance(result.value, list):
         return result
     transaction = transaction_of(command)
     branch = transaction.then if result.found else transaction.otherwise or []
-    kept = [msgspec.convert(each, Result) for each in result.value]  # from a snapshot they come as plain lists
+    kept = [msgspec.convert(each, Result) for each in result.value]  # From a snapshot they come as plain lists.
     return msgspec.structs.replace(result, value=list(_with_values(branch, kept, get)))
 
 

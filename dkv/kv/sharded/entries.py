@@ -1,8 +1,7 @@
-"""The steps of two-phase commit and of migrations, as the groups of a sharded cluster write them into their logs, and
-what a group remembers of them. ``dkv.sharding`` proposes the steps, and ``state`` applies them.
+"""The log entries of two-phase commit and of slot moves (*steps*), and the state that a group keeps for them.
 
-A step travels as the value of one command (``Op.SHARD``). Each may be repeated and may come late, so anybody can finish
-what a node that died had begun.
+``dkv.sharding`` proposes the steps, and ``state`` applies them. A step is the value of one command (``Op.SHARD``).
+Every step is safe to repeat and to apply late, so any node can finish what a dead node began.
 """
 
 from __future__ import annotations
@@ -25,17 +24,21 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Begin(_Stored, frozen=True, tag=1):
-    """Home, the only group so far, owns all slots."""
+    """The step that begins sharding. Home, the only group so far, then owns all slots."""
 
 
 # Transactions over several groups
 
 Placed = list[tuple[int, Result]]
-"""Results, each with the place that its command has in the whole request."""
+"""Results, each with its command's position in the whole request."""
 
 
 class TxnId(_Stored, frozen=True):
-    """``number`` grows with each transaction of the ``node``. ``life`` tells its processes apart."""
+    """Identifies a transaction over several groups.
+
+    ``node`` is the coordinator, and ``number`` grows with each of its transactions. ``life`` differs between the node's
+    processes.
+    """
 
     node: str
     number: int
@@ -43,14 +46,17 @@ class TxnId(_Stored, frozen=True):
 
 
 class Anchor(_Stored, frozen=True):
-    """The idempotency id of a whole transaction, which one of its groups remembers."""
+    """The idempotency id and fingerprint of a whole transaction. One of the transaction's groups remembers them."""
 
     id: Id | MarkedId
     fingerprint: bytes
 
 
 class Part(_Stored, frozen=True):
-    """One group's share of a request, by places in the whole. What is ``held`` is only kept from changing."""
+    """One group's share of a request. Each comparison and command comes with its position in the whole request.
+
+    A part with ``held_keys`` or ``held_prefix`` is a read lock, which only keeps those keys from changing.
+    """
 
     compares: list[tuple[int, Compare]] = []
     then: list[tuple[int, Command]] = []
@@ -74,20 +80,26 @@ class Part(_Stored, frozen=True):
 
 
 class VoteKind(IntEnum):
-    """A group's word on a transaction. It never changes, except that it is forgotten once all groups have finished."""
+    """How a group voted on a transaction. A vote never changes, but is forgotten once all groups have finished."""
 
     READY = 0
     BLOCKED = 1
-    """Its keys are taken, or it was given up before it came here."""
+    """Another transaction holds the keys, or this one was aborted before its ``Prepare`` arrived."""
     ELSEWHERE = 2
-    """A slot of it has moved, or is moving."""
+    """A slot of the transaction has moved, or is moving."""
     FORGOTTEN = 3
 
 
 class Vote(_Stored, frozen=True):
-    """``failure``: of the first comparison that does not hold here, which ``is_final`` without an else. ``earlier``:
-    what its id was answered before, or that the mark of one of its ids has expired. ``slots``: how many a deletion
-    covers here. ``floor``: see ``Prepared``."""
+    """A group's vote on a transaction, with all that the verdict depends on.
+
+    - ``failure``: the result for the first comparison that fails in this group.
+    - ``is_final``: the transaction has no else branch, so a failure is its answer.
+    - ``is_anchor``: this group remembers the transaction's idempotency id.
+    - ``earlier``: the earlier answer to that id, or the refusal if the mark of one of the ids has expired.
+    - ``slots``: for the deletion of a prefix, how many slots this group owns.
+    - ``floor``: with ``FORGOTTEN``, the coordinator's floor in this group (see ``prepared``).
+    """
 
     kind: VoteKind
     failure: Result | None = None
@@ -97,11 +109,11 @@ class Vote(_Stored, frozen=True):
     slots: int | None = None
     floor: int = 0
     cleared: int = 0
-    """For a deletion: the number of the group's last one."""
+    """For the deletion of a prefix: the number of the group's previous deletion."""
 
 
 class Branch(IntEnum):
-    """Which commands run. With ``NONE`` the transaction never happened."""
+    """Which of a transaction's commands run. ``NONE`` aborts the transaction."""
 
     NONE = 0
     THEN = 1
@@ -109,7 +121,7 @@ class Branch(IntEnum):
 
 
 class Verdict(_Stored, frozen=True):
-    """``answer``: what the client is told, where that does not come from the commands."""
+    """The outcome of a transaction. ``answer`` is the client's result, if that does not come from the commands."""
 
     branch: Branch
     answer: Result | None = None
@@ -118,8 +130,11 @@ class Verdict(_Stored, frozen=True):
 
 
 class Prepare(_Stored, frozen=True, tag=2):
-    """Lock the part's keys and vote. Who ``is_patient`` gets no vote while they are taken, and asks again.
-    ``forget`` saves earlier transactions an entry of their own."""
+    """Phase one: lock the part's keys and vote.
+
+    If the keys are locked and ``is_patient`` is set, the group does not vote, and the coordinator asks again.
+    ``forget`` does the work of a ``Forget`` for earlier transactions, which saves an entry.
+    """
 
     txn: TxnId
     groups: list[int]
@@ -129,14 +144,17 @@ class Prepare(_Stored, frozen=True, tag=2):
 
 
 class Resolve(_Stored, frozen=True, tag=3):
-    """Tell the vote. A group that has not voted yet votes against."""
+    """Ask for the group's vote during a recovery. A group that has not voted yet votes against."""
 
     txn: TxnId
     groups: list[int]
 
 
 class Finish(_Stored, frozen=True, tag=4):
-    """Run the branch and unlock. The anchor's group comes last, and is told the results of the ``others``."""
+    """Phase two: run the verdict's branch and unlock.
+
+    The group with the anchor finishes last, and gets the other groups' results in ``others``.
+    """
 
     txn: TxnId
     verdict: Verdict
@@ -144,14 +162,17 @@ class Finish(_Stored, frozen=True, tag=4):
 
 
 class Forget(_Stored, frozen=True, tag=5):
-    """All groups have finished these."""
+    """Forget these transactions, which all of their groups have finished."""
 
     txns: list[TxnId]
 
 
 class Record(_Stored, frozen=True):
-    """What a group knows of one transaction. It has its ``part`` as long as it holds keys for it. Until
-    then ``results`` are those of the marked commands that had been answered before the vote."""
+    """What a group remembers of one transaction.
+
+    ``part`` is set while the group holds keys for the transaction. During that time ``results`` has the earlier answers
+    to marked commands, as found at the vote. After the finish it has the part's results.
+    """
 
     txn: TxnId
     groups: list[int]
@@ -159,15 +180,18 @@ class Record(_Stored, frozen=True):
     part: Part | None = None
     results: Placed = []
     verdict: Verdict | None = None
-    """Once it has finished here. A recovery needs it when the votes of other groups are lost."""
+    """Set once the transaction has finished here. A recovery needs it when the votes of other groups are lost."""
 
 
-# Slots that move. Moves are numbered by their epoch, and a cluster makes one at a time.
+# Moves of slots. Moves are numbered by their epoch, and a cluster makes one at a time.
 
 
 class CopyProgress(_Stored, frozen=True):
-    """How far the target has come: behind which key (None: all), which entry's ids and which change of the journal.
-    ``revision`` is that of the source's state which the last copy was made from."""
+    """How much of a move the target has received.
+
+    The target has the rows up to the key ``after`` (None: all rows), the ids up to the entry ``ids_index``, and the
+    journal up to number ``change``. ``revision`` is the source's revision when it made the last copy.
+    """
 
     after: str | None = ""
     ids_index: int = 0
@@ -176,7 +200,7 @@ class CopyProgress(_Stored, frozen=True):
 
 
 class Leave(_Stored, frozen=True, tag=6):
-    """The source notes from now on which keys of these slots change."""
+    """Begin a move at the source, which from now on notes which keys of these slots change."""
 
     epoch: int
     slots: list[int]
@@ -184,7 +208,10 @@ class Leave(_Stored, frozen=True, tag=6):
 
 
 class Arrive(_Stored, frozen=True, tag=7):
-    """The target takes copies from now on. It answers with its cursor, or with None once it owns the slots."""
+    """Begin a move at the target, which accepts copies from now on.
+
+    The answer is the target's ``CopyProgress``, or None once it owns the slots.
+    """
 
     epoch: int
     slots: list[int]
@@ -192,8 +219,11 @@ class Arrive(_Stored, frozen=True, tag=7):
 
 
 class Copy(_Stored, frozen=True, tag=8):
-    """Rows and ids for a target that stands at ``since``; answered like ``Arrive``. A row's ``expires_ms`` is the time
-    that it has left, and None is a key that has gone. With the last copy the target owns the slots."""
+    """Rows and idempotency ids for a target whose progress is ``since``. It is answered like ``Arrive``.
+
+    A row's ``expires_ms`` is the time that it has left, and a row of None means that the key was removed. With the last
+    copy the target owns the slots.
+    """
 
     epoch: int
     since: CopyProgress
@@ -204,8 +234,10 @@ class Copy(_Stored, frozen=True, tag=8):
 
 
 class MarkedCopy(Copy, frozen=True, tag=11):
-    """A ``Copy`` from a source whose table of ids has marks or runs. The further fields are that table's, as of the
-    copy (``IdempotencyTable.inherit``)."""
+    """A ``Copy`` from a source whose idempotency table has marks or runs.
+
+    The added fields describe that table at the time of the copy (see ``IdempotencyTable.inherit``).
+    """
 
     runs: list[Run]
     floor: int
@@ -214,14 +246,14 @@ class MarkedCopy(Copy, frozen=True, tag=11):
 
 
 class Freeze(_Stored, frozen=True, tag=9):
-    """The source owns the slots no more. From here on the move can only go forward."""
+    """The source gives up the slots. From here on the move cannot be undone."""
 
     epoch: int
     slots: list[int]
 
 
 class Drop(_Stored, frozen=True, tag=10):
-    """The source removes rows that the target has."""
+    """The source removes rows that the target has received."""
 
     epoch: int
     keys: list[str]
@@ -229,7 +261,7 @@ class Drop(_Stored, frozen=True, tag=10):
 
 
 class Phase(IntEnum):
-    """Of a group's last move."""
+    """The phase of the last move that a group took part in."""
 
     DONE = 0
     LEAVING = 1
@@ -238,8 +270,11 @@ class Phase(IntEnum):
 
 
 class Ownership(_Stored, frozen=True):
-    """``owned`` has a byte for each slot. A revision is an entry's index plus ``revision_offset``. The rest is about
-    the last move that the group took part in, together with the group ``partner``."""
+    """Which slots a group owns, and the state of its last move.
+
+    ``owned`` has a byte for each slot. A revision is an entry's index plus ``revision_offset``. The fields from
+    ``epoch`` to ``is_dropping`` describe the last move, in which the other group was ``partner``.
+    """
 
     owned: bytes = bytes(SLOTS)
     revision_offset: int = 0
@@ -249,13 +284,13 @@ class Ownership(_Stored, frozen=True):
     partner: int = 0
     cursor: CopyProgress = CopyProgress()
     is_dropping: bool = False
-    """A frozen source has all rows of the slots until then."""
+    """Whether the source has begun to drop rows. Until then a frozen source still has all rows of the slots."""
     cleared: int = 0
     """The number of the last deletion of a prefix that the group took part in."""
 
 
 class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
-    """A block of a checkpoint, with a part of a group's ``state.Shard``. The first one has ``ownership``."""
+    """A checkpoint block with a part of a group's ``state.Shard``. The first such block has ``ownership``."""
 
     ownership: Ownership | None = None
     floors: dict[str, int] = {}
@@ -272,13 +307,17 @@ _decoder: Final[msgspec.msgpack.Decoder[Step]] = msgspec.msgpack.Decoder(Step)
 
 
 def command_of(step: Step) -> Command:
-    """Only a step that prepares sets is refused by a full store. The others pass, as dkv's own keys do."""
+    """Wrap a step in a command.
+
+    A full store refuses only a step that prepares sets. Other steps get a system key, with which a command always
+    passes.
+    """
     grows = isinstance(step, Prepare) and any(command.op in GROWING for command in step.part.commands())
     return Command(Op.SHARD, "" if grows else SYSTEM_PREFIX, _encode(step))
 
 
 def step_of(command: Command) -> Step:
-    """Raises ``BadBatch``."""
+    """Decode the step in a ``SHARD`` command. Raises ``BadBatch``."""
     if not isinstance(command.value, bytes):
         raise BadBatch("a step between groups that is text")
     try:
@@ -288,7 +327,7 @@ def step_of(command: Command) -> Step:
 
 
 def needs(step: Step) -> KeySet | None:
-    """What no prepared transaction may hold when the step is applied."""
+    """The keys or slots that must be free of prepared transactions when the step is applied."""
     if isinstance(step, Prepare):
         return step.part.key_set()
     if isinstance(step, Freeze):

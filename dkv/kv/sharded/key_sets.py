@@ -1,5 +1,6 @@
-"""A key set says what a request reads and writes. Prepared transactions and the queue of a group use it to tell which
-two requests conflict.
+"""Key sets, which say what a request reads and writes.
+
+Prepared transactions and a group's queue use them to tell whether two requests conflict.
 """
 
 from __future__ import annotations
@@ -15,8 +16,11 @@ from dkv.slots import slot_of
 
 
 class KeySet(msgspec.Struct, frozen=True, gc=False):
-    """All keys that begin with ``prefix`` are read, or deleted if it ``clears``. ``slots`` are about to leave.
-    ``id``: of a transaction, so that a second attempt waits until the answer to the first is remembered."""
+    """The keys that a request reads and writes.
+
+    All keys with ``prefix`` are read or, if ``clears`` is set, deleted. ``slots`` are about to leave the group. ``id``
+    is a transaction's idempotency id, which makes a second attempt wait until the first one's answer is remembered.
+    """
 
     reads: frozenset[str] = frozenset()
     writes: frozenset[str] = frozenset()
@@ -30,13 +34,14 @@ class KeySet(msgspec.Struct, frozen=True, gc=False):
         return self.reads | self.writes
 
     def meets(self, other: KeySet) -> bool:
+        """Whether the two requests conflict."""
         return self._disturbs(other) or other._disturbs(self) or self.id == other.id != ""
 
     def _disturbs(self, other: KeySet) -> bool:
         if not (self.writes.isdisjoint(other.writes) and self.writes.isdisjoint(other.reads)):
             return True
         if self.prefix is not None:
-            # Any two deletions exclude each other, so all groups have them in one order, as a watch needs it.
+            # Any two deletions conflict, so all groups apply them in the same order, which watches need.
             if self.clears and other.prefix is not None:
                 return True
             return any(key.startswith(self.prefix) for key in (other.keys if self.clears else other.writes))
@@ -44,11 +49,11 @@ class KeySet(msgspec.Struct, frozen=True, gc=False):
 
 
 NO_DELETION = KeySet(prefix=SYSTEM_PREFIX)
-"""It covers no key of a user, so only the deletion of a prefix meets it."""
+"""A key set that covers no user's key, and so conflicts only with the deletion of a prefix."""
 
 
 def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> KeySet:
-    """dkv's own keys and the names of locks belong to no slot, and are left out."""
+    """The key set of a request. System keys and the names of locks belong to no slot, and are left out."""
     reads, writes = {compare.key for compare in compares}, set()
     for command in commands:
         if command.op in KEYED:
@@ -66,5 +71,5 @@ def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id
 
 
 def anchor_slot(command: Command) -> int:
-    """The slot with which the command's idempotency id is kept, and travels."""
+    """The slot to which the command's idempotency id belongs. The id moves between groups with that slot."""
     return slot_of(min(key_set_of((command,)).keys, default="") if command.op is Op.TXN else command.key)

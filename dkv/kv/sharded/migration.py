@@ -1,9 +1,10 @@
-"""``Migration`` knows which slots a group owns, and applies the group's side of a move of slots. ``state`` calls it for
-each step of a move.
+"""One group's side of a move of slots, and its record of which slots it owns. ``state`` calls it for each step.
 
-Rows are copied while the source serves, and its *journal* notes which keys change meanwhile. The source then freezes,
-the last changes follow, and the target owns the slots. Invariant: a slot has at most one owner, since only a frozen
-source makes the last copy. Rows of a slot that a group does not own are seen by no reader and no watcher.
+Rows are copied while the source goes on serving, and the source's *journal* notes which keys change meanwhile. Then the
+source freezes, the last changes are copied, and the target owns the slots.
+
+Invariant: a slot has at most one owner, since only a frozen source makes the last copy. Readers and watchers never see
+rows of a slot that the group does not own.
 """
 
 from __future__ import annotations
@@ -36,22 +37,28 @@ from dkv.slots import slot_of
 
 COPY_ROWS_MAX: Final = 400
 COPY_BYTES_MAX: Final = 256 * 1024
-"""Of one copy or drop, which is then applied in about 2 ms. The row that passes the bytes is the last one."""
+"""The limits of one copy or drop, which is then applied in about 2 ms. The row that exceeds the bytes is still
+taken.
+"""
 NAMES_MAX: Final = 4000
-"""Keys or ids looked at for one copy, of whichever slot: about 2 ms."""
+"""Keys or ids examined for one copy, of any slot: about 2 ms."""
 REPRIEVE_MS: Final = 1000
-"""Only its owner lets a key expire. A row whose time ends while it is on its way lives so much longer."""
+"""Only a slot's owner lets a key expire. A row that expires in a group that does not own it lives this much longer."""
 
 
 class Migration:
-    """``ownership`` and ``journal`` (key → number of its last change, oldest first) are replicated state."""
+    """Applies the steps of a move to one group, and makes the copies if the group is the source.
+
+    ``ownership`` and ``journal`` are replicated state. The journal maps a key to the number of its last change, oldest
+    first.
+    """
 
     def __init__(self, rows: Rows, answered: IdempotencyTable, ownership: Ownership) -> None:
         self._rows, self._answered = rows, answered
         self.journal: dict[str, int] = {}
         self._has_arrived = False
         self.barrier: Barrier | None = None
-        """For the history, when the entry ends."""
+        """The barrier to add to the history when the current entry ends."""
         self.hold(ownership)
 
     def hold(self, ownership: Ownership) -> None:
@@ -65,6 +72,7 @@ class Migration:
     # ---- with each entry
 
     def sweep(self, clock_ms: int, count_max: int) -> None:
+        """Remove expired rows of owned slots, and postpone the expiry of the others."""
         rows, owned = self._rows, self.ownership.owned
         due = rows.expiries.take(clock_ms, count_max)
         rows.expire([key for key in due if owned[slot_of(key)]])
@@ -73,7 +81,7 @@ class Migration:
                 rows.reprieve(key, clock_ms + REPRIEVE_MS)
 
     def note(self, keys: Iterable[str]) -> None:
-        """These were changed."""
+        """Add changed keys to the journal, if their slots are moving."""
         for key in keys:
             if slot_of(key) in self.moving:
                 number = self.last_change + 1
@@ -81,7 +89,9 @@ class Migration:
                 self.journal[key] = number
 
     def close(self, index: int) -> None:
-        """Slots that have arrived are served from the next entry on, whose revision is above all of theirs."""
+        """End an entry. Slots that have arrived are served from the next entry on, whose revision is above all of
+        theirs.
+        """
         if self._has_arrived:
             self._has_arrived = False
             self.barrier = Arrived(self.ownership.epoch, self.ownership.partner, self.ownership.cursor.revision)
@@ -93,14 +103,21 @@ class Migration:
     # ---- steps
 
     def can_take(self, step: MoveStep, clock_ms: int) -> bool:
-        """A deleted prefix would hide rows that arrive, and a freeze has to know every key that has expired."""
+        """Whether the step can be applied now.
+
+        No move begins while a deleted prefix is pending, since it would hide arriving rows. No freeze happens while
+        expired keys are due, since it has to know every key that has expired.
+        """
         if isinstance(step, Leave | Arrive):
             return not self._rows.deletions
         due_ms = self._rows.expiries.next_ms()
         return not isinstance(step, Freeze) or due_ms is None or due_ms > clock_ms
 
     def take(self, step: MoveStep, clock_ms: int) -> CopyProgress | None:
-        """A step that was taken before, or is of an earlier move, changes nothing."""
+        """Apply a step, and return the progress if this group is a target that needs more copies.
+
+        A repeated step, or a step of an earlier move, changes nothing.
+        """
         if isinstance(step, Leave | Arrive) and step.epoch > self.ownership.epoch:
             self._begin(step)
         if step.epoch != self.ownership.epoch or self._has_arrived:
@@ -147,7 +164,8 @@ class Migration:
         self._has_arrived = copy.is_last
 
     def _freeze(self, clock_ms: int) -> None:
-        # Readers have seen these go already, though the sweep has not come to them. They must not live again.
+        # Readers already see these keys as expired, although they are not swept yet. They must not come back at the
+        # target.
         for key in sorted(self._rows.expiries.due(clock_ms, REVISION_MAX)):
             row = self._rows.get(key)
             if row is not None and row.expires_ms <= clock_ms and slot_of(key) in self.moving:
@@ -171,7 +189,9 @@ class Migration:
     # ---- what the source's leader reads
 
     def next_copy(self, since: CopyProgress, revision: int, clock_ms: int) -> tuple[Copy, bool]:
-        """For a target that stands at ``since`` → the copy, and whether the target has everything with it."""
+        """Make the next copy for a target whose progress is ``since``. Also return whether the copy brings it up to
+        date.
+        """
         assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
         if since.after is not None:
             keys, after = self.leaving_keys(since.after)
@@ -186,13 +206,15 @@ class Migration:
         is_level = has_all_ids and len(rows) == len(newer)
         is_last = is_level and self.ownership.phase is Phase.FROZEN
         epoch, ids = self.ownership.epoch, self._answered
-        if not ids.has_marks_or_runs:  # Some member may still run a version that knows neither.
+        if not ids.has_marks_or_runs:  # A member may still run a version that knows neither.
             return Copy(epoch, since, until, rows, answers, is_last), is_level
         marks = (ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
         return MarkedCopy(epoch, since, until, rows, answers, is_last, runs, *marks), is_level
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
-        """Some keys of the moving slots behind ``after``, and behind which name to go on; None at the end."""
+        """Return the next keys of the moving slots after ``after``, and the name after which to go on (None at the
+        end).
+        """
         keys: list[str] = []
         size_bytes = 0
         names = chain.from_iterable(self._rows.order.slices(f"{after}\0", None, COPY_ROWS_MAX))
@@ -216,7 +238,11 @@ class Migration:
         return rows
 
     def _leaving_answers(self, index: int) -> tuple[list[Answer], list[Run], int, bool]:
-        """Of whole entries behind ``index``. An id from before the cluster was sharded goes with every slot."""
+        """Collect the moving slots' idempotency ids from whole entries after ``index``.
+
+        Returns single answers, runs, the last entry covered, and whether all ids are covered with room to spare for
+        rows. An id from before the cluster was sharded belongs to every slot.
+        """
         answers: list[Answer] = []
         runs: list[Run] = []
         count = size_bytes = 0
@@ -231,5 +257,5 @@ class Migration:
 
 
 def with_time_left(row: Row, clock_ms: int) -> Row:
-    """Each group has a clock of its own, so between groups ``expires_ms`` counts from now."""
+    """Make the row's ``expires_ms`` relative to now, because each group has a clock of its own."""
     return replace(row, expires_ms=max(1, row.expires_ms - clock_ms)) if row.expires_ms else row

@@ -1,8 +1,8 @@
-"""``Prepared`` is one participant's side of two-phase commit: the group's votes, and the keys that it locks until those
-transactions finish. ``state`` keeps it.
+"""One participant's side of two-phase commit: the group's votes, and the keys that it locks until the finish.
 
-Invariant: a group votes once on a transaction. When it forgets one it raises that node's *floor*, and takes no
-transaction with a number up to the floor any more. So a prepare that comes late does no harm, and no clock is asked.
+Invariant: a group votes once on a transaction. When the group forgets a transaction, it raises the *floor* of that
+transaction's coordinator, and refuses all of the coordinator's transactions with a number up to the floor. So a late
+prepare does no harm, and no clock is needed.
 """
 
 from __future__ import annotations
@@ -16,11 +16,16 @@ from dkv.kv.sharded.entries import Placed, Record, TxnId, Verdict, Vote, VoteKin
 from dkv.kv.sharded.key_sets import KeySet
 
 KEPT_VALUE_BYTES_MAX: Final = 64 * 1024
-"""Of the values that a part has read, for a coordinator that missed the answer. Larger ones are told as lost."""
+"""How much of the values that a part has read is kept for a coordinator that missed the answer. If they are larger,
+they are reported as lost.
+"""
 
 
 class Prepared:
-    """``records`` and ``floors`` are replicated state. ``taken`` has the footprints of those that hold keys."""
+    """The transactions that a group has voted on and not yet forgotten.
+
+    ``records`` and ``floors`` are replicated state. ``taken`` has the key set of each transaction that holds keys.
+    """
 
     def __init__(self) -> None:
         self.records: dict[TxnId, Record] = {}
@@ -32,7 +37,7 @@ class Prepared:
         return any(map(key_set.meets, self.taken.values()))
 
     def vote_on(self, txn: TxnId) -> Vote | None:
-        """None: this group has not voted, and still may."""
+        """The group's vote, or None if it has not voted and still may."""
         if (record := self.records.get(txn)) is not None:
             return record.vote
         floor = self.floors.get(txn.node, -1)
@@ -53,7 +58,9 @@ class Prepared:
         self._finished.append(record.txn)
 
     def close(self) -> None:
-        """Keys are free when the entry ends: another write within it would get the same revision."""
+        """Unlock the keys of finished transactions when the entry ends. Within the entry, another write of such a key
+        would get the same revision.
+        """
         while self._finished:
             del self.taken[self._finished.pop()]
 

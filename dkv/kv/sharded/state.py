@@ -1,8 +1,9 @@
-"""``Shard`` is what a group's state machine has in addition once the cluster is sharded. ``KeyValue`` asks it whether a
-request may run, and hands it the steps of ``entries``.
+"""The part of a group's state machine that exists only in a sharded cluster.
+
+``KeyValue`` asks ``Shard`` whether a request may run, and hands it the steps of ``entries``.
 
 Invariant: the table of slots only routes. Whether a group serves a key is decided here, when an entry is applied and
-when a read is answered, so a stale table costs another attempt and never a wrong answer.
+when a read is answered. So a stale table costs another attempt, and never gives a wrong answer.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from dkv.kv.structs import Answer
 from dkv.slots import SLOTS, slot_of
 
 REFUSED: Final = Result(Code.ELSEWHERE, 0, False)
-"""For each command of a request that this group cannot serve at this moment."""
+"""The result of each command of a request that this group cannot serve now."""
 
 
 class Machine(Protocol):
-    """The state machine, while it applies an entry."""
+    """What ``Shard`` needs of the state machine while an entry is applied."""
 
     clock_ms: int
 
@@ -59,43 +60,53 @@ class Shard:
         return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
 
     def admits_all(self, commands: Sequence[Command]) -> bool:
-        """The usual entry: commands on single keys of this group, while no transaction holds any."""
+        """The fast check for the usual entry: only single keys of this group, and no transaction holds any keys."""
         keys = [command.key for command in commands if command.op in KEYED]
         return len(keys) == len(commands) and not self.prepared.taken and self.owns(keys)
 
     def admits(self, commands: Sequence[Command]) -> bool:
-        """Whether a request can be applied now, as a whole. No group deletes a prefix by itself."""
+        """Whether a request can be applied now, as a whole. The deletion of a prefix never can: it needs all groups."""
         if any(command.op is Op.SHARD for command in commands):
-            return len(commands) == 1  # A step changes what the commands behind it may do.
+            return len(commands) == 1  # A step changes what the commands after it may do.
         key_set = key_set_of(commands)
         return not key_set.clears and self.owns(key_set.keys) and not self.prepared.blocks(key_set)
 
     def shows(self, keys: Sequence[str]) -> bool:
-        """A key that a prepared transaction writes cannot be read: another group may show that transaction already."""
+        """Whether the keys can be read here now.
+
+        A key that a prepared transaction writes cannot be read, because another group may show that transaction
+        already.
+        """
         return self.owns(keys) and not (self.prepared.taken and self.prepared.blocks(KeySet(frozenset(keys))))
 
     @property
     def visible(self) -> bytes:
-        """The slots whose rows a page may show; empty as long as there are no other rows."""
+        """The slots whose rows a page may show, a byte for each. Empty if no slots are moving, so that all rows may be
+        shown.
+        """
         return self.migration.ownership.owned if self.migration.moving else b""
 
     # ---- time
 
     def pass_time(self, before_ms: int, clock_ms: int) -> None:
-        """A key that a transaction holds does not expire, since the vote has counted on it."""
+        """Before the clock advances, keep alive the keys that transactions hold, since their votes depend on them."""
         for key_set in self.prepared.taken.values():
             for key in self._ending(key_set, before_ms, clock_ms):
                 self._rows.renew(key, clock_ms + 1)
                 self.migration.note((key,))
 
     def _ending(self, key_set: KeySet, after_ms: int, until_ms: int) -> list[str]:
+        """The keys of ``key_set`` that expire after ``after_ms``, up to ``until_ms``."""
         first_ms = self._rows.expiries.next_ms()
         if first_ms is None or first_ms > until_ms + SLOT_MS:
             return []
         return self._expiring(sorted(key_set.keys), after_ms, until_ms)
 
     def has_expired(self, is_meant: Callable[[str], bool], after_ms: int, until_ms: int) -> bool:
-        """Whether such a key has expired in that time, and is in no history yet because its row is still there."""
+        """Whether a key that ``is_meant`` accepts has expired in this time span without being swept.
+
+        Such an expiry is not in the history yet.
+        """
         keys = filter(is_meant, self._rows.expiries.due(until_ms, EXPIRED_KEYS_MAX))
         return bool(self._expiring(keys, after_ms, until_ms))
 
@@ -106,7 +117,7 @@ class Shard:
     # ---- steps
 
     def take(self, command: Command, machine: Machine) -> Result:
-        """The result's value is the step's answer. Raises ``BadBatch``."""
+        """Apply a step, and return its answer as the result's value. Raises ``BadBatch``."""
         answer: object = None
         match step := entries.step_of(command):
             case entries.Begin():
@@ -135,7 +146,7 @@ class Shard:
         cannot_clear = self.migration.moving or len(self._rows.deletions) >= DELETIONS_MAX
         if not self.owns(key_set.keys) or (key_set.clears and cannot_clear):
             return self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.ELSEWHERE)))
-        # A key that is only kept alive for others is not given to one more, or it might never expire.
+        # A key that is only kept alive for other transactions is not given to one more, or it might never expire.
         if self.prepared.blocks(key_set) or self._ending(key_set, machine.clock_ms, machine.clock_ms + 1):
             return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.BLOCKED)))
         answered, expired = self._answered_before(step.part, machine.clock_ms)
@@ -151,7 +162,7 @@ class Shard:
         return self.prepared.add(Record(step.txn, step.groups, vote, step.part, answered), key_set)
 
     def _earlier(self, anchor: Anchor | None, clock_ms: int) -> Result | None:
-        """What is answered instead of running the command with this id and fingerprint; None if it may run."""
+        """The answer to give instead of running the command with this id and fingerprint, or None if it may run."""
         if anchor is None:
             return None
         id = anchor.id
@@ -163,10 +174,11 @@ class Shard:
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
 
     def _answered_before(self, part: Part, clock_ms: int) -> tuple[Placed, Result | None]:
-        """The earlier results of a batch's marked commands, and the refusal if one of the others has expired.
+        """Return the earlier results of a batch's marked commands, or the refusal if a mark has expired.
 
-        Marks are judged with the vote and not at the finish. By then the table may have forgotten more, and the other
-        groups have committed."""
+        Marks are judged at the vote and not at the finish. By then the table may have forgotten more, and the other
+        groups may have committed.
+        """
         answered: Placed = []
         for place, command in part.then:
             if isinstance(command.id, MarkedId) and command.id.mark != NO_MARK:
@@ -178,7 +190,9 @@ class Shard:
         return answered, None
 
     def _judged(self, command: Command) -> Command:
-        """A command of a part that was voted for. Its mark is kept with its id, and is not judged again."""
+        """Strip the mark from a command that was voted for, so that it is not judged again. The table still notes the
+        mark.
+        """
         return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
 
     def _finish(self, step: Finish, machine: Machine) -> Placed | None:
@@ -206,7 +220,7 @@ class Shard:
         return results
 
     def close(self, index: int, changed: Sequence[str]) -> None:
-        """The entry at ``index`` was applied, and has ``changed`` these keys."""
+        """End the entry at ``index``, which has changed the keys ``changed``."""
         if self.migration.moving:
             self.migration.note(changed)
             self.migration.close(index)
@@ -218,14 +232,16 @@ class Shard:
     # ---- checkpoints
 
     def digest(self) -> int:
-        """The journal may be long, so only its size and its last number count."""
+        """What the shard adds to the state's digest. The journal may be long, so only its size and last number
+        count.
+        """
         migration, prepared = self.migration, self.prepared
         records = list(prepared.records.values())
         parts = (migration.ownership, prepared.floors, records, len(migration.journal), migration.last_change)
         return hash_part(msgspec.msgpack.encode(parts))
 
     def freeze(self) -> tuple[entries.ShardBlock, list[Record], dict[str, int]]:
-        """What ``blocks.shard_blocks`` takes, as of this call."""
+        """Capture the shard's state for a checkpoint, as the arguments of ``blocks.shard_blocks``."""
         first = entries.ShardBlock(self.migration.ownership, dict(self.prepared.floors))
         return first, list(self.prepared.records.values()), self.migration.journal.copy()
 

@@ -1,8 +1,8 @@
-"""These functions divide a request among groups, and add their votes and results up. The coordinator of two-phase
-commit calls them, and so does a recovery. Pure.
+"""Divides a request among groups, and combines their votes and results. Pure.
 
-A transaction over several groups is committed as soon as all of them have voted for it. Nobody decides: the verdict
-follows from the votes, so whoever collects them comes to the same one.
+The coordinator of two-phase commit calls these functions, and so does a recovery. A transaction over several groups is
+committed as soon as all of them have voted for it. No node makes a decision: the verdict follows from the votes, so
+every node that collects them reaches the same one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from dkv.slots import HOME, SLOTS, slot_of
 
 
 def divide(commands: Sequence[Command], owner: Callable[[int], int], groups: Collection[int]) -> dict[int, Part]:
-    """A request → each group's part. ``owner`` tells a slot's group; ``groups`` are all that may have keys."""
+    """Divide a request into a part for each group.
+
+    ``owner`` maps a slot to its group. ``groups`` are all groups that may have keys.
+    """
     first = commands[0]
     if first.op is Op.DELETE_PREFIX:
         parts = {group: Part(then=[(0, replace(first, id=""))]) for group in (HOME, *groups)}
@@ -30,7 +33,7 @@ def divide(commands: Sequence[Command], owner: Callable[[int], int], groups: Col
     elif first.op is Op.TXN:
         parts, keeper = _by_keys(transaction_of(first), owner), owner(anchor_slot(first))
     else:
-        return _by_keys(Transaction([], list(commands)), owner)  # The commands of a batch have an id each.
+        return _by_keys(Transaction([], list(commands)), owner)  # Each command of a batch has its own id.
     if first.id:
         parts[keeper] = replace(parts[keeper], anchor=Anchor(first.id, slotted_fingerprint(first)))
     return parts
@@ -50,12 +53,12 @@ def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int,
 
 
 def slotted_fingerprint(command: Command) -> bytes:
-    """In a sharded cluster one more byte says with which slot the id moves."""
+    """The command's fingerprint in a sharded cluster. One more byte names the slot with which the id moves."""
     return fingerprint(command) + bytes((anchor_slot(command),))
 
 
 def verdict_of(votes: Collection[Vote]) -> Verdict:
-    """``votes``: of all groups, or of some, if one of these is against."""
+    """The verdict that follows from the votes. These must be of all groups, unless one of them is against."""
     if any(vote.kind is not VoteKind.READY for vote in votes):
         return Verdict(Branch.NONE)
     for vote in votes:
@@ -78,12 +81,15 @@ def in_order(placed: Placed) -> list[Result]:
 
 
 def without_values(placed: Placed) -> Placed:
-    """An id remembers no value that was read, and together they may be more than an entry holds. Counts stay."""
+    """Strip the values that were read, but keep counts.
+
+    Values are not remembered under an id, and together they may be more than an entry holds.
+    """
     return [(place, each if isinstance(each.value, int) else replace(each, value="")) for place, each in placed]
 
 
 def whole(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
-    """The one result of a transaction, or of a deletion of a prefix, as a single group would give it."""
+    """Combine the groups' results of a transaction or a prefix deletion into the result that one group would give."""
     if verdict.answer is not None:
         return verdict.answer
     results = in_order(placed)
