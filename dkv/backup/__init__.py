@@ -1,6 +1,7 @@
 """Backups, restores, and recovery from a lost majority.
 
-``take`` makes a backup of the ``parts`` that the nodes give, in the format of ``dkv.protocol.backup_format``.
-``restore`` writes it into a new data directory, and at the first start ``bootstrap`` applies it and ``unshard`` makes
-one group of it. ``recover`` does the like with the data of the ``survivors``.
+- Backup: ``take`` collects the ``parts`` that the nodes serve, in the format of ``dkv.protocol.backup_format``.
+- Restore: ``restore`` writes a backup into a new data directory. At the node's first start, ``bootstrap`` applies the
+  backup's logs and ``unshard`` merges its groups into one.
+- Recovery: ``recover`` makes a new cluster from the data of stopped nodes, which ``survivors`` puts together.
 """

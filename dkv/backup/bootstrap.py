@@ -1,9 +1,8 @@
-"""The seed is the first checkpoint of a restored cluster, and holds the body of the backup as it is. ``restore`` writes
-the seed, and the node loads it at its first start.
+"""Writes and loads the *seed*: a restored cluster's first checkpoint, which holds the backup's body unchanged.
 
-A backup has entries of the log, and only a whole state in memory can apply them. So ``dkv restore`` just copies them,
-and the node, which has to load the state anyway, does the rest. It then writes an ordinary checkpoint. Until that is
-done a joiner is sent the seed, and comes to the same state.
+A backup contains log entries, and applying them needs the whole state in memory. So ``dkv restore`` only copies them
+into the seed. The node, which has to load the state anyway, applies them at its first start, and then writes an
+ordinary checkpoint. A node that joins before that is sent the seed, and arrives at the same state.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ from dkv.raft.checkpoint import Records
 from dkv.raft.messages import REGULAR
 
 MAGIC: Final = b"dkv-seed"
-"""No block of a state begins so."""
+"""The beginning of a seed's first block. No block of an ordinary checkpoint begins like this."""
 
 LEFT_BEHIND: Final = (MEMBER_PREFIX, lost.KEY)
-"""System rows that begin so are about the old cluster's nodes."""
+"""The prefixes of the system rows that describe the old cluster's nodes. These rows are not restored."""
 
 
 class Seed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The first block. The new cluster begins at ``revision``."""
+    """A seed's first block: the ``revision`` at which the new cluster begins, and the backup's ``parts``."""
 
     revision: int
     parts: tuple[Part, ...]
@@ -45,7 +44,7 @@ def blocks(seed: Seed, body: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
-    """The state that a checkpoint holds, whether it is a seed or not. Raises ``BadBlocks``, ``CheckpointCorrupt``."""
+    """Load the state from a checkpoint, which may be a seed. Raises ``BadBlocks`` or ``CheckpointCorrupt``."""
     first = next(data, b"")
     if not first.startswith(MAGIC):
         return kind.load(chain([first], data))
@@ -64,20 +63,24 @@ def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
         return kind.load(merged(replicas, seed.revision, LEFT_BEHIND))
     deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(LEFT_BEHIND)]
     machine.apply(seed.revision, encode_batch(Batch(machine.clock_ms, deletes)))
-    for _ in machine.history.retire():  # No watch goes on in another cluster.
+    for _ in machine.history.retire():  # A watch cannot be resumed in another cluster.
         pass
     machine.history.begin_behind(seed.revision)
     return machine
 
 
 def merged(replicas: Sequence[unshard.Replica], revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
-    """The blocks of a cluster that is not sharded, and lacks the system rows that begin with one of ``without``."""
+    """Merge the replicas into the blocks of one unsharded state.
+
+    The table of slots is left out, and so are the system rows with a prefix in ``without``.
+    """
     system = {key: row for key, row in replicas[0].machine.system.items() if not key.startswith((*without, tables.KEY))}
     system[features.KEY] = Row(str(features.unsharded(replicas[0].machine.feature_level)), revision)
     return unshard.Merge(replicas).blocks(revision, system)
 
 
 def _replayed(part: Part, records: Iterator[bytes], kind: type[KeyValue]) -> KeyValue:
+    """Rebuild one group's state from its checkpoint and log in ``records``, and check its digest."""
     machine = kind.load(islice(records, part.blocks)) if part.blocks else kind()
     for index, command in enumerate(islice(records, part.entries), part.index - part.entries + 1):
         if command[0] == REGULAR:

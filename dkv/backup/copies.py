@@ -1,5 +1,6 @@
-"""These functions inspect a frozen state and copy it for another cluster, block by block and without loading it.
-``restore`` uses them for backups of format 1.
+"""Inspects a checkpoint's state and copies it for another cluster, block by block and without loading it.
+
+``restore`` uses this for backups of format 1, and ``survivors`` for a state that is not sharded.
 """
 
 from __future__ import annotations
@@ -20,7 +21,10 @@ from dkv.kv.sharded.entries import ShardBlock
 
 
 class Survey(NamedTuple):
-    """``keys`` counts those of users, as ``KeyValue.count`` does. ``token`` is the greatest that a lock has had."""
+    """What a restore needs to know about a state.
+
+    ``keys`` counts users' keys, as ``KeyValue.count`` does. ``token`` is the greatest fencing token ever granted.
+    """
 
     keys: int
     token: int
@@ -28,7 +32,7 @@ class Survey(NamedTuple):
 
 
 def survey(data: Iterator[bytes]) -> Survey:
-    """What the blocks of ``KeyValue.freeze`` amount to. Raises ``BadBlocks``."""
+    """Read the blocks of ``KeyValue.freeze`` and summarize them. Raises ``BadBlocks``."""
     meta = block = blocks.decode(next(data, b""))
     if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
         raise BadBlocks(f"The state begins with {meta!r:.100}, which is of no format that this version reads.")
@@ -61,9 +65,9 @@ def _row(record: bytes) -> Row:
 
 
 def copy(data: Iterable[bytes], index: int, without: tuple[str, ...]) -> Iterator[bytes]:
-    """The same state as of ``index``, without the system rows that begin with one of ``without``.
+    """Copy a state's blocks, giving it the new ``index`` and leaving out the system rows with a prefix in ``without``.
 
-    The history of changes stays behind, because no watch goes on in another cluster. Raises ``BadBlocks``.
+    The history is left out too, because a watch cannot be resumed in another cluster. Raises ``BadBlocks``.
     """
     assert all(prefix.startswith(SYSTEM_PREFIX) for prefix in without), f"{without} would drop keys of users"
     dropped: list[bytes] = []

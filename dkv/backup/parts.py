@@ -1,7 +1,8 @@
-"""``Excerpts`` serves this node's replicas as parts of a backup. The node that takes the backup (``take``) asks for
-them by RPC, also when that node is this one.
+"""Serves this node's replicas as parts of a backup.
 
-An excerpt is *pinned* in one step of the loop and fetched afterwards, at the pace of the backup's reader.
+A part is an *excerpt*: a replica's newest checkpoint and the log entries after it. The excerpt is *pinned* in one step
+of the event loop, and fetched afterwards at the pace of the backup's reader. The node that takes the backup (``take``)
+asks for it by RPC, even from itself.
 """
 
 from __future__ import annotations
@@ -29,50 +30,56 @@ from dkv.sharding.tasks import Tasks
 from dkv.store.contract import elsewhere
 
 ROW_BYTES: Final = 20
-"""About what a checkpoint takes for a row beside its key and value."""
+"""Roughly what a row takes in a checkpoint besides its key and value."""
 SLACK_BYTES: Final = 1024 * 1024
-"""An excerpt may have twice the size of the state and so much more. Beyond that a checkpoint is written first."""
+"""If an excerpt would be larger than twice the state plus this, a new checkpoint is written first."""
 LEASE_S: Final = 60.0
-"""Excerpts are let go when their backup has not been heard of for so long, because its node may have died."""
+"""Excerpts are released when their backup has been silent for this long, because its node may have died."""
 PINS_MAX: Final = 256
-"""Each keeps a file open. This is enough for four backups of as many groups as there can be."""
+"""Each pinned excerpt keeps a file open. This is enough for four backups of the greatest possible number of groups."""
 
 ASK_ANOTHER: Final = "No backup was made; try again, or ask another node."
 
 BackupId = tuple[int, int]
-"""The life of the process that makes it (``Rpc``), and a number."""
+"""The id of the process that takes the backup (``Rpc.life``), and the backup's number in that process."""
 
 
 class ReadyExcerpt(GroupRequest, frozen=True):
-    """Answered with the node, and the index of the checkpoint that it writes first, or 0 if it is ready. Whoever asks
-    again passes that ``index`` on."""
+    """Asks a replica to get ready for a backup.
+
+    The answer is the node, and 0 if it is ready, or else the index of the checkpoint that it has to write first. The
+    caller then polls, passing that ``index``.
+    """
 
     index: int = 0
 
 
 class PinExcerpt(GroupRequest, frozen=True):
-    """Answered with ``Pinned``. A sharded group raises ``SlotMoved`` unless its keys are still under the ``hold``."""
+    """Pins a replica's current state, and is answered with ``Pinned``.
+
+    A sharded group raises ``SlotMoved`` unless the read lock ``hold`` still covers its keys.
+    """
 
     backup: BackupId
     hold: TxnId | None
 
 
 class FetchExcerpt(GroupRequest, frozen=True):
-    """Answered with the chunk that begins at ``offset``, which is the next one or the last one again."""
+    """Fetches the chunk that begins at ``offset``, which is either the next chunk or the previous one again."""
 
     backup: BackupId
     offset: int
 
 
 class KeepExcerpts(Request, frozen=True):
-    """Renew the backup's lease, or end it."""
+    """Renews the lease on a backup's excerpts or, unless ``is_needed``, releases them."""
 
     backup: BackupId
     is_needed: bool
 
 
 class Pinned(msgspec.Struct, frozen=True):
-    """What an excerpt holds."""
+    """Describes a pinned excerpt and the state that it holds."""
 
     part: Part
     checkpoint_bytes: int
@@ -86,7 +93,7 @@ class Pinned(msgspec.Struct, frozen=True):
 
 
 class _Pin:
-    """``reading`` gives the chunk at ``offset``."""
+    """A pinned excerpt with its lease. ``reading`` is the task that reads the chunk at ``offset``."""
 
     def __init__(self, excerpt: Excerpt, chunks: AsyncIterator[bytes], lease: asyncio.TimerHandle) -> None:
         self.excerpt, self.chunks, self.lease = excerpt, chunks, lease
@@ -104,7 +111,7 @@ class _Pin:
 
 
 class Excerpts:
-    """Serves the requests above."""
+    """Handles the requests above for all replicas of this node."""
 
     def __init__(self, routing: Routing, host: Host, tasks: Tasks) -> None:
         self._routing, self._host, self._tasks, self._name = routing, host, tasks, name_in(routing.me)
@@ -115,7 +122,7 @@ class Excerpts:
         routing.rpc.serve(KeepExcerpts, self._keep)
 
     def replace_seed(self) -> None:
-        """A restored node writes an ordinary checkpoint as soon as it runs."""
+        """If the newest checkpoint is a seed (``bootstrap``), have an ordinary one written now."""
         replica = self._routing.home.replica
         if index := replica.status().checkpoint_index:
             with suppress(DiskFull), closing(replica.open_checkpoint()) as file:
@@ -123,7 +130,7 @@ class Excerpts:
                     replica.want_checkpoint(index + 1)
 
     async def _current(self, group: GroupId, deadline: float) -> LocalGroup:
-        """This node's replica, once it has all that was acknowledged before this call."""
+        """Return this node's replica, once it has applied everything that was acknowledged before this call."""
         local = self._routing.hosted(group)
         await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
         if self._routing.local.get(group) is not local:
@@ -134,7 +141,7 @@ class Excerpts:
         local = await self._current(request.group, deadline)
         replica, machine, space = local.replica, local.replica.machine, self._host.space
         index, written = request.index or replica.applied_index, replica.status().checkpoint_index
-        # A checkpoint that finds no room makes the node refuse sets, and a backup must not be the cause of that.
+        # A checkpoint that does not fit on the disk makes the node refuse sets, and a backup must not cause that.
         has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
             excerpt.close()
@@ -192,7 +199,7 @@ class Excerpts:
         return asyncio.get_running_loop().call_later(LEASE_S, lambda: self._pins.pop(key).close())
 
     def _open(self, local: LocalGroup) -> Excerpt | None:
-        """The state as it is applied now, or None if that takes a newer checkpoint."""
+        """Open an excerpt of the currently applied state, or return None if a newer checkpoint is needed for that."""
         replica = local.replica
         index = replica.status().checkpoint_index
         entries = replica.applied_since(index or GENESIS[-1].index)
@@ -213,11 +220,11 @@ class Excerpts:
             return None
 
     async def _chunks(self, local: LocalGroup, excerpt: Excerpt, checkpoint_index: int) -> AsyncIterator[bytes]:
-        """What the disk has damaged never gets the backup's own checksum."""
+        """Read the excerpt and check its blocks, so that damaged data never get the backup's own checksum."""
         try:
             while excerpt.has_blocks:
                 chunk = await asyncio.to_thread(excerpt.read, CHUNK_BYTES)
-                excerpt.check(chunk)  # In the thread it would wait for the interpreter's lock after each block.
+                excerpt.check(chunk)  # In the thread it would wait for the GIL after each block.
                 yield chunk
         except (CheckpointCorrupt, OSError) as error:
             self._found_damaged(local, checkpoint_index, error)

@@ -1,12 +1,14 @@
-"""Recovery makes a survivor of a lost majority the only member of a new cluster, in its own data directory. ``dkv
-recover`` calls it while the node is stopped.
+"""Recovery from a lost majority: makes a survivor the only member of a new cluster, in its own data directory.
 
-One commit of the log decides. Before it the old files are kept in a folder and the new checkpoint is written,
-which the old log ignores because it lies beyond its end (``dkv.raft.recovery``). So whenever the command is killed, the
-directory is wholly of the old cluster or wholly of the new one.
+``dkv recover`` calls this while the node is stopped. Invariant: whenever the command is killed, the directory belongs
+wholly to the old cluster or wholly to the new one.
 
-A damaged log cannot commit, so it is replaced by a new one. Meanwhile a verdict keeps nodes out of the directory and
-sends the next ``dkv recover`` to the kept folder. Deleting the verdict decides.
+The switch is one commit of the log. Before that commit, the old files are saved in a folder and the new checkpoint is
+written. The old log ignores that checkpoint, because it lies beyond the log's end (``dkv.raft.recovery``).
+
+A damaged log cannot commit, so it is replaced by a new one. Meanwhile a verdict file (``dkv.cluster.damage``) keeps
+nodes from starting in the directory, and points the next ``dkv recover`` to the saved files. Here the switch is the
+deletion of that file.
 """
 
 from __future__ import annotations
@@ -41,14 +43,14 @@ from dkv.raft.storage import Storage
 from dkv.runtime.files import OS_FILES
 
 PROBE_S: Final = 3.0
-"""For a member to answer. A living one takes milliseconds."""
+"""How long a member has to answer a probe. A running one takes milliseconds."""
 
 _ACQUAINTANCES: Final = ("members.json", "join.json", SNAPSHOT)
-"""These name the old members. The node's ports and gossip's keys stay."""
+"""The files that name the old members, and are removed. The node's ports and gossip's keys stay."""
 
 
 class Sign(StrEnum):
-    """What was found at a member's Raft address."""
+    """What a probe found at a member's Raft address."""
 
     SILENT = "silent"
     RUNS = "runs"
@@ -56,7 +58,10 @@ class Sign(StrEnum):
 
 
 def probe(found: Survivors) -> dict[str, Sign]:
-    """By identity. This needs neither the secret nor a certificate, because a refusal is a sign of life too."""
+    """Try each member's Raft address, and return what was found there, by the member's identity.
+
+    This needs neither the secret nor a certificate, because a refusal is a sign of life too.
+    """
     node = found.nodes[0]
 
     async def one(member: MemberInfo) -> Sign:
@@ -80,9 +85,11 @@ def probe(found: Survivors) -> dict[str, Sign]:
 
 
 def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs: Mapping[str, Sign]) -> str:
-    """Why this recovery looks like a mistake, given the voters of each group. It is empty if it does not.
+    """Say why this recovery looks like a mistake, or return "" if it does not.
 
-    ``stopped`` are the survivors that could be started again, so not the damaged ones."""
+    ``stopped`` are the survivors that could be started again, which excludes damaged ones. ``groups`` has the voters of
+    each group.
+    """
     running = {member for member, sign in signs.items() if sign is Sign.RUNS}
     left = {*stopped, *running}
     if len(left) > 1 and all(2 * len(left.intersection(voters)) > len(voters) for voters in groups):
@@ -104,7 +111,9 @@ def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs
 
 
 def kept_folder(node: Stopped) -> Path:
-    """Where the old data stay. It lies within the data directory, which may be the only disk that lasts."""
+    """The folder in which the old files are saved. It is inside the data directory, which may be the only lasting
+    disk.
+    """
     return node.directory / f"before-recovery-{identities.own_part(node.identity.cluster)}"
 
 
@@ -122,7 +131,7 @@ def startable(found: Survivors) -> list[str]:
 
 
 def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
-    """The first of the survivors gets the data of all. This uses their states up."""
+    """Write the data of all survivors into the first one's directory, as a new cluster. This consumes their states."""
     node = found.nodes[0]
     old, machine, directory = node.identity, found.home, node.directory
     identity = identities.recovering(old.name, old.cluster, wall_ms)
@@ -150,9 +159,9 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
             (directory / damage.VERDICT).unlink()
             OS_FILES.fsync_directory(directory)
         for path in superseded:
-            # An attempt that was killed may have left a checkpoint of the very name that the new one has.
+            # A killed attempt may have left a checkpoint with the same name as the new one.
             if not path.name.endswith(f"-{revision}"):
-                with suppress(OSError):  # A start gets over whatever is left.
+                with suppress(OSError):  # Files that are left over do not harm a start.
                     path.unlink()
     return Founded(
         old.name, identity.cluster, revision, found.keys, old.cluster, found.revision, len(found.table.groups)
@@ -180,7 +189,10 @@ def _delete_log(node: Stopped) -> None:
 
 @contextmanager
 def _kept(node: Stopped, superseded: list[Path]) -> Iterator[None]:
-    """The old files are in the kept folder from now on, unless this fails while the directory still has them."""
+    """Save the old files in ``kept_folder``. If saving them or the ``with`` block fails, the folder is removed again.
+
+    Nothing is done if the node was read from that folder, after an interrupted recovery.
+    """
     folder = kept_folder(node)
     if node.source != node.directory:
         yield
@@ -194,12 +206,12 @@ def _kept(node: Stopped, superseded: list[Path]) -> Iterator[None]:
 
 
 def _keep(paths: list[Path], folder: Path) -> None:
-    if folder.exists():  # It is of an attempt that did not come to its commit.
+    if folder.exists():  # It is left from an attempt that did not reach its commit.
         shutil.rmtree(folder)
     folder.mkdir(mode=0o700)
     for path in filter(Path.exists, paths):
         if path.name.startswith("checkpoint-"):
-            with suppress(OSError):  # A checkpoint never changes, so a link does where the file system has them.
+            with suppress(OSError):  # A checkpoint never changes, so a hard link will do, if possible.
                 os.link(path, folder / path.name)
                 continue
         _copy(path, folder / path.name)
@@ -208,7 +220,7 @@ def _keep(paths: list[Path], folder: Path) -> None:
 
 
 def _copy(path: Path, target: Path) -> None:
-    """The copy keeps the file's time, which tells the state's age. A block that cannot be read becomes zeros."""
+    """Copy a file with its modification time, which tells the state's age. Unreadable blocks become zeros."""
     status = path.stat()
     with closing(OS_FILES.create(target)) as copy:
         copy.write(read_blocks(OS_FILES, path)[0] or b"")

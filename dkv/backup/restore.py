@@ -1,5 +1,6 @@
-"""A restore writes the data directory of a new cluster with one member, from a backup or from the data of stopped
-nodes. ``dkv restore`` calls it.
+"""Writes the data directory of a new cluster with one member, from a backup or from stopped nodes' data.
+
+``dkv restore`` calls this.
 """
 
 from __future__ import annotations
@@ -30,12 +31,15 @@ from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 
 REVISION_GAP: Final = 10**9
-"""The old cluster went on after the state was taken, and clients hold its revisions and fencing tokens. The new one
-begins so much higher, which is what 1,000 entries a second come to in eleven days."""
+"""How much higher than the restored state the new cluster's revisions begin. The old cluster went on after the state
+was taken, and clients hold its later revisions and fencing tokens. At 1,000 entries a second this gap lasts for eleven
+days.
+"""
 
 AGE_MS_MAX: Final = 365 * 86_400_000
-"""Each millisecond of the state's age adds one more, so a second restore of one backup begins above the first. An age
-counts for a year at most, or a wrong clock would use all revisions up."""
+"""Each millisecond of the state's age widens the gap by one, so that a second restore of a backup begins above the
+first. At most a year is counted, or a wrong clock would use up all revisions.
+"""
 
 FIRST_REVISION_MAX: Final = (1 << INDEX_BITS) - 50 * REVISION_GAP
 """Leaves the log room for more than a year at 1,000 entries a second."""
@@ -44,7 +48,7 @@ _NOT_DATA: Final = frozenset({"lost+found", "lock"})
 
 
 class Founded(NamedTuple):
-    """A new cluster of one ``node``, with the data that ``origin`` had at ``origin_revision`` in its groups."""
+    """Describes a newly made cluster of one ``node``, and the cluster ``origin`` from which its data came."""
 
     node: str
     cluster: str
@@ -64,13 +68,16 @@ class Source(NamedTuple):
     survey: copies.Survey
     taken_ms: int
     blocks: Callable[[int], Iterable[bytes]]
-    """Of the first checkpoint of a cluster that begins at this revision."""
+    """Given the revision at which the new cluster begins, returns the blocks of its first checkpoint."""
     file_format: int = FORMAT
     groups: int = 1
 
 
 def first_revision(greatest: int, age_ms: int, above: int) -> int:
-    """Where a new cluster begins whose state has revisions and tokens up to ``greatest``. Raises ``StartupError``."""
+    """The revision at which a new cluster begins, at least ``above``. Raises ``StartupError`` if that is too high.
+
+    ``greatest`` is the greatest revision or fencing token of the restored state.
+    """
     revision = max(greatest + REVISION_GAP + min(max(age_ms, 0), AGE_MS_MAX), above)
     if revision > FIRST_REVISION_MAX:
         raise StartupError(f"revisions would begin at {revision}, and a log has no room beyond {FIRST_REVISION_MAX}")
@@ -86,7 +93,7 @@ def first_header(identity: Identity, revision: int, term: int) -> CheckpointHead
 def write_checkpoint(
     directory: Path, header: CheckpointHeader, blocks: Iterable[bytes], file_format: int = FORMAT
 ) -> None:
-    """It is durable on return, and nothing is left of it after an error."""
+    """Write a checkpoint. It is durable on return, and nothing is left of it after an error."""
     writer = FileCheckpoints(directory, header.cluster, header.group).create(header, file_format)
     try:
         for block in blocks:
@@ -97,13 +104,16 @@ def write_checkpoint(
 
 
 def restore(state: Source, directory: Path, name: str, *, above: int, wall_ms: int) -> Founded:
-    """The checkpoint gets its name when all of ``state`` was checked, and after an error nothing is left."""
+    """Write ``state`` into a new data directory.
+
+    The checkpoint gets its final name only after all of ``state`` was checked. After an error nothing is left.
+    """
     identity = identities.restoring(name, state.cluster, wall_ms)
     revision = first_revision(max(state.revision, state.survey.token), wall_ms - state.taken_ms, above)
     header = first_header(identity, revision, state.term + 1)
     with _new_storage(directory) as storage:
-        # The log comes first. After a kill a node then misses its checkpoint and serves nothing, where it would have
-        # founded an empty cluster.
+        # The log is written first. After a kill, a node then finds its checkpoint missing and serves nothing. Without a
+        # log it would found an empty cluster.
         storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
         write_checkpoint(directory, header, state.blocks(revision), state.file_format)
     return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.revision, state.groups)
@@ -111,7 +121,10 @@ def restore(state: Source, directory: Path, name: str, *, above: int, wall_ms: i
 
 @contextmanager
 def from_backup(source: BinaryIO, path: Path | None, progress: Progress) -> Iterator[Source]:
-    """``path`` is where ``source`` was opened, if anywhere. Raises ``BadBackup``, as the state's blocks do."""
+    """Open a backup as a ``Source``. ``path`` is the file from which ``source`` was opened, if there is one.
+
+    Raises ``BadBackup``, and so may reading the source's blocks.
+    """
     reader = backup_format.Reader(source.read)
     manifest = reader.manifest
     if reader.format == 1:
@@ -142,7 +155,9 @@ def from_backup(source: BinaryIO, path: Path | None, progress: Progress) -> Iter
 
 @contextmanager
 def _checkpoint_in(reader: backup_format.Reader, path: Path | None, progress: Progress) -> Iterator[OpenCheckpoint]:
-    """The checkpoint in a backup of format 1, checked. It is read twice more, so that of a pipe is saved first."""
+    """Check and open the checkpoint in a backup of format 1. It is read twice more, so a pipe is saved to a file
+    first.
+    """
     size_bytes, checking = reader.manifest.checkpoint_bytes, partial(progress, "checking")
     if path is not None and path.is_file():
         reader.check(checking)

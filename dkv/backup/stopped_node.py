@@ -1,4 +1,4 @@
-"""``Stopped`` is the data directory of a node that does not run, as ``dkv restore`` and ``dkv recover`` read it.
+"""Reads the data directory of a node that is not running, for ``dkv restore`` and ``dkv recover``.
 
 The directory may be damaged, be a copy of a running node's, or lie on a read-only volume. Invariant: reading changes no
 file and adds none, and a checkpoint of another cluster is never used.
@@ -32,52 +32,59 @@ from dkv.runtime.files import OS_FILES, Files
 from dkv.slots import HOME
 
 INTERRUPTED: Final = "dkv recover was interrupted, and has to be run again; the data are in "
-"""The verdict on a directory while ``recover`` replaces its damaged log. The name of the kept folder follows."""
+"""The text of the verdict file while ``recover`` replaces a damaged log. The name of the kept folder follows it."""
 
 _CHECKPOINT_NAME: Final = re.compile(r"checkpoint-(\d+)-(\d+)")
 
 Progress = Callable[[str, int, int], None]
-"""``progress(verb, done, total)``."""
+"""A callback ``progress(verb, done, total)``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """What can be read of one node."""
+    """Everything that could be read from one stopped node's directory."""
 
     directory: Path
     source: Path
-    """Where the files lie: in ``directory``, or in the folder that an interrupted recovery has kept."""
+    """Where the files are: in ``directory``, or in the folder in which an interrupted recovery has saved them."""
     identity: Identity
-    """If only checkpoints are left, its ``identity`` is empty and its ``name`` is the directory's."""
+    """If only checkpoints are left, ``identity.identity`` is empty and ``identity.name`` is the directory's name."""
     copies: dict[GroupId, Copy]
     closed: frozenset[GroupId]
-    """The groups among ``copies`` of which the node no longer had a replica."""
+    """The groups in ``copies`` whose replica the node had closed."""
     seen: dict[GroupId, int]
-    """The greatest index that any file shows, also by the name of a damaged checkpoint."""
+    """For each group, the greatest index that any file shows, even if only in the name of a damaged checkpoint."""
     knows_groups: bool
-    """``copies`` provably has all groups that the node had."""
+    """Whether ``copies`` provably has all groups that the node had."""
     damage: list[str]
-    """A clause for each file that is damaged, missing or not the node's own."""
+    """A clause of text for each file that is damaged, missing or not the node's own."""
     is_log_whole: bool
     verdict: str
-    """What the node has found wrong with itself while it ran. Its files may look whole and still be wrong."""
+    """The damage that the node recorded while it ran, or "". With a verdict, files may look whole and still be
+    wrong.
+    """
     written_s: float
-    """When the log last changed, since the epoch."""
+    """When the log last changed, in seconds since the epoch."""
     complete_s: float
-    """Up to when the files surely have all that the node wrote: earlier than ``written_s`` if the end is not proven."""
+    """The time up to which the files surely have all that the node wrote. It is earlier than ``written_s`` if the end
+    of the log is not proven.
+    """
     unlock: Callable[[], None]
-    """Gives the directory up for a lock that allows writing."""
+    """Releases the read lock on the directory, so that it can be locked for writing."""
     stamps: dict[str, tuple[int, int]]
-    """The ``stamps_of`` the directory when it was read."""
+    """What ``stamps_of`` returned when the directory was read."""
 
     def is_end_proven(self, group: GroupId) -> bool:
-        """Whether the node has had no entry of the group beyond those that its files show."""
+        """Whether it is certain that the node had no entry of the group beyond those in its files."""
         return self.copies[group].log.is_end_proven if group in self.copies else self.knows_groups
 
 
 @contextmanager
 def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -> Iterator[Stopped]:
-    """No node starts in the directory meanwhile. Raises ``StartupError``, ``DiskFull`` or ``OSError``."""
+    """Read a data directory, and lock it against starting nodes until the ``with`` block ends.
+
+    Raises ``StartupError``, ``DiskFull`` or ``OSError``.
+    """
     if (directory / set_aside.PLAN).exists():
         raise StartupError(f"the node of {directory} was about to join another cluster: start it once to let it finish")
     source = _source_of(directory)
@@ -89,17 +96,17 @@ def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -
 
 
 def log_paths(directory: Path) -> list[Path]:
-    """The files of the log, in whichever format."""
+    """The paths of the log's files, in any format."""
     return [path for name in LOG_NAMES for path in sorted(directory.glob(f"{name}*"))]
 
 
 def stamps_of(directory: Path) -> dict[str, tuple[int, int]]:
-    """Size and time of each file of the log. A node that runs changes them."""
+    """The size and modification time of each file of the log. A running node changes them."""
     return {path.name: (path.stat().st_size, path.stat().st_mtime_ns) for path in log_paths(directory)}
 
 
 def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Progress) -> Iterator[bytes]:
-    """The same blocks, while ``progress`` hears how far they are."""
+    """Pass the blocks through, and report to ``progress`` how many bytes have passed."""
     done_bytes = 0
     for block in blocks:
         done_bytes += len(block)
@@ -108,7 +115,7 @@ def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Prog
 
 
 def _lock_for_reading(directory: Path, locks: ExitStack) -> None:
-    """A ``DirectoryLock`` would create ``lock`` and write to it."""
+    """Take shared locks without changing the directory. A ``DirectoryLock`` would create ``lock`` and write to it."""
     for path in (directory / LOCK, directory):
         with suppress(FileNotFoundError):
             descriptor = os.open(path, os.O_RDONLY)
@@ -194,7 +201,9 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
 def _require_own_log(
     directory: Path, identity: Identity, headers: list[CheckpointHeader | None], members: set[NodeId]
 ) -> None:
-    """Refuse a log that has taken the place of the node's own: ``members.json`` and a checkpoint agree against it."""
+    """Refuse a foreign log that has replaced the node's own, if ``members.json`` and a checkpoint both contradict
+    it.
+    """
     for header in filter(None, headers) if identity.identity not in members else ():
         is_related = header.cluster == identity.cluster or replaces(identity.cluster, header.cluster)
         if not is_related and members.intersection(header.voters):
@@ -205,10 +214,10 @@ def _require_own_log(
 
 
 def _was_put_back(copy: Copy, identity: Identity) -> bool:
-    """Whether the log is older than a checkpoint, and no snapshot explains that.
+    """Whether the log was replaced by an older copy: it ends before a checkpoint, and no snapshot explains that.
 
-    A snapshot that was not installed yet lies beyond the log's end too. But it has come from another voter, and has
-    left the checkpoint that the log begins with in its place.
+    A snapshot that is received but not yet installed also lies beyond the log's end. But such a snapshot comes from
+    another voter, and the checkpoint with which the log begins is still there.
     """
     within = [header for header in copy.checkpoints if header.last.index <= copy.log.state.last_index]
     beyond = [header for header in copy.checkpoints if header not in within]
@@ -226,12 +235,18 @@ def _newest_s(directory: Path, beginnings: tuple[str, ...]) -> float:
 
 
 def _oldest_s(directory: Path) -> float:
-    """Of the files that the state is read from. The marker is left out, because it is as old as the node."""
+    """The oldest modification time of the files that hold the state.
+
+    The marker ``log.db`` is left out, because it is as old as the node.
+    """
     return min(_times_s(directory, (JOURNAL, SEGMENT, "checkpoint-")) or _times_s(directory, LOG_NAMES), default=0.0)
 
 
 def _checkpoint_headers(directory: Path, files: Files) -> dict[tuple[GroupId, int], CheckpointHeader | None]:
-    """By the group and index in the file's name. None: it cannot be opened, or is not what its name says."""
+    """The header of each checkpoint, by the group and index in the file's name.
+
+    A header is None if the file cannot be opened, or is not what its name says.
+    """
     headers: dict[tuple[GroupId, int], CheckpointHeader | None] = {}
     for name in filter(None, map(_CHECKPOINT_NAME.fullmatch, sorted(files.names(directory)))):
         place = int(name[1]), int(name[2])
@@ -255,7 +270,10 @@ def _is_whole(path: Path, files: Files, progress: Progress) -> bool:
 def _identity_by_checkpoints(
     directory: Path, headers: list[CheckpointHeader | None], log: StoredLog, members: set[NodeId]
 ) -> Identity:
-    """For a log that has lost its identity. ``members.json``, if it is there, tells the node's cluster from others."""
+    """Work out the cluster from the checkpoints, for a log that has lost its identity.
+
+    If ``members.json`` is there, it tells the node's own cluster from others.
+    """
     clusters = {each.cluster for each in headers if each and (not members or members & set(each.voters))}
     if len(clusters) == 1:
         return Identity(cluster=clusters.pop(), name=directory.resolve().name, identity="", founder="")

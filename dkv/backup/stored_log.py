@@ -1,8 +1,11 @@
-"""Reads the log in a data directory that may be damaged, and changes nothing. ``stopped_node`` calls it.
+"""Reads the log in a data directory that may be damaged, without changing anything. ``stopped_node`` calls it.
 
 This module finds out which files are the node's own. ``dkv.raft.file_remains`` and ``dkv.raft.database_remains`` then
-put the entries together. Invariant: a segment or a record of another log, or of the cluster that ``dkv recover`` has
-replaced in this log, is never used. If the files do not tell which of two logs is the node's, neither is used.
+put the entries together. Each log has a random *salt*, which is in its segments and enters its journal's checksums.
+Once a log consists of such files, ``log.db`` is only a *marker* with the node's identity.
+
+Invariant: a segment or a record of another log, or of the cluster that ``dkv recover`` has replaced in this log, is
+never used. If the files do not show which of two logs is the node's, neither is used.
 """
 
 from __future__ import annotations
@@ -28,11 +31,14 @@ from dkv.runtime.files import Files
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
 _SALT: Final = re.compile(rb"\xa4salt\xcf(.{8})", re.DOTALL)
-"""The field in a manifest's MessagePack. The journal's checksums show whether a salt that was found so is right."""
+"""Finds the salt in a damaged manifest's MessagePack. The journal's checksums then show whether it is right."""
 
 
 class StoredLog(NamedTuple):
-    """``knows_groups``: ``logs`` provably has all groups. ``damage`` has a clause for each fault that was found."""
+    """What is left of a node's log, by group.
+
+    ``knows_groups`` says that ``logs`` provably has all groups. ``damage`` has a clause of text for each fault.
+    """
 
     identity: Identity | None
     logs: dict[GroupId, LogRemains]
@@ -41,11 +47,14 @@ class StoredLog(NamedTuple):
 
 
 def read_log(directory: Path, files: Files, members: Collection[NodeId]) -> StoredLog:
-    """``members``: those in ``members.json``, if it is there. Raises ``StartupError``, ``DiskFull`` or ``OSError``."""
+    """Read the log, whichever format it has. Raises ``StartupError``, ``DiskFull`` or ``OSError``.
+
+    ``members`` are the identities in ``members.json``, if that file is there.
+    """
     names = files.names(directory)
     database = read_blocks(files, directory / DATABASE)[0] or b""
     if log_database.is_marker(database):
-        # The marker commits a migration, whose journal gets its name afterwards.
+        # Writing the marker commits a migration from SQLite, and the new journal is renamed only afterwards.
         name = NEW_JOURNAL if NEW_JOURNAL in names and JOURNAL not in names else JOURNAL
         return _LogFiles(directory, files, name).read(log_database.identity_in(database), members)
     found = read_database(database, read_blocks(files, directory / WAL)[0] or b"")
@@ -69,14 +78,14 @@ def _two_logs(directory: Path, names: Collection[str]) -> StartupError:
 
 
 class _LogFiles:
-    """The journal and the segments of a directory, whichever logs they are of."""
+    """The journal and the segments in a directory, which may belong to different logs."""
 
     def __init__(self, directory: Path, files: Files, journal_name: str) -> None:
         self._directory, self._damage = directory, list[str]()
         self._journal, self._unreadable = read_blocks(files, directory / journal_name)
         self._segments: dict[int, Segment] = {}
         self._lost: dict[int, bytes] = {}
-        """The contents of the segments that have no manifest left."""
+        """The contents of the segments whose manifest is unreadable."""
         for number in sorted(int(name[1]) for name in map(_SEGMENT_NAME.fullmatch, files.names(directory)) if name):
             data = read_blocks(files, directory / f"{SEGMENT}{number}")[0] or b""
             segment = segments.decode_partly(data)
@@ -88,7 +97,7 @@ class _LogFiles:
                 self._damage.append(f"{SEGMENT}{number} is damaged")
 
     def read(self, marked: bytes | None, members: Collection[NodeId]) -> StoredLog:
-        """``marked`` is the identity in ``log.db``."""
+        """Pick the node's own files and replay them. ``marked`` is the identity in ``log.db``."""
         identity = None if marked is None else identities.read(marked, self._directory)
         salt = self._own_salt(identity, marked, members)
         of_log = {number: each for number, each in self._segments.items() if each.manifest.salt == salt}
@@ -110,7 +119,7 @@ class _LogFiles:
         return StoredLog(identity, logs, knows_groups, self._damage)
 
     def _owner(self, marked: Identity | None, newest: int, members: Collection[NodeId]) -> Identity:
-        """The identity of the log. Only a recovery lets the marker and the ``newest`` readable segment differ."""
+        """The identity of the log. The marker and the ``newest`` readable segment may differ only after a recovery."""
         owner = self._identity_of(self._segments[newest])
         if marked is None or marked.cluster == owner.cluster or identities.replaces(owner.cluster, marked.cluster):
             return owner
@@ -124,7 +133,9 @@ class _LogFiles:
         return identities.read(segment.manifest.identity, self._directory)
 
     def _own_salt(self, identity: Identity | None, marked: bytes | None, members: Collection[NodeId]) -> int | None:
-        """The salt of the node's own log. The journal and the marker each vouch for one; else ``members`` decide."""
+        """The salt of the node's own log. The journal and the marker each point to one. Without both, ``members``
+        decide.
+        """
         names = {each.manifest.salt: f"{SEGMENT}{number}" for number, each in self._segments.items()}
         owners = {each.manifest.salt: self._identity_of(each).identity for each in self._segments.values()}
         guesses = {
@@ -144,13 +155,15 @@ class _LogFiles:
         return min(candidates, default=None)
 
     def _journal_data(self, salt: int) -> bytes:
-        """With the size that it was written with, because the second copy of a record is found by that."""
+        """The journal, cut or padded to its original size, from which the position of each record's second copy
+        follows.
+        """
         sizes = (each.manifest.journal_bytes for each in self._segments.values() if each.manifest.salt == salt)
         size_bytes = next(sizes, JOURNAL_BYTES)
         return (self._journal or b"")[:size_bytes].ljust(size_bytes, b"\0")
 
     def _doubt(self, data: bytes, salt: int, records: list[Record], found: Mapping[int, Segment]) -> str:
-        """Why the log may have gone on after all that can be read; empty if it has not."""
+        """Say why the log may have had more entries than can be read, or return "" if its end is proven."""
         if self._journal is None:
             return "is missing"
         if len(self._journal) != len(data):

@@ -1,5 +1,7 @@
-"""``Survivors`` puts together the newest state that the stopped nodes of one cluster have among them, for ``dkv
-restore`` and ``dkv recover``. ``dkv.raft.salvage`` decides which checkpoint and entries each group's state is made of.
+"""Puts together the newest state that the stopped nodes of one cluster have among them.
+
+``dkv restore`` and ``dkv recover`` use it. ``dkv.raft.salvage`` decides which checkpoint and entries each group's state
+is made of.
 """
 
 from __future__ import annotations
@@ -26,13 +28,17 @@ from dkv.slots import HOME, SLOTS
 
 
 class Gaps(NamedTuple):
-    """Slots that nobody has whole, and slots of which there is only a copy that had stopped following its group."""
+    """The slots that could not be fully recovered.
+
+    No node has a whole copy of the ``missing`` slots. Of the ``outdated`` ones there is only a copy that had stopped
+    following its group.
+    """
 
     missing: list[int]
     outdated: list[int]
 
     def __str__(self) -> str:
-        """A clause for people, which is empty if there are no gaps. Keys are spread evenly over the slots."""
+        """A clause for a message, or "" if there are no gaps. Keys are spread evenly over the slots."""
         kinds = (("nobody has", self.missing), ("there is only an outdated copy of", self.outdated))
         return ", and ".join(
             f"{text} {100 * len(slots) / SLOTS:.1f} % of the keys ({len(slots)} of {SLOTS} slots)"
@@ -42,8 +48,11 @@ class Gaps(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """The entries of a group that damage has cost: surely those from ``first_index`` to ``last_index``, which may be
-    none, and unless ``is_end_proven`` perhaps any number of later ones."""
+    """The entries of a group that were lost to damage.
+
+    Those from ``first_index`` to ``last_index``, which may be none, are surely lost. Unless ``is_end_proven``, any
+    number of later ones may be lost too.
+    """
 
     group: GroupId
     first_index: int
@@ -51,7 +60,7 @@ class Loss(NamedTuple):
     is_end_proven: bool
 
     def __str__(self) -> str:
-        """A clause for people."""
+        """A clause for a message."""
         if self.last_index < self.first_index:
             return f"entries of group {self.group} from {self.first_index} on may be missing"
         text = f"entries {self.first_index} to {self.last_index} of group {self.group} are missing"
@@ -62,7 +71,10 @@ class Loss(NamedTuple):
 
 @contextmanager
 def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Survivors]:
-    """The directories are locked meanwhile. Raises ``StartupError``, ``BadBlocks``, ``DiskFull``, ``OSError``."""
+    """Read the directories of stopped nodes, and keep them locked until the ``with`` block ends.
+
+    Raises ``StartupError``, ``BadBlocks``, ``DiskFull`` or ``OSError``.
+    """
     with ExitStack() as stack:
         distinct = {directory.resolve(): directory for directory in directories}.values()
         first, *others = [stack.enter_context(stopped_node(directory, progress)) for directory in distinct]
@@ -78,8 +90,8 @@ def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Su
 class Survivors:
     """The state of a cluster, as far as its stopped ``nodes`` have it.
 
-    ``choices`` says what each group's state is made of, and ``newest`` which node has its last entry. ``home`` is the
-    state of that group. ``greatest`` is at least every revision and fencing token that the files show.
+    For each group, ``choices`` says what its state is made of, and ``newest`` which node has its last entry. ``home``
+    is the home group's state. ``greatest`` is an upper bound of all revisions and fencing tokens that the files show.
     """
 
     def __init__(self, nodes: list[Stopped], progress: Progress) -> None:
@@ -111,17 +123,19 @@ class Survivors:
             for each in self._replicas
         )
         # A missing entry may have moved slots, which lifts the revisions of one group above those of another. So each
-        # missing entry of any group counts as one step of the greatest revision.
+        # missing entry of any group adds one to the greatest revision.
         self.greatest = max(self.revision, self.home.locks.token) + sum(map(self._seen_beyond, groups))
         self.feature_level = features.unsharded(self.home.feature_level)
         self.endings = unshard.end_transactions(self._replicas)
         self.keys = unshard.Merge(self._replicas).count()
-        # A hint has the address that gossip knew last, which may be newer than the row.
+        # ``members.json`` has the last address from gossip, which may be newer than the member's row.
         hints = load_hints(self.newest[HOME].source / "members.json")
         self.members = list({each.identity: each for each in (*members_in(self.home.system), *hints)}.values())
 
     def voters(self, group: GroupId) -> tuple[NodeId, ...]:
-        """Home's log knows its own. Of the other groups the table knows more than a replica that was closed."""
+        """The group's voters. For home they come from its log. For other groups they come from the table, which is
+        newer than a replica that was closed.
+        """
         if group == HOME or (placement := self.table.groups.get(group)) is None:
             return self.choices[group].voters
         return tuple(node for node in placement.hosts if node not in placement.adding)
@@ -130,7 +144,10 @@ class Survivors:
         return sum(holder is not None and holder.group == group for holder in self._holders)
 
     def blocks(self, revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
-        """One group's state as of ``revision``, without the system rows that begin so. This uses the states up."""
+        """The merged state as the blocks of one group at ``revision``. This consumes the groups' states.
+
+        System rows with a prefix in ``without`` are left out.
+        """
         size_bytes = sum(replica.machine.size_bytes for replica in self._replicas)
         if self.is_sharded:
             blocks = bootstrap.merged(self._replicas, revision, without)
@@ -139,7 +156,10 @@ class Survivors:
         return counted(blocks, "writing", size_bytes, self._progress)
 
     def _copies(self, group: GroupId) -> list[tuple[Stopped, Copy]]:
-        """A node with a verdict may have a wrong state, so its checkpoints count only if no other node has any copy."""
+        """The nodes' copies of a group.
+
+        A node with a verdict may have a wrong state, so its checkpoints are used only if all copies are on such nodes.
+        """
         nodes = [node for node in self.nodes if group in node.copies]
         if all(node.verdict for node in nodes):
             return [(node, node.copies[group]) for node in nodes]
@@ -152,7 +172,7 @@ class Survivors:
         self._replicas.append(self._load(group, choice, found[choice.checkpoint_from][0]))
 
     def _load(self, group: GroupId, choice: Choice, node: Stopped) -> Replica:
-        """``node`` has the checkpoint."""
+        """Load the chosen checkpoint, which ``node`` has, and apply the chosen entries."""
         machine, which = KeyValue(), f"group {group} of {node.identity.name}"
         if choice.checkpoint is not None:
             with closing(OpenCheckpoint(node.source / f"checkpoint-{group}-{choice.checkpoint.last.index}")) as file:
@@ -177,7 +197,7 @@ class Survivors:
         return group == HOME or group in node.copies or placement is None or not me or me in placement.hosts
 
     def _seen_beyond(self, group: GroupId) -> int:
-        """How many indexes the files show beyond the group's state."""
+        """How many more indexes the files show than the group's recovered state has."""
         return max(0, max(node.seen.get(group, 0) for node in self.nodes) - self.choices[group].last.index)
 
     def _why_empty(self) -> str:
@@ -191,7 +211,9 @@ class Survivors:
         )
 
     def _add_older_replicas(self) -> None:
-        """A replica that lagged may still have a slot which has since moved to a group that is lost."""
+        """Add lagging replicas that still have a missing slot, because the slot has since moved to a group that is
+        lost.
+        """
         for group in self.newest:
             found = self._copies(group)
             for node, copy in (found[position] for position in salvage.ranked([copy for _, copy in found])):
@@ -204,7 +226,10 @@ class Survivors:
                     self._replicas.append(older)
 
     def _holder(self, slot: int) -> Replica | None:
-        """The empty state of home owns all slots, but is what is left of a home that is lost."""
+        """The replica with the newest whole copy of the slot.
+
+        An empty state of home does not count: it owns all slots, but only because home's data are lost.
+        """
         holder = unshard.holder(self._replicas, slot)
         return holder if holder is not None and holder.machine.applied_index else None
 

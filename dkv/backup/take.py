@@ -1,10 +1,11 @@
-"""``Backups`` takes a backup while the cluster runs, for ``GET /v1/backup``. A backup has an excerpt of each group,
-from this node's replica where it has one.
+"""Takes a backup while the cluster runs, for ``GET /v1/backup``.
 
-Each excerpt is pinned behind a linearizable read, so it holds all that was acknowledged before. Several groups are
-pinned while one transaction holds all of their keys, and each shows in its own state that the hold still stood. So no
-transaction is half done, and no clock is trusted. Home goes first, because its locks and tokens are under no hold: the
-backup is the cluster's state at that moment.
+A backup has an excerpt of each group (``parts``), from this node's replica if it has one. Each excerpt is pinned after
+a linearizable read, so it holds everything that was acknowledged before.
+
+Several groups are pinned under one read lock on all keys, and each group checks in its own state that the lock is still
+held. So no transaction is half done, and no clock is trusted. Home is pinned first, because the read lock does not
+cover its locks and tokens. The backup is the cluster's state at that moment.
 """
 
 from __future__ import annotations
@@ -40,19 +41,24 @@ from dkv.slots import HOME
 from dkv.store.contract import elsewhere
 
 LOOK_S: Final = 0.05
-"""Between two looks at a checkpoint that is being written, and between two attempts, which lets writers in."""
+"""The pause between two polls of a checkpoint that is being written, and between two attempts, to let writers in."""
 ATTEMPTS_MAX: Final = 10
-"""An attempt fails if a move ends between two of its pins, or if its hold was taken for an orphan."""
+"""An attempt fails if a move ends between two of its pins, or if its read lock is released as an orphan."""
 PIN_S: Final = 1.5
-"""A pin takes two round trips. Writers wait meanwhile, so a lost frame soon ends the attempt."""
+"""The timeout of a pin, which takes two round trips. It is short because writers wait meanwhile."""
 FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
-"""For a chunk from another node. A lost frame is asked for again soon, and a slow link still gets its time."""
+"""The timeouts of successive attempts to fetch a chunk from another node. A lost frame is asked for again soon, and a
+slow link still gets enough time.
+"""
 RENEW_S: Final = LEASE_S / 6
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """The state at ``index``, ready to be sent. Each of the ``chunks`` waits for the disk, and ``close`` is owed."""
+    """A backup of the state at ``index``, ready to be sent.
+
+    The ``chunks`` are read from disk as they are consumed. The caller must call ``close``.
+    """
 
     index: int
     size_bytes: int
@@ -61,7 +67,7 @@ class Backup:
 
 
 class Backups:
-    """The backups that this node makes, and its part in those of others."""
+    """Takes backups at this node, and serves this node's replicas to the backups of other nodes."""
 
     def __init__(self, sharding: Sharding, cluster: str) -> None:
         """``cluster`` is the cluster's id."""
@@ -72,7 +78,10 @@ class Backups:
         Excerpts(self._routing, sharding.host, self._tasks).replace_seed()
 
     async def begin(self, deadline: float) -> Backup:
-        """Each step has as long as there is until ``deadline``, but a checkpoint takes what it needs."""
+        """Pin all groups and return the backup.
+
+        Each step gets as much time as now remains until ``deadline``. Writing a checkpoint may take longer.
+        """
         step_s = deadline - self._clock.now()
         for _ in range(ATTEMPTS_MAX):
             try:
@@ -86,7 +95,7 @@ class Backups:
         raise Timeout(text, outcome=Outcome.NOT_APPLIED)
 
     async def _attempt(self, step_s: float) -> Backup:
-        # All groups have answered before any is held, so one without a leader does not stall the writers of the others.
+        # All groups answer before any is locked, so that one without a leader does not stall the writers of the others.
         nodes = {group: await self._ready(group, step_s) for group in sorted(self._routing.table.groups)}
         backup, keepers = (self._rpc.life, next(self._numbers)), set(nodes.values())
         with ExitStack() as stack:
@@ -98,7 +107,7 @@ class Backups:
             return Backup(manifest.revision, backup_format.size_of(manifest), chunks, stack.pop_all().close)
 
     async def _ready(self, group: GroupId, step_s: float) -> NodeId:
-        """The node whose replica of the group goes into the backup."""
+        """Choose the node whose replica of the group goes into the backup, and wait until it is ready."""
         now, answer = self._clock.now, tuple[NodeId, int]
         give_up = now() + PREPARE_S_MAX
         if group == HOME:
@@ -115,7 +124,7 @@ class Backups:
         return node
 
     async def _cut(self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float) -> dict[GroupId, Pinned]:
-        """Raises ``SlotMoved`` unless the pins are one state of all keys."""
+        """Pin all groups at one moment. Raises ``SlotMoved`` unless the pins are one state of all keys."""
 
         async def pin(group: GroupId, hold: entries.TxnId | None) -> Pinned:
             with suppress(Timeout):
@@ -128,7 +137,7 @@ class Backups:
         async with self._coordinator.read_lock(dict.fromkeys(nodes, entries.Part(held_prefix="")), deadline) as hold:
             pins = {HOME: await pin(HOME, hold)}
             pins |= values(await outcomes({group: pin(group, hold) for group in nodes if group != HOME}))
-        await self._routing.confirm(deadline)  # A group that was founded meanwhile was not held.
+        await self._routing.confirm(deadline)  # A group that was founded meanwhile was not locked.
         holdings = {group: each.ownership for group, each in pins.items()}
         if self._routing.table.groups.keys() != pins.keys() or not unshard.has_each_slot_once(holdings):
             raise elsewhere()
@@ -166,7 +175,7 @@ class Backups:
         for timeout_s in FETCH_TIMEOUTS_S[:-1]:
             with suppress(Timeout, LeadershipLost, NoLeader):
                 return await self._rpc.ask(node, request, bytes, self._clock.now() + timeout_s)
-            await asyncio.sleep(timeout_s / 4)  # A link that has ended is dialled again meanwhile.
+            await asyncio.sleep(timeout_s / 4)  # A broken link is dialled again meanwhile.
         return await self._rpc.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
 
     async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:

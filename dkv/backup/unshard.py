@@ -1,8 +1,8 @@
-"""This module merges the states of several groups into one unsharded state. ``bootstrap`` calls it for a backup, and
-``survivors`` for stopped nodes.
+"""Merges the states of several groups into one unsharded state.
 
-Those of a backup are of one moment. Those that survivors have are not: a group may be missing, and a slot may be in two
-groups, or on its way. Each slot is taken from the group that owned it last, by the epochs of the moves.
+``bootstrap`` calls this for a backup, and ``survivors`` for stopped nodes. The states in a backup are of one moment.
+The survivors' states are not: a group may be missing, and a slot may be in two groups or in the middle of a move. Each
+slot is taken from the group that owned it last, judged by the epochs of the moves.
 """
 
 from __future__ import annotations
@@ -37,8 +37,9 @@ from dkv.kv.structs import Group, HorizonBlock
 from dkv.slots import HOME, SLOTS, slot_of
 
 FINISH_GAP: Final = 500_000_000
-"""A transaction that is finished here must not get a revision which the old cluster went on to give to another value.
-This is half the way to the new cluster's first revision."""
+"""Added to the index at which prepared transactions are finished here, so that they get no revision that the old
+cluster later gave to another value. It is half of ``restore.REVISION_GAP``.
+"""
 
 _decode_ids: Final = msgspec.msgpack.Decoder(Group).decode
 
@@ -61,7 +62,7 @@ class Replica(NamedTuple):
 
 
 class Endings(NamedTuple):
-    """How many prepared transactions ended how. A ``doubtful`` one may show in some groups and not in others."""
+    """How many prepared transactions were committed and aborted. A ``doubtful`` one may show in only some groups."""
 
     committed: int = 0
     aborted: int = 0
@@ -69,7 +70,9 @@ class Endings(NamedTuple):
 
 
 def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
-    """Greater for a later owner of the slot. None if the group does not have all of its keys."""
+    """A rank that is greater for a later owner of the slot, or None if the group does not have all of the slot's
+    keys.
+    """
     if ownership.phase is Phase.DONE or slot not in ownership.slots:
         return (ownership.epoch, 2) if ownership.owned[slot] else None
     if ownership.phase is Phase.ARRIVING or ownership.is_dropping:
@@ -78,7 +81,7 @@ def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
 
 
 def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
-    """Who has the newest whole copy of the slot. Of one group's replicas the newer ones come first."""
+    """The replica with the newest whole copy of the slot. In ``replicas``, a group's newer replicas must come first."""
     found: dict[int, tuple[tuple[int, int], Replica]] = {}
     for replica in replicas:
         if (rank := recency(replica.ownership, slot)) is not None:
@@ -99,13 +102,13 @@ def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
 
 
 def _deferred_free(replicas: Sequence[Replica], slot: int) -> list[Replica]:
-    """Who has some keys of a slot that nobody has whole, the newest first."""
+    """The replicas that have some keys of a slot of which none has a whole copy, newest first."""
     moving = [each for each in replicas if each.ownership.phase is not Phase.DONE and slot in each.ownership.slots]
     return sorted(moving, key=lambda each: (-each.ownership.epoch, each.ownership.phase is Phase.ARRIVING))
 
 
 def end_transactions(replicas: Sequence[Replica]) -> Endings:
-    """Finish what is prepared in these machines. A part that only holds keys for a reader needs no end."""
+    """Commit or abort the prepared transactions in these states. Read locks need no finish, and are skipped."""
     pending = {
         txn: record.groups
         for replica in replicas
@@ -132,7 +135,10 @@ def end_transactions(replicas: Sequence[Replica]) -> Endings:
 
 
 def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tuple[Verdict, bool]:
-    """The verdict, and whether all groups will agree with it. Without all votes nothing is committed anew."""
+    """Return the transaction's verdict, and whether it is certain to be the same in all groups.
+
+    A transaction that no group has finished is committed only if all votes are known.
+    """
     shards = {replica.group: replica.machine.shard for replica in reversed(replicas)}
     cast = [None if (shard := shards.get(group)) is None else shard.prepared.vote_on(txn) for group in groups]
     known = [vote for vote in cast if vote is not None]
@@ -146,7 +152,10 @@ def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tupl
 
 
 class Merge:
-    """``replicas`` begins with the newest of home, whose clock, locks and system rows the merged state has."""
+    """Merges replicas into one state.
+
+    The first of ``replicas`` must be home's newest. The merged state gets its clock, locks and system rows.
+    """
 
     def __init__(self, replicas: Sequence[Replica]) -> None:
         assert replicas[0].group == HOME, f"group {replicas[0].group} stands in the place of home"
@@ -157,7 +166,7 @@ class Merge:
         ]
 
     def count(self) -> int:
-        """The keys of users, as ``KeyValue.count`` has them."""
+        """The number of users' keys in the merged state, as ``KeyValue.count`` counts them."""
         return sum(map(self._count, self._replicas))
 
     def _count(self, replica: Replica) -> int:
@@ -168,7 +177,9 @@ class Merge:
         return sum(len(self._taken(replica, each.records)) for each in frozen if isinstance(each, blocks.RowsBlock))
 
     def blocks(self, index: int, system: Mapping[str, Row]) -> Iterator[bytes]:
-        """The state as of ``index``, with these rows of dkv's own. It uses the machines up, to save memory."""
+        """Yield the merged state at ``index``, with these system rows. To save memory, this consumes the replicas'
+        states.
+        """
         home, ids = self._home, list[list[bytes]]()
         tables = [(each.machine.ids, each.machine.clock_ms) for each in self._replicas]
         reach_ms = min(table.reach_ms(clock_ms) for table, clock_ms in tables)
@@ -186,7 +197,9 @@ class Merge:
         yield blocks.encode(blocks.End(rows - len(system), len(system), ids_count, digest_hex(digest)))
 
     def _rows(self, system: Mapping[str, Row], ids: list[list[bytes]]) -> Iterator[dict[str, bytes]]:
-        """On the way this collects each replica's groups of ids in ``ids``."""
+        """Yield the merged state's records. Each replica's groups of idempotency ids are appended to ``ids`` on the
+        way.
+        """
         yield _records(system)
         shared = {each for sources in self._sources for each in sources[:-1]}
         for replica in self._replicas:
@@ -201,7 +214,9 @@ class Merge:
                     pass
 
     def _taken(self, replica: Replica, records: dict[str, bytes]) -> dict[str, bytes]:
-        """Those that the merged state has from this replica, with the time that they have left on home's clock."""
+        """Those of ``records`` that the merged state takes from this replica, with expiries converted to home's
+        clock.
+        """
         machine, taken, mortal = replica.machine, {}, {}
         for key, record in records.items():
             for source in () if key.startswith(SYSTEM_PREFIX) else self._sources[slot_of(key)]:
@@ -215,8 +230,11 @@ class Merge:
         return taken | _records(mortal) if mortal else taken
 
     def _newest_ids(self, ids: list[list[bytes]], horizon: HorizonBlock) -> tuple[list[bytes], int, HorizonBlock]:
-        """As many as one group remembers, oldest first, and their number. Their indexes only keep that order.
-        ``horizon`` is that of all replicas; the one returned also covers the ids that are left out here."""
+        """Merge the replicas' idempotency ids, keeping as many of the newest as one table holds.
+
+        Returns the encoded groups, oldest first, the number of ids, and ``horizon`` extended to cover the ids that are
+        left out. The groups get made-up indexes, which only keep their order.
+        """
         seen: set[Id] = set()
         seen_places: dict[Id, bytes] = {}
         kept: list[bytes] = []
@@ -239,7 +257,10 @@ class Merge:
         return kept[::-1], len(seen) + sum(map(len, seen_places.values())), horizon
 
     def _ids_of(self, replica: Replica, groups: list[bytes]) -> Iterator[Group]:
-        """Newest first. Home also answers for locks and deleted prefixes, whatever their slots."""
+        """Yield the replica's ids that belong in the merged state, newest first, with times on home's clock.
+
+        All of home's ids are kept, because home also answers for locks and deleted prefixes, whatever their slots.
+        """
         is_home, shift_ms = replica.machine is self._home, self._home.clock_ms - replica.machine.clock_ms
         slots = {slot for slot, sources in enumerate(self._sources) if is_home or replica in sources}
         for group in map(_decode_ids, reversed(groups)):
