@@ -1,6 +1,7 @@
-"""Many Raft groups behind one store.
+"""Sharding: many Raft groups behind one store.
 
-``store`` takes each request, and ``routing`` finds its groups. A write to one group goes by ``writes``, one to several
-by ``two_phase_commit``, whose participants are in ``dkv.kv.sharded``; reads of several go by ``snapshot_reads``. The
-``balancer`` decides where slots and replicas go, and each node's ``reconciler`` follows.
+``store`` takes each request, and ``routing`` finds its groups. ``writes`` handles a write to one group, and
+``two_phase_commit`` a write to several, whose participants are in ``dkv.kv.sharded``. ``snapshot_reads`` handles reads
+of several groups. The ``balancer`` decides where slots and replicas go, and each node's ``reconciler`` carries that
+out.
 """

@@ -1,7 +1,7 @@
-"""The balancer runs at home's leader. It collects the nodes' reports, asks ``dkv.placement.planner`` for the next
-table, and writes that table.
+"""The balancer, which runs at home's leader and keeps the table of slots up to date.
 
-Invariant: the table is written on the condition that it is still the one that the decision was made from.
+It collects the nodes' reports, asks ``dkv.placement.planner`` for the next table, and writes that table. Invariant: the
+table is written by compare-and-set, so a decision never overwrites a newer table than it was made from.
 """
 
 from __future__ import annotations
@@ -32,22 +32,25 @@ from dkv.sharding.tasks import Bell, outcomes, successes
 
 LOOK_S, BUSY_LOOK_S = 0.5, 0.05
 BUSY_S: Final = 3.0
-"""Between two looks; and the same for so long after the table has changed, while more is to be done."""
+"""The balancer polls at the first interval, and at the second for ``BUSY_S`` after a change that leaves more to do."""
 REPORT_S: Final = 0.5
-"""For the nodes to answer."""
+"""How long the nodes have to send their reports."""
 LOAD_LOOK_S: Final = 10.0
-"""Between two looks for hot slots."""
+"""The interval between two checks for hot slots."""
 HANDOVER_PAUSE_S: Final = 5.0
-"""After a handover that failed, since each attempt holds the group's writes back."""
+"""The pause after a failed transfer of leadership, since each attempt holds up the group's writes."""
 
 Enable = Callable[[Sequence[Command], float], Awaitable[None]]
-"""Writes the commands along with the feature level that they need, if all members speak it."""
+"""Writes the commands together with the feature level that they need, if all members support it."""
 
 log = logging.getLogger(__name__)
 
 
 class Balancer:
-    """``run`` it on every node; only that of home's leader does anything."""
+    """Balances slots, replicas and leaders, and carries out operators' orders.
+
+    Every node calls ``run``, but only the balancer at home's leader does anything.
+    """
 
     def __init__(self, routing: Routing, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float) -> None:
         self._routing, self._enable, self._wall_ms, self._failed_after_s = routing, enable, wall_ms, failed_after_s
@@ -70,20 +73,20 @@ class Balancer:
                 except DkvError as error:
                     log.info("the placement stays for now: %s", error)
             await asyncio.sleep(BUSY_LOOK_S)
-            if not self._home.replica.is_leader:  # The bell rings when that changes.
+            if not self._home.replica.is_leader:  # ``wake`` is called when that changes.
                 await self._bell.wait(BUSY_S)
             elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(LOOK_S)
 
     async def reports(self) -> dict[NodeId, NodeReport]:
-        """Of the members that answer in time."""
+        """Ask all members for their reports, and return those that arrive in time."""
         ask, deadline = self._routing.rpc.ask, self._clock.now() + REPORT_S
         return successes(
             await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
         )
 
     def _current_tracker(self) -> ReportTracker:
-        """Raises ``NotLeader`` or ``NoLeader``."""
+        """The tracker of this term of home's leader. Raises ``NotLeader`` or ``NoLeader`` at any other node."""
         term = self._routing.led(self._home.id).replica.term
         if term != self._term:
             self._tracker, self._term = ReportTracker(self._failed_after_s), term
@@ -133,10 +136,10 @@ class Balancer:
         value = tables.encode(replace(table, version=table.version + 1))
         return Command(Op.SET, tables.KEY, value, cas=self._routing.table_revision)
 
-    # ---- what others ask for
+    # ---- orders from operators and from membership changes
 
     async def configure(self, order: SettingsOrder, deadline: float) -> None:
-        """A cluster of one group is sharded by this."""
+        """Change the settings of sharding. If the cluster has one group, this begins its sharding."""
         replica = self._routing.led(self._home.id).replica
         await self._routing.confirm(deadline)
         async with self._editing:
@@ -157,7 +160,7 @@ class Balancer:
                 self._routing.follow()
 
     async def move(self, order: MoveOrder, deadline: float) -> None:
-        """Returns when it is done."""
+        """Move slots, a replica or a leadership as ordered, and return when that is done."""
         routing, group = self._routing, order.group
         self._current_tracker()
         await routing.confirm(deadline)
@@ -197,7 +200,7 @@ class Balancer:
             self._slot_orders -= 1
 
     async def evacuate(self, node: NodeId, deadline: float) -> None:
-        """Returns when no group but home has a replica at ``node``."""
+        """Move all replicas away from ``node``, except home's, and return when that is done."""
 
         def is_empty() -> bool:
             self._current_tracker().drain(node, self._clock.now())

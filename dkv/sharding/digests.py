@@ -1,8 +1,8 @@
-"""The members compare the digests of their replicas now and then, so that a wrong state does not go unnoticed.
+"""Periodic comparison of the replicas' digests, so that a wrong state does not go unnoticed.
 
-Checksums prove that files hold what was written, and not that this was right. Each node asks the other voters of its
-groups for their digests at recent indexes, and judges only itself: a difference is a trouble, and a node that a
-majority of a group contradicts is ``Damaged``. Nothing is written to the log for it.
+Checksums prove that files hold what was written, but not that what was written was right. So each node asks the other
+voters of its groups for their digests at recent indexes. A node judges only itself: it reports any difference, and it
+is ``Damaged`` if a majority of a group contradicts it. Nothing is written to the log for this.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes, successes
 
 ASK_S: Final = 2.0
-"""For the others to answer. One that does not is compared the next time."""
+"""How long the other voters have to answer. One that does not answer is compared the next time."""
 
 Marks = Mapping[int, str]
 """Index → the digest of one replica's state as of that entry."""
@@ -31,12 +31,16 @@ log = logging.getLogger(__name__)
 
 
 class Digests(Request, frozen=True):
-    """Answered with the ``Marks`` of each replica. Another way to compute digests needs another name here."""
+    """Asks a node for the ``Marks`` of each of its replicas. If digests are ever computed differently, this request
+    needs a new name.
+    """
 
 
 class Comparison(NamedTuple):
-    """The voters that had an index in common with this node, by outcome. ``contradicted_at``: an index at which a
-    majority of all voters has one and the same digest, and this node another."""
+    """The result of comparing one replica with the other voters that have an index in common with it.
+
+    ``contradicted_at`` is an index at which a majority of all voters has the same digest, and this node has another.
+    """
 
     agreeing: frozenset[NodeId]
     dissenting: frozenset[NodeId]
@@ -44,7 +48,7 @@ class Comparison(NamedTuple):
 
 
 def compare(mine: Marks, others: Mapping[NodeId, Marks], voters: Collection[NodeId]) -> Comparison:
-    """Pure. ``others`` must not have this node."""
+    """Compare this node's digests with those of the other voters. Pure. ``others`` must not include this node."""
     common = {
         node: {index: digest for index, digest in marks.items() if index in mine}
         for node, marks in others.items()
@@ -60,12 +64,12 @@ def compare(mine: Marks, others: Mapping[NodeId, Marks], voters: Collection[Node
 
 
 def marks_of(machine: KeyValue) -> dict[int, str]:
-    """The present index is among them, which is where replicas meet that have nothing to do."""
+    """A replica's recent digests. The current index is included, since idle replicas have that one in common."""
     return machine.marks | {machine.applied_index: machine.digest()} if machine.applied_index else {}
 
 
 class Comparer:
-    """One node's part in it. ``compared``: how many digests of other replicas it has held against its own."""
+    """Compares this node's replicas with those of the other nodes. ``compared`` counts the replicas compared so far."""
 
     def __init__(self, routing: Routing, interval_s: float) -> None:
         self._routing, self._interval_s = routing, interval_s
@@ -74,7 +78,7 @@ class Comparer:
         routing.rpc.serve(Digests, self._answer)
 
     def dissenters(self) -> dict[GroupId, list[str]]:
-        """By name, the voters that differed the last time that they could be compared."""
+        """For each group, the names of the voters that differed in their last comparison."""
         found = {
             group: [name_in(node) for node in local.replica.voters if node in self._dissenting.get(group, ())]
             for group, local in self._routing.local.items()
@@ -82,7 +86,7 @@ class Comparer:
         return {group: names for group, names in sorted(found.items()) if names}
 
     async def run(self) -> None:
-        """For ever. Raises ``Damaged``."""
+        """Compare at each interval, for ever. Raises ``Damaged``."""
         while True:
             await asyncio.sleep(self._interval_s)
             if self._routing.home.replica.machine.feature_level >= features.JOURNAL:

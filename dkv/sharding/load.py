@@ -1,4 +1,4 @@
-"""``Load`` counts how many keys of each slot this node reads and writes in a second, for its report to the balancer."""
+"""Counts how many keys of each slot this node reads and writes in a second, for its report to the balancer."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from typing import Final
 from dkv.slots import SLOTS, slot_of
 
 WINDOW_S: Final = 4.0
-"""Two of them fit between two looks for hot slots, so a look never sees the load from before the last move."""
+"""Two windows fit between two of the balancer's checks for hot slots, so a check never sees the load from before the
+last move.
+"""
 
 
 class Load:
-    """``rates`` are those of the last whole window."""
+    """This node's load by slot. ``counts`` are of the current window, and ``rates`` of the last whole one."""
 
     def __init__(self, now: float) -> None:
         self.counts = [0] * SLOTS

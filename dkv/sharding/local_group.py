@@ -1,8 +1,8 @@
-"""A ``LocalGroup`` is a group of which this node has a replica, with the queue in which requests wait there for their
-keys. Writes and reads join that queue before they go to the group's store.
+"""A group of which this node has a replica, and the queue in which requests wait there for locked keys.
 
-The queue is for fairness alone: what is allowed is decided by the state (``dkv.kv.sharded.state``). Without it, a
-stream of small transactions would keep a scan, a freeze or a single write waiting for ever.
+Writes and reads join the queue before they go to the group's store. The queue only provides fairness: the state decides
+what is allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions could keep a scan, a
+freeze or a single write waiting for ever.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 LINE_MAX: Final = 1024
-"""Requests in the line of one group: as many as a node takes from its clients."""
+"""The limit for one group's queue: as many requests as a node accepts from its clients."""
 _NOTHING: Final = Ownership()
 
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """``locks``: it takes its keys for longer than an entry."""
+    """One request in a group's queue. ``locks`` says that it will hold its keys for longer than one entry."""
 
     key_set: KeySet
     locks: bool
@@ -41,7 +41,10 @@ class Place:
 
 
 class LocalGroup:
-    """``held``: the states that it keeps for scans over several groups."""
+    """This node's replica of a group, with its store and its queue.
+
+    ``held`` has the states that are kept for scans over several groups.
+    """
 
     def __init__(self, replica: Replica[KeyValue], store: GroupStore, waiters: Waiters, held: HeldStates) -> None:
         self.id, self.replica, self.store, self.held = replica.group, replica, store, held
@@ -58,7 +61,7 @@ class LocalGroup:
 
     @contextmanager
     def in_line(self, key_set: KeySet, *, locks: bool = False) -> Iterator[Place]:
-        """Raises ``Busy``."""
+        """Keep a place in the queue during the ``with`` block. Raises ``Busy`` if the queue is full."""
         if len(self._line) >= LINE_MAX:
             text = f"{LINE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
             raise Busy(text, retry_after_s=0.1)
@@ -71,7 +74,9 @@ class LocalGroup:
             self._soon()
 
     async def wait(self, place: Place, deadline: float) -> None:
-        """On return its keys are free. Raises ``Timeout``, and ``NotLeader`` if this node was deposed meanwhile."""
+        """Wait until the request's keys are free. Raises ``Timeout``, or ``NotLeader`` if this node is deposed
+        meanwhile.
+        """
 
         def begin(ticket: Ticket) -> Waiter:
             place.waiter = waiter = Waiter("wait for keys that a transaction or a move holds", deadline, ticket)
@@ -89,7 +94,8 @@ class LocalGroup:
             return True
         if self.ownership.phase is Phase.ARRIVING and not shard.migration.moving.isdisjoint(map(slot_of, key_set.keys)):
             return True
-        # Only who would lock lets earlier ones go first. A reader must not: they may be waiting for its own hold.
+        # Only a request that locks lets earlier ones go first. A reader must not, since they may be waiting for the
+        # reader's own read lock.
         for other in self._line if place.locks else ():
             if other is place:
                 break
@@ -98,7 +104,7 @@ class LocalGroup:
         return False
 
     def follow(self) -> None:
-        """After each turn."""
+        """Wake the waiting requests, or fail them if the leadership was lost. Called after each turn."""
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:
             self.send_away(self.store.not_leader)
@@ -107,7 +113,10 @@ class LocalGroup:
             self._mind_checkpoint()
 
     def _mind_checkpoint(self) -> None:
-        """Slots leave with little log. Without this, each start and each new replica would go on loading them."""
+        """Ask for a checkpoint once moves have taken away half of the state.
+
+        Slots leave with little log, so none would be due. Each start and each new replica would go on loading them.
+        """
         phase, size_bytes = self.ownership.phase, self.replica.machine.size_bytes
         if phase is Phase.LEAVING:
             self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
@@ -116,6 +125,7 @@ class LocalGroup:
             self.replica.want_checkpoint(self.replica.applied_index)
 
     def send_away(self, why: Callable[[], DkvError]) -> None:
+        """Fail all waiting requests with the error that ``why`` makes."""
         for place in self._line:
             if place.waiter is not None:
                 place.waiter.fail(why())

@@ -1,11 +1,12 @@
-"""The reconciler keeps this node in step with the table, and runs at every node of a sharded cluster. It opens and
-closes replicas, and reports to the balancer. For each group that this node leads, ``LeaderDuties`` changes the voters,
-sends slots away, and ends the transactions that coordinators left. Each duty reads where things stand and goes on from
-there, so a new leader takes over at any point.
+"""The reconciler, which keeps this node in step with the table. It runs at every node of a sharded cluster.
 
-Invariant: a replica is closed only when a table that home has confirmed does not name this node. Its files stay. A node
-that forgot its log could later vote for a candidate that lacks committed entries. The files are marked as closed, so
-that damage to them counts only if a confirmed table names this node again.
+It opens and closes replicas, and reports to the balancer. For each group that this node leads, it runs the
+``LeaderDuties``: changing voters, moving slots away, and ending transactions that their coordinators abandoned. Each
+duty reads the current state and continues from there, so a new leader can take over at any point.
+
+Invariant: a replica is closed only when a table that home has confirmed does not name this node. The replica's files
+stay, because a node that forgot its log could later vote for a candidate that lacks committed entries. The files are
+marked as closed, so that damage to them counts only if a confirmed table names this node again.
 """
 
 from __future__ import annotations
@@ -53,24 +54,27 @@ from dkv.store.contract import elsewhere
 
 LOOK_S: Final = 0.25
 AGAIN_S: Final = 0.02
-"""Between two looks, and between the end of a duty and the next look."""
+"""The interval between two polls, and the pause between the end of a duty and the next poll."""
 ORPHANED_S: Final = 1.0
 ORPHANED_S_MAX: Final = 5.0
-"""A transaction that holds keys for the first of these times is ended, unless its coordinator says that it is at work.
-After the second, a request's usual deadline, it is ended anyway. A mistake costs another attempt."""
+"""A transaction that has held keys for the first of these times is ended, unless its coordinator says that it is still
+working on it. After the second, a request's usual deadline, it is ended anyway. A mistake only costs a retry.
+"""
 STALE_S: Final = 10.0
-"""A finished one is remembered so long, unless its coordinator says earlier that it has the results."""
+"""How long a finished transaction is remembered, unless its coordinator says earlier that it has the results."""
 SETTLED_MAX: Final = 256
-"""Transactions that a group settles at once."""
+"""How many transactions a group settles at once."""
 
 log = logging.getLogger(__name__)
 
 
 class Report(Request, frozen=True):
-    """Answered with a ``NodeReport``."""
+    """Asks a node for its ``NodeReport``."""
 
 
 class HandOver(GroupRequest, frozen=True):
+    """Asks a group's leader to transfer its leadership to ``target``."""
+
     target: NodeId
 
 
@@ -85,7 +89,10 @@ class StoredReplicas(Protocol):
 
 
 class Reconciler:
-    """``open_group`` recovers a replica, or founds it as the table says, and takes it into the host's turn."""
+    """Polls the table and this node's replicas, and starts a task for each duty that is due.
+
+    ``open_group`` recovers a replica, or founds it as the table says, and adds it to the Raft host.
+    """
 
     def __init__(
         self,
@@ -136,7 +143,7 @@ class Reconciler:
         records = {} if shard is None else shard.prepared.records
         self._seen[group] = seen = {txn: seen.get(txn, now) for txn in records}
         orphans = [txn for txn, each in records.items() if each.part is not None and now - seen[txn] >= ORPHANED_S]
-        for txn in orphans[:SETTLED_MAX]:  # Each by itself: one that waits for a dead group holds no other back.
+        for txn in orphans[:SETTLED_MAX]:  # A task for each, so that one that waits for a dead group blocks no other.
             free = partial(self._duties.free, local, records[txn], inquires=now - seen[txn] < ORPHANED_S_MAX)
             self._begin(group, f"transaction {txn.number} of {txn.node}", free)
         if stale := [each for txn, each in records.items() if each.part is None and now - seen[txn] >= STALE_S]:
@@ -159,7 +166,9 @@ class Reconciler:
             self._tasks.spawn(carry_out())
 
     def _is_unclosed(self, group: GroupId) -> bool:
-        """Whether the replica is open, or has files without a mark: it moved away while this node was down."""
+        """Whether the replica is open, or has files that are not marked as closed because it moved while this node was
+        down.
+        """
         stored = self._stored
         has_files = stored is not None and group in stored.groups and group not in stored.closed_replicas
         return has_files or group in self._routing.local
@@ -171,7 +180,7 @@ class Reconciler:
 
     async def _open(self, group: GroupId) -> None:
         is_closed = self._stored is not None and group in self._stored.closed_replicas
-        if is_closed and not await self._is_confirmed_host(group):  # A start replays tables that no longer hold.
+        if is_closed and not await self._is_confirmed_host(group):  # A start replays outdated tables.
             return
         self._routing.local[group] = await self._open_group(group)
         log.info("this node has a replica of group %d", group)
@@ -190,7 +199,7 @@ class Reconciler:
                 raise NoSpace(f"The replica is not marked as closed yet: {error}.") from None
 
     async def resign(self, deadline: float) -> None:
-        """The node stops: all its leaderships but home's go to others."""
+        """Transfer all of this node's leaderships except home's, because the node is stopping."""
         self._is_stopping = True
         led = [local for local in self._routing.local.values() if local.id != HOME and heirs_of(local)]
         await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
@@ -219,16 +228,17 @@ class Reconciler:
 
 
 def _ended_epoch(local: LocalGroup) -> int:
+    """The epoch of the last move that is over for this group."""
     return local.ownership.epoch - (local.ownership.phase is not Phase.DONE)
 
 
 STEP_S: Final = 5.0
-"""For one step of a duty. After that it begins anew."""
+"""The timeout of one step of a duty. After it the duty starts again."""
 HEIR_CONTACT_S: Final = 1.0
 HEIR_LAG_ENTRIES: Final = 256
-"""A voter that is so near the leader is level with it within a moment, when writes are held back for a handover."""
+"""A voter within these limits catches up in a moment, once writes are held for a transfer of leadership."""
 CHASES_MAX: Final = 200
-"""Copies of changes after which slots are frozen although writers are still ahead: some seconds."""
+"""After this many copies of changes, which take some seconds, the slots are frozen even if writers are still ahead."""
 _CURSOR: Final = CopyProgress | None
 
 
@@ -245,7 +255,7 @@ def heirs_of(local: LocalGroup) -> tuple[NodeId, ...]:
 
 
 class LeaderDuties:
-    """All of them raise ``DkvError`` when a step fails, and are begun again."""
+    """The tasks of a group's leader. Each raises ``DkvError`` when a step fails, and is then started again."""
 
     def __init__(self, routing: Routing, host: Host, writes: Writes, coordinator: Coordinator) -> None:
         self._routing, self._host, self._writes, self._coordinator = routing, host, writes, coordinator
@@ -254,7 +264,7 @@ class LeaderDuties:
         return self._routing.clock.now() + STEP_S
 
     async def change_voters(self, local: LocalGroup) -> None:
-        """One step towards the table. New voters come before old ones go."""
+        """Make one change of voters towards what the table says. New voters are added before old ones are removed."""
         await self._routing.confirm(self._deadline())
         group, replica = local.id, self._routing.led(local.id).replica
         wanted, voters, heirs = self._routing.table.groups[group].replicas, replica.voters, heirs_of(local)
@@ -274,16 +284,21 @@ class LeaderDuties:
             await self._host.remove_voter(group, spare[0], self._deadline())
 
     async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:
-        """End a transaction that holds keys here. If it ``inquires``, one whose coordinator is at work is spared."""
+        """End a transaction that holds keys here. With ``inquires``, it is spared if its coordinator is still working
+        on it.
+        """
         if inquires and await self._coordinator.is_attended(record.txn):
             await asyncio.sleep(INQUIRY_S)
-        elif record.part is not None and record.part.is_hold:  # It changes nothing, so no other group has a say.
+        elif record.part is not None and record.part.is_hold:  # A read lock concerns no other group.
             await self._writes.step(local.id, Finish(record.txn, Verdict(Branch.NONE)), object, self._deadline())
         else:
             await self._coordinator.settle(record.txn, record.groups, self._deadline())
 
     async def forget(self, local: LocalGroup, records: list[Record]) -> None:
-        """These have finished here. Their votes are needed until they have in all groups."""
+        """Forget transactions that have finished here, after making sure that they have finished in all groups.
+
+        Until then their votes are needed.
+        """
         ends = await outcomes(
             {each.txn: self._coordinator.settle(each.txn, each.groups, self._deadline()) for each in records}
         )
@@ -291,6 +306,7 @@ class LeaderDuties:
             await self._writes.step(local.id, Forget(txns), None, self._deadline())
 
     async def move(self, local: LocalGroup, move: Move) -> None:
+        """Drive a move from the source's leader: copy until the target has caught up, freeze, copy the rest, drop."""
         slots, epoch = list(move.slots), move.epoch
         await self._step(move.source, Leave(epoch, slots, move.target))
         cursor = await self._step(move.target, Arrive(epoch, slots, move.source))
@@ -312,7 +328,7 @@ class LeaderDuties:
             await self._step(move.source, Drop(epoch, keys, after is None))
 
     def _migration(self, move: Move) -> Migration | None:
-        """None: this node's replica is not in that move, or no more."""
+        """The source's ``Migration``, or None if this node's replica has not begun the move or has finished it."""
         shard = self._routing.led(move.source).replica.machine.shard
         return (
             shard.migration

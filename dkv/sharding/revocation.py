@@ -1,8 +1,8 @@
-"""``Revocation`` makes a revoked token stop working in all groups, though only home knows of tokens. The sharded store
-asks it before each request.
+"""Makes a revoked token stop working in all groups, although only home stores tokens.
 
-A change of a token is answered when every member has applied it, or else after the time in which a node that is cut off
-from home notices that. Such a node serves no keys until it has caught up again, if it knows any token.
+A change of a token is answered once every member has applied it, or else after the time that a node needs to notice
+that it is cut off from home. If such a node knows any token, it serves no keys until it has caught up again. The
+sharded store checks that before each request.
 """
 
 from __future__ import annotations
@@ -19,16 +19,19 @@ from dkv.sharding.tasks import Tasks, outcomes, successes
 
 
 class CatchUp(Request, frozen=True):
-    """Answer once all is applied that home has committed."""
+    """Asks a node to answer once it has applied everything that home has committed."""
 
 
 class Revocation:
-    """``notice_s``: how long a node takes at most to notice that it hears no leader."""
+    """Tracks whether this node's view of the tokens is current.
+
+    ``notice_s`` is the longest that a node takes to notice that it has lost home's leader.
+    """
 
     def __init__(self, routing: Routing, tasks: Tasks, notice_s: float) -> None:
         self._routing, self._tasks, self._notice_s = routing, tasks, notice_s
         self._gap_s = notice_s / 4
-        """It goes on for so long without a turn in which it knows home's leader, which outlasts most elections."""
+        """How long the node goes on serving without knowing home's leader. This outlasts most elections."""
         self._heard_at = float("-inf")
         self._is_behind = False
         self._system: Mapping[str, Row] = {}
@@ -36,10 +39,10 @@ class Revocation:
         routing.rpc.serve(CatchUp, lambda _, deadline: routing.confirm(deadline))
 
     def follow(self) -> None:
-        """After each turn."""
+        """Note whether home's leader is known. Called after each turn."""
         now, system = self._routing.clock.now(), self._routing.home.replica.machine.system
         if self._routing.home.store.view().leader is not None:
-            # Hearing a leader again, after a cut, a pause or a start, is not having applied what came meanwhile.
+            # After a partition, a pause or a start, hearing a leader does not mean that the missed entries are applied.
             if now - self._heard_at > self._gap_s and not self._is_behind:
                 self._is_behind = True
                 self._tasks.spawn(self._catch_up())
@@ -56,7 +59,7 @@ class Revocation:
                 await asyncio.sleep(PAUSE_S_MAX)
 
     def check(self) -> None:
-        """Raises ``NoLeader``."""
+        """Raise ``NoLeader`` if this node may have missed the revocation of a token."""
         if self._has_tokens and (self._is_behind or self._routing.clock.now() - self._heard_at > self._gap_s):
             raise NoLeader(
                 "This node has lost touch with group 1, so it cannot know which tokens hold. Nothing was done; ask "
@@ -65,6 +68,7 @@ class Revocation:
             )
 
     async def spread(self) -> None:
+        """Wait until each member has applied home's latest entries, or must have noticed that it is cut off."""
         routing = self._routing
         until, members = (
             routing.clock.now() + self._notice_s + self._gap_s,

@@ -1,5 +1,6 @@
-"""``Routing`` knows where each slot and each group is, as far as this node has heard, and sends a request to a group's
-leader. All of ``sharding`` reaches other groups through it.
+"""This node's view of where each slot and group is, and the sending of requests to a group's leader.
+
+All of ``sharding`` reaches other groups through ``Routing``.
 """
 
 from __future__ import annotations
@@ -22,30 +23,35 @@ from dkv.sharding.rpc import Request, Rpc
 from dkv.slots import HOME
 
 PAUSE_S, PAUSE_S_MAX = 0.002, 0.05
-"""Between two attempts, doubling: from an entry's way to the time that a group takes to replace a dead leader."""
+"""The pause between two attempts. It doubles from the time of one commit to the time that a group takes to replace a
+dead leader.
+"""
 LEADER_PATIENCE_S: Final = 1.5
-"""A group without a leader is waited for so long, which is more than an election takes."""
+"""How long a request waits for a group without a leader. This is longer than an election takes."""
 ATTEMPT_S: Final = 1.0
-"""For the answer to a request that may be repeated: a frame may be lost, or the node be paused."""
+"""The timeout of one attempt of a request that may be repeated. A frame may be lost, or the other node paused."""
 
 T = TypeVar("T")
 
 
 class GroupRequest(Request, frozen=True):
-    """What is asked of one group."""
+    """The base of the requests that are addressed to one group."""
 
     group: GroupId
 
 
 class HasFrozen(GroupRequest, frozen=True):
-    """Whether the source of this move has given its slots up."""
+    """Asks the source of the move ``epoch`` whether it has given up the slots."""
 
     epoch: int
 
 
 class Routing:
-    """``local``: the replicas of this node. ``owners``: slot → group, which is ahead of the table while a move ends.
-    ``on_table`` are called when the table has changed."""
+    """Maps slots to groups and groups to nodes, and retries requests until they reach a leader.
+
+    ``local`` has this node's replicas. ``owners`` maps each slot to its group, and is ahead of the table at the end of
+    a move. The callbacks in ``on_table`` are called when the table has changed.
+    """
 
     def __init__(self, home: LocalGroup, directory: Directory, rpc: Rpc, clock: Clock) -> None:
         self.home, self.directory, self.rpc, self.clock = home, directory, rpc, clock
@@ -60,7 +66,7 @@ class Routing:
         rpc.serve(HasFrozen, self._has_frozen)
 
     def follow(self) -> None:
-        """Take the table over as home has applied it here."""
+        """Update ``table`` from this node's replica of home."""
         row = self.home.replica.machine.system.get(tables.KEY)
         if row is not None and row.revision != self.table_revision:
             self.table, self.table_revision = tables.decode(row.value), row.revision
@@ -70,7 +76,7 @@ class Routing:
                 follow()
 
     async def confirm(self, deadline: float) -> None:
-        """Afterwards the table is at least as new as this call."""
+        """Read home linearizably, so that ``table`` is at least as new as this call."""
         await self.home.store.read((), Level.LINEARIZABLE, deadline=deadline)
         self.follow()
 
@@ -82,7 +88,9 @@ class Routing:
 
     @property
     def repairs(self) -> int:
-        """Checkpoints that this node's replicas have written anew, those that were removed since included."""
+        """How many damaged checkpoints this node's replicas have rewritten, including replicas that were removed
+        since.
+        """
         return self._repairs_of_removed + sum([local.replica.repairs for local in self.local.values()])
 
     # ---- slots
@@ -94,13 +102,13 @@ class Routing:
                 self.owners[slot] = move.target
 
     async def catch_up(self, attempt: int, deadline: float) -> None:
-        """After a group has refused a key: learn where it is, or wait a moment. Raises ``Timeout``."""
+        """After a group has refused a key, learn the key's new group or wait a moment. Raises ``Timeout``."""
         move = self.table.move
         if move is not None and move.epoch > self._frozen_epoch and await self._is_frozen(move, deadline):
             self._frozen_epoch = max(self._frozen_epoch, move.epoch)
             self._route()
         elif attempt:
-            # A move ends within a few commits, and a pause that doubled each time would outlast it by as much again.
+            # A move ends within a few commits. A pause that doubled each time could make the wait twice as long.
             await self.pause(attempt - 1 if move is None else attempt // 8, deadline)
 
     async def _is_frozen(self, move: Move, deadline: float) -> bool:
@@ -126,21 +134,23 @@ class Routing:
     # ---- groups
 
     def hosted(self, group: GroupId) -> LocalGroup:
-        """Raises ``NoLeader``, so that whoever asked tries another node."""
+        """This node's replica of the group. Raises ``NoLeader`` if there is none, so that the caller tries another
+        node.
+        """
         local = self.local.get(group)
         if local is None:
             raise NoLeader(f"{name_in(self.me)} has no replica of group {group}.")
         return local
 
     def led(self, group: GroupId) -> LocalGroup:
-        """Raises ``NotLeader`` or ``NoLeader``."""
+        """This node's replica of the group, if it is the leader. Raises ``NotLeader`` or ``NoLeader`` otherwise."""
         local = self.hosted(group)
         if not local.replica.is_leader:
             raise local.store.not_leader()
         return local
 
     def serving(self, group: GroupId) -> LocalGroup | None:
-        """This node's replica, unless it is still catching up or on its way out."""
+        """This node's replica of the group, or None if there is none or it is still being added or removed."""
         local, placement = self.local.get(group), self.table.groups[group]
         return None if self.me in placement.adding or (group != HOME and self.me not in placement.replicas) else local
 
@@ -151,8 +161,11 @@ class Routing:
     async def ask(
         self, request: GroupRequest, answer: type[T], deadline: float, *, repeats: bool = False, nearby: bool = False
     ) -> T:
-        """At the group's leader, or first at this node's replica if ``nearby`` will do. It is sent again as long as it
-        had no effect, and if it ``repeats`` without harm also when that is unknown."""
+        """Send a request to its group's leader or, with ``nearby``, first to this node's replica.
+
+        The request is retried as long as it certainly had no effect. With ``repeats``, which says that a repetition is
+        harmless, it is also retried when its outcome is unknown.
+        """
         group, give_up, attempt = request.group, self._patience(deadline), 0
         if group not in self.table.groups:
             raise _no_leader(group)
@@ -180,7 +193,9 @@ class Routing:
                 node = self.leader(group)
 
     def _patience(self, deadline: float) -> float:
-        """It ends well before the client's, who would else not hear that nothing was changed."""
+        """When to stop waiting for a leader. That is well before the client's deadline, so that the client still hears
+        that nothing was changed.
+        """
         now = self.clock.now()
         return now + min(LEADER_PATIENCE_S, (deadline - now) / 2)
 

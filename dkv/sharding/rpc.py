@@ -1,9 +1,13 @@
-"""``Rpc`` carries requests from one node to another over the links that Raft uses. Sharding, watches and backups
-register their handlers with it.
+"""Requests between nodes, carried over the links that Raft uses.
 
-Invariant: a request is served at most once, even if a link repeats its frame. A process remembers what it has served
-and its successor does not, so a request names the process that it is for. One that was refused before it left is "not
-applied"; after that, silence means "unknown". A request is known by the name of its class, which therefore stays.
+Sharding, watches and backups register their handlers with ``Rpc``.
+
+Invariant: a request is served at most once, even if a link repeats its frame. A process remembers what it has served,
+but a restarted one does not. So each process has a random id, its *life*, and a request names the life that is to serve
+it.
+
+A request that is refused before it is sent has the outcome "not applied". Once it is sent, silence means "unknown".
+Requests are identified on the wire by the name of their class, so these classes must not be renamed.
 """
 
 from __future__ import annotations
@@ -38,16 +42,18 @@ from dkv.runtime.clock import Clock
 from dkv.sharding.tasks import Tasks
 
 CHANNEL: Final[GroupId] = 0
-"""In the place of a group, in the frames of a link."""
+"""The group id in the frames of RPCs. No Raft group has it."""
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
-"""What one frame holds."""
+"""The largest answer, which must fit into one frame."""
 SERVED_MAX: Final = 8192
-"""Requests of others that a node works on at once: twice what a group takes."""
+"""How many requests of other nodes are served at once: twice what one group accepts."""
 NUMBERS_KEPT: Final = 4096
 LIVES_KEPT: Final = 64
-"""A request that so many later ones of its process have overtaken is dropped, since it may have been served."""
+"""How many request numbers are remembered for each process, and for how many processes. A request that this many later
+ones have overtaken is dropped, since it may have been served.
+"""
 MARGIN_S: Final = 0.05
-"""The other node gives up so much earlier, so that its more exact error arrives before our own."""
+"""The serving node times out this much earlier, so that its more exact error arrives before our own timeout."""
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +63,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Hello(Request, frozen=True):
-    """It does nothing, so any process may serve it. Its answer, like every one, tells which process that was."""
+    """Asks for nothing but the life of the serving process, which every answer carries. Any process may serve it."""
 
 
 R = TypeVar("R", bound=Request)
@@ -65,6 +71,8 @@ T = TypeVar("T")
 
 
 class _Failure(msgspec.Struct, array_like=True, gc=False):
+    """A ``DkvError`` on the wire."""
+
     code: str
     message: str
     outcome: Outcome
@@ -74,16 +82,20 @@ class _Failure(msgspec.Struct, array_like=True, gc=False):
 
 
 class _Asked(msgspec.Struct, array_like=True, gc=False, tag=100):
+    """The frame of a request. ``life`` and ``number`` identify it, and ``name`` is its class."""
+
     life: int
     number: int
     name: str
     timeout_s: float
     body: bytes
     server_life: int | None = None
-    """None: whichever process gets it."""
+    """The process that is to serve the request, or None for any."""
 
 
 class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
+    """The frame of an answer. ``life`` and ``number`` are those of the request."""
+
     life: int
     number: int
     failure: _Failure | None
@@ -97,7 +109,7 @@ _decoder_of: Final[Callable[[Any], msgspec.msgpack.Decoder[Any]]] = cache(msgspe
 
 
 class Links(Protocol):
-    """``dkv.net.peers.Peers``."""
+    """What ``Rpc`` needs of ``dkv.net.peers.Peers``."""
 
     def send(self, node: NodeId, frames: Sequence[tuple[GroupId, bytes]]) -> None: ...
 
@@ -105,7 +117,7 @@ class Links(Protocol):
 
 
 class _Seen:
-    """The numbers of one process's requests."""
+    """The request numbers that one process has used, to detect repeated frames."""
 
     def __init__(self) -> None:
         self._numbers: OrderedDict[int, None] = OrderedDict()
@@ -121,7 +133,7 @@ class _Seen:
 
 
 class Rpc:
-    """One node's, in both directions. ``life`` is a random number that tells this process from all others."""
+    """One node's RPC client and server. ``life`` is a random number that tells this process from all others."""
 
     def __init__(self, me: NodeId, life: int, links: Links, waiters: Waiters, tasks: Tasks, clock: Clock) -> None:
         self.me, self.life = me, life
@@ -131,12 +143,14 @@ class Rpc:
         self._seen: dict[int, _Seen] = {}
         self._outbox: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
         self._lives: dict[NodeId, int | None] = {}
-        """Of the process that answered last at each node, since its links came up."""
+        """The life of the process that last answered at each node, since the links to it came up."""
         self._number = self._serving = 0
         self.serve(Hello, _nothing)
 
     def serve(self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
-        """``handler(request, deadline)`` returns the answer, or raises a ``DkvError``."""
+        """Register the handler of a kind of request. ``handler(request, deadline)`` answers, or raises a
+        ``DkvError``.
+        """
         assert kind.__name__ not in self._handlers, f"two requests are named {kind.__name__}"
         self._handlers[kind.__name__] = (kind, handler)
 
@@ -144,7 +158,7 @@ class Rpc:
         return node == self.me or self._links.is_up(node)
 
     async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float) -> T:
-        """``node`` may be this one."""
+        """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``."""
         if node == self.me:
             value: T = await self._handlers[type(request).__name__][1](request, deadline)
             return value
@@ -160,7 +174,7 @@ class Rpc:
         except Timeout:
             text = f"{name_in(node)} did not answer in time. Nothing was sent; try again shortly."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
-        except DkvError as error:  # A refusal tells the life as well.
+        except DkvError as error:  # A refusal carries the life too.
             log.debug("%s does not return our greeting: %s", node, error)
 
     async def _exchange(self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float) -> T:
@@ -185,7 +199,7 @@ class Rpc:
             del self._pending[number]
 
     def lost(self, node: NodeId) -> None:
-        """A link to or from ``node`` has ended, and with it perhaps a request or its answer."""
+        """Fail the pending requests to ``node``, because a link has ended and may have lost a request or its answer."""
         self._lives.pop(node, None)
         for asked, waiter in list(self._pending.values()):
             if asked == node:

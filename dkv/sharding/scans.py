@@ -1,5 +1,6 @@
-"""``ShardedScans`` serves the scans of the sharded store. Each group gives a page, and the pages are merged up to where
-the first of them ends.
+"""Scans in a sharded cluster.
+
+Each group returns a page, and the pages are merged up to the key at which the first of them ends.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ from dkv.store.cursors import NO_CUT, Cursor, Held, Position, decode_cursor, enc
 from dkv.store.scans import AGAIN, Scans, query_of
 
 SPARE_KEYS: Final = 12
-"""Each group is asked for half as much again as its share of a page, and these: then a second round is rare."""
+"""Each group is asked for 1.5 times its share of a page plus this many keys, so that a second round is rare."""
 
 Holds = dict[GroupId, Held]
 
 
 class ReadPage(GroupRequest, frozen=True):
-    """``holds``: the state is kept for later pages."""
+    """Asks a group for a page. With ``holds``, the group keeps its current state for later pages."""
 
     query: Query
     freshness: Freshness
@@ -41,7 +42,10 @@ class ReadPage(GroupRequest, frozen=True):
 
 
 class Paged(msgspec.Struct, frozen=True, array_like=True):
-    """The rows' ``expires_ms`` is the time that they have left. ``number``: of the state, if it is kept."""
+    """The answer to ``ReadPage``. The rows' ``expires_ms`` is the time that they have left.
+
+    ``number`` identifies the kept state, and is 0 if none is kept.
+    """
 
     page: Page
     mark: Mark
@@ -49,16 +53,20 @@ class Paged(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadHeld(GroupRequest, frozen=True):
+    """Asks for a page of the kept state ``number``."""
+
     number: int
     query: Query
 
 
 class LetGo(GroupRequest, frozen=True):
+    """Releases the kept state ``number``."""
+
     number: int
 
 
 def merged(pages: Collection[Page], limit: int) -> Page:
-    """Nothing is known behind the end of the page that ends first."""
+    """Merge the groups' pages, up to the end of the page that ends first. Beyond it that group's keys are unknown."""
     last = min((page.last for page in pages if page.last is not None), default=None)
     rows = sorted([pair for page in pages for pair in page.rows if last is None or pair[0] <= last], key=itemgetter(0))
     size_bytes = 0
@@ -70,7 +78,10 @@ def merged(pages: Collection[Page], limit: int) -> Page:
 
 
 class ShardedScans:
-    """``Store.scan``. ``unsharded`` goes on with scans whose state was held before the cluster was sharded."""
+    """Implements ``Store.scan`` for a sharded cluster.
+
+    ``unsharded`` continues the scans whose state was kept before the cluster was sharded.
+    """
 
     def __init__(
         self, routing: Routing, snapshot_reads: SnapshotReads, tasks: Tasks, cluster: str, unsharded: Scans
@@ -163,7 +174,7 @@ class ShardedScans:
             deadline = self._routing.clock.now() + ATTEMPT_S
             self._tasks.spawn(self._routing.rpc.ask(held.node, LetGo(group, held.number), type(None), deadline))
 
-    # ---- who is asked
+    # ---- the serving side
 
     async def _read_page(self, request: ReadPage, deadline: float) -> Paged:
         local = await self._snapshot_reads.look(
@@ -185,11 +196,16 @@ class ShardedScans:
 
 
 def effective(level: Level, min_index: int) -> Level:
-    """An index does not say of which group it is, and several groups have no one leader to believe."""
+    """The read level that a sharded cluster uses in place of the requested one.
+
+    ``min_index`` does not say which group it refers to, and ``weak`` needs a single leader. So both are served by a
+    linearizable read.
+    """
     return Level.LINEARIZABLE if level is Level.WEAK or (level is Level.NONE and min_index) else level
 
 
 async def _filled(read: Callable[[Query], Awaitable[list[Page]]], query: Query, groups: int) -> Page:
+    """Read each group's share of a page. If one group had more keys and the page is short, read again in full."""
     share = min(query.limit, 3 * query.limit // (2 * groups) + SPARE_KEYS)
     pages = await read(replace(query, limit=share))
     page = merged(pages, query.limit)

@@ -1,10 +1,12 @@
-"""A snapshot read sees several groups as of one moment, by optimistic validation. The sharded store uses it for batches
-of gets and for scans.
+"""Snapshot reads, which see several groups as of one moment, by optimistic validation.
 
-Each group is read, and then asked whether what was read still stands. If all say so, everything stood at once between
-the two rounds. If not, the same is done again while the keys are held. Then it is also enough that the hold
-still stands in every group. No clock is trusted. Keys under a held prefix go on expiring, and a page may show the
-expiries of different groups in any order: no write to its keys can have depended on them.
+The sharded store uses them for batches of gets and for scans. Each group is read, and then asked whether what was read
+is unchanged. If all groups say so, all values were current together between the two rounds. If not, the read is
+repeated under a read lock (a *hold*). Then it is also enough that the hold has lasted in every group. No clock is
+trusted.
+
+Keys under a held prefix go on expiring, and a page may show the expiries of different groups in any order. That is
+safe, because no write to the page's keys can have depended on them.
 """
 
 from __future__ import annotations
@@ -35,14 +37,16 @@ from dkv.slots import SLOTS, slot_of, tag_of
 from dkv.store.contract import elsewhere
 
 FOLLOWER_PATIENCE_S: Final = 0.05
-"""A reader waits so long for held keys at a follower. Then it goes to the leader, where it has a place in the line."""
+"""How long a read waits at a follower for locked keys. Then it goes to the leader, whose queue gives it a fair turn."""
 
 T = TypeVar("T")
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """These ``keys``, or those that begin with ``prefix``, behind ``after`` and up to ``last``. The ``hold``
-    was taken on them in all groups before they were read."""
+    """What a snapshot read covers: these ``keys``, or the keys with ``prefix`` after ``after`` and up to ``last``.
+
+    ``hold`` is the read lock that was taken on them in all groups before they were read, if there is one.
+    """
 
     keys: Sequence[str] = ()
     prefix: str | None = None
@@ -54,6 +58,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return KeySet(frozenset(self.keys), prefix=self.prefix)
 
     def test(self) -> Callable[[str], bool]:
+        """Return a predicate that says whether a key is in this span."""
         prefix, after, last = self.prefix, self.after, self.last
         if prefix is None:
             return frozenset(self.keys).__contains__
@@ -61,7 +66,10 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Which state of a group was read, at which node. ``ends_ms``: when the first row that was read expires."""
+    """Identifies the state of a group that was read, and the node that read it.
+
+    ``ends_ms`` is when the first of the rows that were read expires, or 0.
+    """
 
     node: NodeId
     index: int
@@ -73,7 +81,10 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How new a state must be. One below the ``revision`` that a reader has seen is read linearizably."""
+    """How new the state for a read must be.
+
+    ``revision`` is the greatest that the reader has already seen. A replica that is behind it is read linearizably.
+    """
 
     level: Level = Level.LINEARIZABLE
     age_s: float | None = None
@@ -81,31 +92,36 @@ class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ReadKeys(GroupRequest, frozen=True):
-    """Answered with a mark and the rows, whose ``expires_ms`` is the time that they have left."""
+    """Asks a group for keys. The answer is a ``Mark`` and the rows, whose ``expires_ms`` is the time that they have
+    left.
+    """
 
     keys: Sequence[str]
     freshness: Freshness
 
 
 class StillStands(GroupRequest, frozen=True):
-    """Answered with whether nothing of the span has changed since the mark, and whether its hold has lasted."""
+    """Validates a read. The answer is whether the span is unchanged since ``mark``, and whether its hold has lasted."""
 
     span: Span
     mark: Mark
 
 
 class SnapshotReads:
-    """Both ends. Whoever reads something else than keys builds on ``take``, ``look`` and ``verify``."""
+    """The asking and the serving side of snapshot reads.
+
+    ``read`` reads keys. Other reads, such as scans, are built on ``take``, ``look`` and ``verify``.
+    """
 
     def __init__(self, routing: Routing, coordinator: Coordinator, load: Load) -> None:
         self._routing, self._coordinator, self._load = routing, coordinator, load
         routing.rpc.serve(ReadKeys, self._read_keys)
         routing.rpc.serve(StillStands, self._still_stands)
 
-    # ---- who asks
+    # ---- the asking side
 
     def spans(self, span: Span) -> dict[GroupId, Span]:
-        """Each group's share of it."""
+        """Divide a span among the groups that own its keys."""
         owners = self._routing.owners
         if span.prefix is not None:
             slots = slots_under(span.prefix)
@@ -118,7 +134,10 @@ class SnapshotReads:
     async def take(
         self, span: Span, collect: Callable[[dict[GroupId, Span]], Awaitable[T]], level: Level, deadline: float
     ) -> T:
-        """``collect`` reads and verifies. As long as it raises ``SlotMoved`` it is called again, under a hold."""
+        """Run ``collect``, which reads and verifies the groups' spans, until it no longer raises ``SlotMoved``.
+
+        Retries that span several groups run under a read lock, except at the level ``none``.
+        """
         attempts = count()
         while True:
             attempt, spans = next(attempts), self.spans(span)
@@ -136,7 +155,9 @@ class SnapshotReads:
     async def verify(
         self, spans: Mapping[GroupId, Span], marks: Mapping[GroupId, Mark], level: Level, deadline: float
     ) -> None:
-        """Raises ``SlotMoved`` unless each slot was read at one group, and all of it stood at one moment."""
+        """Raise ``SlotMoved`` unless each slot was read at exactly one group, and all reads were current at one
+        moment.
+        """
         prefix = next(iter(spans.values())).prefix
         if prefix is not None:
             owners = sum(int.from_bytes(mark.owned) for mark in marks.values()).to_bytes(SLOTS)
@@ -151,12 +172,12 @@ class SnapshotReads:
     async def ask_all(
         self, requests: Sequence[GroupRequest], answer: type[T], deadline: float
     ) -> dict[GroupId, T | DkvError]:
-        """At this node's replicas where it has some."""
+        """Send the requests concurrently, each to this node's replica if it has one."""
         ask = self._routing.ask
         return await outcomes({each.group: ask(each, answer, deadline, repeats=True, nearby=True) for each in requests})
 
     async def read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> list[Row | None]:
-        """The rows' ``expires_ms`` is the time that they have left."""
+        """Read keys as of one moment. The rows' ``expires_ms`` is the time that they have left."""
 
         async def collect(spans: dict[GroupId, Span]) -> list[Row | None]:
             asked = [ReadKeys(group, span.keys, freshness) for group, span in spans.items()]
@@ -169,10 +190,14 @@ class SnapshotReads:
 
         return await self.take(Span(keys), collect, freshness.level, deadline) if keys else []
 
-    # ---- who is asked
+    # ---- the serving side
 
     async def look(self, group: GroupId, key_set: KeySet, freshness: Freshness, deadline: float) -> LocalGroup:
-        """Until the caller awaits anything, the group's state here is new enough, and nobody holds what is read."""
+        """Wait until this node's replica is new enough, and no transaction locks ``key_set``. The level ``none``
+        ignores locks.
+
+        Both stay true only until the caller awaits anything.
+        """
         local = self._routing.hosted(group)
         if freshness.level is Level.NONE and local.replica.machine.revision >= freshness.revision:
             await local.store.read((), Level.NONE, deadline=deadline, freshness_s=freshness.age_s)
@@ -192,7 +217,7 @@ class SnapshotReads:
         return self._open(local)
 
     def _open(self, local: LocalGroup) -> LocalGroup:
-        """The state of a replica that was closed meanwhile is being taken apart."""
+        """Raise ``SlotMoved`` if the replica was closed meanwhile, since its state is being freed."""
         if self._routing.hosted(local.id) is not local:
             raise elsewhere()
         return local
@@ -230,7 +255,7 @@ class SnapshotReads:
 
 def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: Mark) -> bool:
     history, shard = machine.history, machine.shard
-    # A renewal is in no history, and may have brought the end of a key forward.
+    # Renewals are not in the history, and one may have made a key expire earlier.
     if 0 < then.ends_ms <= machine.clock_ms or (shard and shard.has_expired(is_read, then.clock_ms, machine.clock_ms)):
         return True
     if not history.reaches(Place(then.revision)) or any(history.cleared_between(then.revision, machine.revision)):
@@ -239,5 +264,5 @@ def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: Mark) 
 
 
 def slots_under(prefix: str) -> Sequence[int]:
-    """All keys that begin with a whole tag are in one slot."""
+    """The slots that keys with this prefix can be in: only one, if the prefix contains a whole hash tag."""
     return [slot_of(prefix)] if tag_of(prefix) else range(SLOTS)

@@ -1,4 +1,4 @@
-"""These functions describe the groups for ``GET /v1/shards``, ``/status`` and the metrics."""
+"""Describes the groups for ``GET /v1/shards``, ``/status`` and the metrics."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from dkv.slots import HOME, SLOTS
 
 
 def table_of(routing: Routing) -> Table:
-    """With home's voters as they are, which the table follows a moment later."""
+    """The table, with home's current voters. The stored table follows them a moment later."""
     alone = unsharded(routing.home.replica.voters, routing.home.replica.leader)
     return replace(routing.table, groups=routing.table.groups | alone.groups) if routing.table.version else alone
 
 
 def can_lose(routing: Routing) -> int:
-    """How many nodes may fail, whichever they are, while all keys are served."""
+    """How many nodes may fail, whichever they are, with all keys still being served."""
     table = table_of(routing)
     return min(table.groups[group].can_lose for group in (HOME, *table.owners()))
 
@@ -54,7 +54,7 @@ def shards(routing: Routing) -> dict[str, Any]:
 
 
 def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport]) -> dict[str, Any]:
-    """Requests are counted by slot, and so only once the cluster is sharded."""
+    """Add counts of keys and request rates to a ``shards`` document. Rates exist only once the cluster is sharded."""
     led, load = newest(reports.values()), load_of(reports.values())
     for shown in document["groups"]:
         report = led.get(shown["id"])
@@ -107,7 +107,7 @@ def _time(at_ms: int) -> str:
 
 
 def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[GroupFigures]:
-    """Of all groups of the table, so that one is still told of when every node that has it is down."""
+    """The metrics of all groups in the table, so that a group is still reported when all of its nodes are down."""
     table, found = table_of(routing), []
     for group, placement in sorted(table.groups.items()):
         local = routing.serving(group)
@@ -138,14 +138,18 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
 
 
 class Totals:
-    """Sums of the groups' counters that do not fall when a replica leaves: Prometheus would see a restart."""
+    """Sums of the groups' counters. A sum does not fall when a replica leaves, which Prometheus would take for a
+    restart.
+    """
 
     def __init__(self) -> None:
         self._last: dict[tuple[int, str], int] = {}
         self._sums: dict[str, int] = {}
 
     def of(self, name: str, groups: Iterable[GroupFigures]) -> int:
-        """What a replica counted between the last call and its end is missed."""
+        """Update and return the sum of the counter ``name``. What a replica counted after the last call is lost if it
+        leaves.
+        """
         total = self._sums.get(name, 0)
         for group in groups:
             count, last = getattr(group, name) or 0, self._last.get((group.id, name), 0)

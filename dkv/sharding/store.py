@@ -1,7 +1,8 @@
-"""``ShardedStore`` serves the HTTP routes once the cluster is sharded, by way of the groups' own stores.
+"""The store that serves the HTTP routes once the cluster is sharded, using the groups' own stores.
 
-A request for one group goes straight to that group's store if this node can serve it, with no task in between. All
-else takes the long way: it is relayed, waits for its keys, follows a slot that has moved, or spans several groups.
+A request for one group goes straight to that group's store if this node can serve it, without a task. This is the
+*short* path. Any other request takes the *long* path in a task: it is relayed, waits for its keys, follows a slot that
+has moved, or spans several groups.
 """
 
 from __future__ import annotations
@@ -39,8 +40,9 @@ from dkv.store.group import GroupStore
 from dkv.store.locks import LockWaiters
 
 SPLIT_SPARE_SHARE: Final = 0.2
-"""Of a split batch's time. A group that stalls is given up so much earlier, and the client still hears of the
-others."""
+"""The share of a split batch's time that is held in reserve. A stalled group is given up this much earlier, so that the
+client still gets the results of the others.
+"""
 
 _SEVERAL: Final[GroupId] = 0
 _TXN: Final = Op.TXN
@@ -48,12 +50,12 @@ _DELETE_PREFIX: Final = Op.DELETE_PREFIX
 
 
 def _goes_on(error: DkvError) -> bool:
-    """Whether the long way may succeed where this node's replica has failed."""
+    """Whether the long path may succeed after this error of the local replica."""
     return isinstance(error, SlotMoved | NotLeader | NoLeader | LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
 
 
 class _ShortWrite:
-    """The ticket of a write at this node's replica."""
+    """The ticket of a write on the short path. It falls back to the long path if that may help."""
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
@@ -71,7 +73,7 @@ class _ShortWrite:
 
 
 class _ShortRead:
-    """The ticket of a read at this node's replica."""
+    """The ticket of a read on the short path. It falls back to the long path if that may help."""
 
     __slots__ = ("_deadline", "_freshness", "_keys", "_local", "_store", "_ticket")
 
@@ -102,7 +104,7 @@ class _ShortRead:
 
 
 class ShardedStore:
-    """A ``dkv.store.contract.Keys``. Locks and dkv's own rows stay with home."""
+    """Implements ``dkv.store.contract.Keys`` over many groups. Locks and system rows stay in home."""
 
     def __init__(
         self,
@@ -179,7 +181,7 @@ class ShardedStore:
         return None
 
     def _check(self, commands: Sequence[Command]) -> None:
-        """Raises what no group would notice, because only home knows tokens and settings."""
+        """Check what only home knows: that the tokens are current, and the limit for values."""
         self._revocation.check()
         limit = self._home.replica.machine.value_bytes_max
         if (len(commands) > 1 or 4 * len(commands[0].value) > limit) and validate_request(commands) > limit:
@@ -234,7 +236,7 @@ class ShardedStore:
         try:
             verdict, placed = await self._coordinator.commit(parts, deadline, is_patient=is_patient)
         except NoSpace as error:
-            if any(command.id for command in commands):  # A full group cannot tell whether this is a repetition.
+            if any(command.id for command in commands):  # A full group cannot tell a repetition from a new write.
                 error.outcome = Outcome.UNKNOWN
             raise
         if first.op not in (_TXN, _DELETE_PREFIX):
@@ -302,7 +304,9 @@ class ShardedStore:
         return ReadReply(self.by_home_clock(rows, 0), self._home.replica.applied_index, freshness.level)
 
     def by_home_clock(self, rows: list[Row | None], time_ms: int) -> list[Row | None]:
-        """The HTTP edge counts times to live by home's clock; that of these rows stands at ``time_ms``."""
+        """Convert the rows' expiries to home's clock, which the HTTP layer uses. ``time_ms`` is now on the rows' own
+        clock.
+        """
         ahead_ms = self._home.store.time_ms() - time_ms
         return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
 
@@ -316,7 +320,7 @@ class ShardedStore:
         level = effective(level, min_index) if min_index else level
         return await self._home.store.look(look, level, deadline=deadline, freshness_s=freshness_s)
 
-    # ---- where to
+    # ---- routing
 
     def _group_of(self, slots: list[int]) -> GroupId:
         owners = self._routing.owners
@@ -327,7 +331,9 @@ class ShardedStore:
         return group
 
     def _count(self, local: LocalGroup, slots: list[int]) -> bool:
-        """Count the request as this node's, if its replica has come far enough to own the first slot."""
+        """Return whether the local replica already owns the first slot and, if so, count the request as this node's
+        load.
+        """
         if not local.ownership.owned[slots[0]]:
             return False
         for slot in slots:
@@ -335,8 +341,11 @@ class ShardedStore:
         return True
 
     def _redirect(self, group: GroupId, slots: list[int]) -> None:
-        """Home's leader relays instead, since programs that know one group take it for the leader of all keys. So does
-        any node while the slot moves, when two tables could send a client back and forth."""
+        """Raise ``NotLeader`` to send the client to the group's leader, unless this node should relay the request.
+
+        Home's leader always relays, since programs that know only one group take it for the leader of all keys. Any
+        node relays while the slot moves, since two different tables could send a client back and forth.
+        """
         routing, move = self._routing, self._routing.table.move
         if group == _SEVERAL or self._home.replica.is_leader or (move is not None and slots[0] in move.slots):
             return
@@ -352,7 +361,7 @@ class ShardedStore:
 
 
 def _slots_of(commands: Sequence[Command]) -> list[int]:
-    """None for the deletion of a prefix, which is for all groups."""
+    """The slots of a request's keys. The list is empty for the deletion of a prefix, which goes to all groups."""
     if commands[0].op is _TXN or commands[0].op is _DELETE_PREFIX:
         return sorted(map(slot_of, key_set_of(commands).keys))
     return [slot_of(command.key) for command in commands]

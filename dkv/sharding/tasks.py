@@ -1,6 +1,4 @@
-"""``Tasks`` runs the asynchronous work of sharding beside a node's turns, and ends the node if that work breaks an
-invariant.
-"""
+"""The asyncio tools of sharding: supervised background tasks, a wake-up signal, and concurrent requests."""
 
 from __future__ import annotations
 
@@ -17,7 +15,10 @@ T = TypeVar("T")
 
 
 class Tasks:
-    """A ``DkvError`` ends a task quietly. Any other error is a broken invariant, and ends the node by ``die``."""
+    """Runs background tasks beside the node's turns.
+
+    A ``DkvError`` ends a task quietly. Any other error is a broken invariant, and ends the node by calling ``die``.
+    """
 
     def __init__(self, die: Callable[[BaseException], object]) -> None:
         self._die = die
@@ -25,7 +26,7 @@ class Tasks:
         self._is_closed = False
 
     def spawn(self, work: Coroutine[Any, Any, T], ticket: Ticket | None = None) -> asyncio.Task[T]:
-        """The ticket hears how it ends."""
+        """Run ``work`` in a task. Its result or its ``DkvError`` goes to ``ticket``."""
         task = asyncio.get_running_loop().create_task(work)
         self._running[task] = ticket
         task.add_done_callback(self._ended)
@@ -50,7 +51,7 @@ class Tasks:
 
 
 class Bell:
-    """Wakes one loop before its time. A ring while nobody waits is kept."""
+    """Wakes a polling loop early. A ring while the loop is not waiting ends its next wait at once."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -64,7 +65,7 @@ class Bell:
 
 
 async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
-    """All at once, and each to its end."""
+    """Await all ``works`` concurrently, each to its end, and return each one's result or ``DkvError``."""
     ends: dict[K, T | DkvError] = {}
     for key, end in zip(works, await asyncio.gather(*works.values(), return_exceptions=True), strict=True):
         if isinstance(end, BaseException) and not isinstance(end, DkvError):
@@ -74,7 +75,7 @@ async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
 
 
 def values(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
-    """Raises the first error among them."""
+    """The results in what ``outcomes`` returned. Raises the first error among them."""
     for end in ends.values():
         if isinstance(end, DkvError):
             raise end

@@ -1,10 +1,11 @@
-"""The coordinator of two-phase commit runs a request over several groups: it prepares in all, then finishes in all. The
-sharded store of the node that was asked calls it.
+"""The coordinator of two-phase commit, which runs a request over several groups: prepare in all, then finish in all.
 
-The first attempt asks all groups at once and waits in none. If keys are taken, the next one asks the groups in their
-order and waits in each, which cannot deadlock; so does the first, for keys that were just found taken. This node keeps
-nothing that matters: if it dies, the leader of any of the groups collects the votes and finishes (``settle``).
-``dkv.kv.sharded.votes`` decides.
+The node that got the request coordinates it. The first attempt asks all groups at once and waits in none. If keys are
+locked, the next attempt is *patient*: it asks the groups in order and waits in each, which cannot deadlock. The first
+attempt is patient too if its keys were recently found locked.
+
+The coordinator has no durable state. If it dies, the leader of any of the groups collects the votes and finishes the
+transaction (``settle``). ``dkv.kv.sharded.votes`` derives the verdict.
 """
 
 from __future__ import annotations
@@ -28,21 +29,26 @@ from dkv.sharding.writes import Writes
 from dkv.store.contract import elsewhere
 
 FORGET_MAX: Final = 1024
-"""Finished transactions that wait for a prepare to carry the news. A group's leader sees to older ones itself."""
+"""How many finished transactions may wait for a later ``Prepare`` to tell a group to forget them. The group's leader
+forgets older ones by itself.
+"""
 INQUIRY_S: Final = 0.5
-"""For a coordinator to say that it is still at work. Keys stay locked meanwhile."""
+"""How long a coordinator has to say that it is still working on a transaction. Keys stay locked meanwhile."""
 _AGAINST: Final = Vote(VoteKind.BLOCKED)
 
 
 class Ended(NamedTuple):
-    """A transaction that was committed, or whose id had been answered before."""
+    """The outcome of a transaction that was committed, or whose id had been answered before."""
 
     verdict: Verdict
     placed: Placed
 
 
 class _Ballot(NamedTuple):
-    """``votes``: of the groups that have given one. ``refusal``: why a group certainly never will."""
+    """The outcome of phase one.
+
+    ``votes`` has the groups that voted. ``refusal`` is the error of a group that certainly never will.
+    """
 
     txn: TxnId
     votes: dict[GroupId, Vote]
@@ -51,13 +57,17 @@ class _Ballot(NamedTuple):
 
 
 class StillAtWork(Request, frozen=True):
-    """Answered with whether the node is still coordinating this transaction."""
+    """Asks a node whether it is still coordinating this transaction."""
 
     txn: TxnId
 
 
 class Coordinator:
-    """``first_number`` should be above those of this node's earlier lives; where it is not, the groups say so."""
+    """Coordinates this node's transactions, and finishes those that other nodes have abandoned.
+
+    ``first_number`` should be above the numbers that this node's earlier processes used. If it is not, the groups'
+    votes carry their floor, and the numbers continue from there.
+    """
 
     def __init__(self, routing: Routing, writes: Writes, tasks: Tasks, first_number: int) -> None:
         self._routing, self._writes, self._tasks = routing, writes, tasks
@@ -69,7 +79,9 @@ class Coordinator:
         routing.rpc.serve(StillAtWork, self._still_at_work)
 
     async def commit(self, parts: Mapping[GroupId, Part], deadline: float, *, is_patient: bool) -> Ended:
-        """One attempt. Raises ``SlotMoved`` if it certainly had no effect and another one may succeed."""
+        """Make one attempt to commit. Raises ``SlotMoved`` if it certainly had no effect and another attempt may
+        succeed.
+        """
         clock, contention = self._routing.clock, self._contention
         is_patient = is_patient or contention.is_likely(map(Part.key_set, parts.values()), clock.now())
         with self._attempt() as txn:
@@ -99,7 +111,10 @@ class Coordinator:
 
     @asynccontextmanager
     async def read_lock(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
-        """Writers of the parts' held keys wait meanwhile. That is no promise: a hold that lasts long is taken away."""
+        """Keep writers from the parts' held keys during the ``with`` block.
+
+        A read lock that lasts long is released by the groups, so the caller has to check that it has lasted.
+        """
         with self._attempt() as txn:
             ballot = await self._prepare(txn, parts, deadline, is_patient=True)
             try:
@@ -119,10 +134,10 @@ class Coordinator:
         finally:
             self._at_work.remove(txn)
 
-    # ---- the transactions of others
+    # ---- recovery
 
     async def is_attended(self, txn: TxnId) -> bool:
-        """Whether its coordinator says that it is still at work."""
+        """Whether the transaction's coordinator says that it is still working on it."""
         routing = self._routing
         for member in routing.directory.named(txn.node):
             with suppress(DkvError):
@@ -133,7 +148,10 @@ class Coordinator:
         return request.txn in self._at_work
 
     async def settle(self, txn: TxnId, groups: list[GroupId], deadline: float) -> None:
-        """Finish anybody's transaction in all of its groups. One vote against frees the keys of those that answer."""
+        """Finish any node's transaction in all of its groups, by collecting their votes.
+
+        One vote against is enough to free the keys in the groups that answer.
+        """
         resolve = Resolve(txn, groups)
         ends = await outcomes(
             {group: self._writes.step(group, resolve, Vote, deadline - ATTEMPT_S) for group in groups}
@@ -188,7 +206,12 @@ class Coordinator:
     async def _finish(
         self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
     ) -> Placed | None:
-        """None: a group has forgotten its results. No group does before all have finished, the anchor too."""
+        """Send ``Finish`` to the groups that voted for the transaction, the anchor's group last, and return their
+        results.
+
+        Returns None if a group has forgotten its results. No group does that before all have finished, including the
+        anchor's.
+        """
         ready = [group for group, vote in votes.items() if vote.kind is VoteKind.READY]
         last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
         placed: Placed = []
@@ -202,11 +225,15 @@ class Coordinator:
         return placed
 
     def _settle_soon(self, txn: TxnId, groups: list[GroupId]) -> None:
-        """Keys that a late request left to the stewards would make those who wait for them late too, and so on."""
+        """Settle a transaction in the background, without waiting for the groups' leaders to notice it.
+
+        Otherwise its locked keys would make the waiting requests time out too, and these would leave locked keys in
+        turn.
+        """
         self._tasks.spawn(self.settle(txn, groups, self._routing.clock.now() + 3 * ATTEMPT_S))
 
     def _release(self, ballot: _Ballot) -> None:
-        """Nobody waits for this, and it has time of its own, since the request may have none left."""
+        """Abort in the background, with a deadline of its own, since the request may have no time left."""
 
         async def release() -> None:
             await self._finish(
@@ -221,7 +248,10 @@ class Coordinator:
             self._finished[group].append(ballot.txn)
 
     def _to_forget(self, group: GroupId) -> list[TxnId]:
-        """None above a transaction that still prepares, because the group's floor would shut that one out."""
+        """Take the finished transactions that the group may forget now.
+
+        None is newer than a transaction that is still preparing, because the group's floor would then refuse that one.
+        """
         finished, oldest, txns = self._finished[group], next(iter(self._preparing)), []
         while finished and finished[0].number < oldest:
             txns.append(finished.popleft())
@@ -240,16 +270,17 @@ def _unknown() -> LeadershipLost:
 
 
 REMEMBERED_S: Final = 1.0
-"""After so long all is forgotten, and a request finds out whether the rush is over."""
+"""After this long all contended keys are forgotten, and the next request finds out whether the contention is over."""
 NAMES_MAX: Final = 4096
-"""Keys and prefixes that are remembered: those of four of the largest batches."""
+"""How many keys and prefixes are remembered: those of four of the largest batches."""
 
 
 class Contention:
-    """The keys that this node has lately found locked. Pure; ``now`` is in clock seconds.
+    """The keys that this node has recently found locked. Pure; ``now`` is monotonic time in seconds.
 
-    An attempt that asks all groups at once and finds a key locked has cost each group two entries, and has kept others
-    from the keys that it did get. So the next request for such a key queues from the start. No promise rests on this.
+    An attempt that asks all groups at once and finds a key locked has cost each group two entries, and has kept other
+    requests from the keys that it did lock. So the next request for such a key queues from the start. This only affects
+    speed, never correctness.
     """
 
     def __init__(self) -> None:
@@ -257,7 +288,7 @@ class Contention:
         self._since = 0.0
 
     def note(self, key_sets: Iterable[KeySet], now: float) -> None:
-        """Some key of each of these was taken."""
+        """Remember these key sets, in each of which some key was locked."""
         self._forget(now)
         if not self._names:
             self._since = now

@@ -1,5 +1,6 @@
-"""``Sharding`` makes one node's parts for many groups and ties them together. The node makes it at its start, and it
-rests until home's state has a table.
+"""Creates and connects one node's components for sharding.
+
+The node does this at its start. The components stay idle until home's state has a table of slots.
 """
 
 from __future__ import annotations
@@ -34,8 +35,11 @@ from dkv.store.scans import HeldStates
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dependencies:
-    """``recover`` opens a group's replica, and founds its log first if this node has none. ``life``: see ``Rpc``;
-    ``notice_s``: see ``Revocation``."""
+    """What ``Sharding`` needs from the rest of the node.
+
+    ``recover`` opens a group's replica, and first creates its log if this node has none. For ``life`` see ``Rpc``, and
+    for ``notice_s`` see ``Revocation``.
+    """
 
     cluster: str
     life: int
@@ -55,7 +59,7 @@ class Dependencies:
 
 
 class Sharding:
-    """``replica`` and ``store`` are home's."""
+    """Owns the components of sharding. ``replica`` and ``store`` are those of the home group."""
 
     def __init__(self, around: Dependencies, replica: Replica[KeyValue], store: GroupStore) -> None:
         self._around, host, clock = around, around.host, around.clock
@@ -82,7 +86,7 @@ class Sharding:
         host.after_turn.append(self._follow)
 
     def when_sharded(self, call: Callable[[], None]) -> None:
-        """Once: now, or at the end of the turn in which this node learns of it."""
+        """Call ``call`` once the cluster is sharded: now, or at the end of the turn in which this node learns of it."""
         if self._has_begun:
             call()
         else:
@@ -111,7 +115,7 @@ class Sharding:
             self.balancer.wake()
         if not self._has_begun:
             self._has_begun = True
-            home.apply_eagerly()  # All groups go by its table and its tokens.
+            home.apply_eagerly()  # All groups depend on home's table and tokens.
             self.tasks.spawn(self.reconciler.run())
             self.tasks.spawn(self.balancer.run())
             for call in self._when_sharded:

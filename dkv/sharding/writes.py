@@ -1,6 +1,4 @@
-"""``Writes`` brings a client's commands, or a step of a transaction or a move, into the log of one group, wherever its
-leader is.
-"""
+"""Sends a client's commands, or a step of a transaction or a move, to a group's leader, which proposes them."""
 
 from __future__ import annotations
 
@@ -24,17 +22,19 @@ from dkv.store.contract import elsewhere
 
 
 class Write(GroupRequest, frozen=True):
-    """A client's request, all of whose keys are in this group."""
+    """Asks a group's leader to apply a client's request, all of whose keys are in that group."""
 
     commands: Sequence[Command]
 
 
 class TakeStep(GroupRequest, frozen=True):
+    """Asks a group's leader to apply a step of a transaction or a move."""
+
     step: Step
 
 
 class Writes:
-    """Both ends: ``write`` and ``step`` ask, the rest serves at a leader."""
+    """Both sides of such a write: ``write`` and ``step`` send it, and the other methods serve it at the leader."""
 
     def __init__(self, routing: Routing, load: Load) -> None:
         self._routing, self._load = routing, load
@@ -42,15 +42,18 @@ class Writes:
         routing.rpc.serve(TakeStep, self._take)
 
     async def write(self, group: GroupId, commands: Sequence[Command], deadline: float) -> list[Result]:
-        """Raises ``SlotMoved`` if the group does not own all of the keys."""
+        """Apply a request in one group. Raises ``SlotMoved`` if the group does not own all of the keys."""
         results = await self._routing.ask(Write(group, commands), list[Result], deadline)
-        if isinstance(results[0].value, list):  # A transaction's own results cross a link as plain lists.
+        if isinstance(results[0].value, list):  # A transaction's inner results arrive as plain lists.
             return [msgspec.structs.replace(results[0], value=msgspec.convert(results[0].value, list[Result]))]
         return results
 
     async def step(self, group: GroupId, step: Step, answer: Any, deadline: float) -> Any:
-        """``answer`` is the type of what is returned. A prepare is not repeated when its outcome is unknown: if it met
-        a group that has forgotten the first, a committed transaction would pass for one that was refused."""
+        """Apply a step in one group, and return its answer, decoded as the type ``answer``.
+
+        A ``Prepare`` is not repeated when its outcome is unknown. If the group had forgotten the first one by then, a
+        committed transaction would look like a refused one.
+        """
         return await self._routing.ask(TakeStep(group, step), answer, deadline, repeats=not isinstance(step, Prepare))
 
     async def _write(self, request: Write, deadline: float) -> list[Result]:
@@ -88,7 +91,10 @@ class Writes:
                     await self._routing.pause(next(attempts), deadline)
 
     async def _led(self, group: GroupId, deadline: float) -> LocalGroup:
-        """A new leader knows what its group owns only when it has applied what was committed before it."""
+        """This node's replica as the group's leader, once it has applied everything that earlier leaders committed.
+
+        Only then does it know which slots its group owns.
+        """
         local = self._routing.led(group)
         if not local.replica.can_serve_reads:
             await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
