@@ -25,7 +25,7 @@ from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
-from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, Relation, Target, Transaction, command_of
+from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
 from dkv.store.store import Store
 
 PATH: Final = "/v1/txn"
@@ -109,10 +109,12 @@ def _compare(body: CompareBody) -> Compare:
         if relation not in (Relation.EQUAL, Relation.NOT_EQUAL):
             raise BadRequest(f"exists is true or false, which {body.op} does not order.")
         is_there = body.exists == (relation is Relation.EQUAL)
-        return Compare(body.key, Target.REVISION, Relation.GREATER if is_there else Relation.EQUAL, 0)
+        return Compare(body.key, CompareTarget.REVISION, Relation.GREATER if is_there else Relation.EQUAL, 0)
     if body.val is not None:
-        return Compare(body.key, Target.VALUE, relation, parse_value(body.val, parse_form(body.encoding)))
-    target, number = (Target.REVISION, body.revision) if body.created is None else (Target.CREATED, body.created)
+        return Compare(body.key, CompareTarget.VALUE, relation, parse_value(body.val, parse_form(body.encoding)))
+    target, number = (
+        (CompareTarget.REVISION, body.revision) if body.created is None else (CompareTarget.CREATED, body.created)
+    )
     assert number is not None, "one of the four is given"
     if not 0 <= number <= REVISION_MAX:
         raise BadRequest(f"{given[0]} is {str(number)[:24]}; a revision is from 0 (no value) to {REVISION_MAX}.")

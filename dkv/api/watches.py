@@ -29,7 +29,7 @@ from dkv.api.relays import RELAYS_MAX, Relay, last_id
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes import Need, Resource
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
-from dkv.kv.history import whole
+from dkv.kv.history import last_whole_entry
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
 from dkv.runtime import linux
@@ -347,7 +347,7 @@ class WatchRoutes:
         if feed.keeps(plan.token):
             raise error
         place = feed.places(plan.token)[HOME]
-        node = await self._operations.find_history(whole(place), exchange.deadline(self._timeout_s))
+        node = await self._operations.find_history(last_whole_entry(place), exchange.deadline(self._timeout_s))
         if node is None:
             raise error
         query = urlencode({"prefix": plan.prefix, "from": plan.token})  # some clients lose headers on the way

@@ -28,7 +28,7 @@ from dkv.raft.messages import REGULAR
 MAGIC: Final = b"dkv-seed"
 """The beginning of a seed's first block. No block of an ordinary checkpoint begins like this."""
 
-LEFT_BEHIND: Final = (MEMBER_PREFIX, lost.KEY)
+NOT_RESTORED: Final = (MEMBER_PREFIX, lost.KEY)
 """The prefixes of the system rows that describe the old cluster's nodes. These rows are not restored."""
 
 
@@ -60,12 +60,12 @@ def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
         raise BadBlocks("The groups of the backup do not have all slots among them.")
     machine = replicas[0].machine
     if machine.shard is not None:
-        return kind.load(merged(replicas, seed.revision, LEFT_BEHIND))
-    deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(LEFT_BEHIND)]
+        return kind.load(merged(replicas, seed.revision, NOT_RESTORED))
+    deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(NOT_RESTORED)]
     machine.apply(seed.revision, encode_batch(Batch(machine.clock_ms, deletes)))
     for _ in machine.history.retire():  # A watch cannot be resumed in another cluster.
         pass
-    machine.history.begin_behind(seed.revision)
+    machine.history.begin_after(seed.revision)
     return machine
 
 

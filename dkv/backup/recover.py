@@ -45,7 +45,7 @@ from dkv.runtime.files import OS_FILES
 PROBE_S: Final = 3.0
 """How long a member has to answer a probe. A running one takes milliseconds."""
 
-_ACQUAINTANCES: Final = ("members.json", "join.json", SNAPSHOT)
+_MEMBER_FILES: Final = ("members.json", "join.json", SNAPSHOT)
 """The files that name the old members, and are removed. The node's ports and gossip's keys stay."""
 
 
@@ -144,7 +144,7 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
     )
     with _locked_for_writing(node) as lock, ExitStack() as stack:
         superseded = [*directory.glob("checkpoint-*"), *directory.glob(f"{MARK}*")]
-        superseded += [directory / name for name in _ACQUAINTANCES]
+        superseded += [directory / name for name in _MEMBER_FILES]
         storage = None
         with _kept(node, superseded):
             if node.is_log_whole:

@@ -131,7 +131,7 @@ def from_backup(source: BinaryIO, path: Path | None, progress: Progress) -> Iter
         with _checkpoint_in(reader, path, progress) as file:
             survey = copies.survey(counted(file.blocks(), "reading", file.size_bytes, progress))
             written = counted(file.blocks(), "writing", file.size_bytes, progress)
-            copy = partial(copies.copy, written, without=bootstrap.LEFT_BEHIND)
+            copy = partial(copies.copy, written, without=bootstrap.NOT_RESTORED)
             yield Source(manifest.cluster, manifest.revision, file.header.last.term, survey, manifest.created_ms, copy)
         return
     if manifest.feature_level > features.LATEST:
@@ -178,7 +178,7 @@ def from_survivors(found: Survivors) -> Source:
         found.term,
         copies.Survey(found.keys, found.greatest, found.feature_level),
         int(found.complete_s * 1000),
-        partial(found.blocks, without=bootstrap.LEFT_BEHIND),
+        partial(found.blocks, without=bootstrap.NOT_RESTORED),
         groups=len(found.table.groups),
     )
 

@@ -172,7 +172,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
         raise StartupError(_never_a_member(directory))
     marks = ClosedReplicas(source, files)
     for group, (remains, checkpoints) in copies.items():
-        if remains.is_end_proven and group not in marks and _was_put_back(copies[group], identity):
+        if remains.is_end_proven and group not in marks and _is_older_copy(copies[group], identity):
             found.append(f"the log of group {group} ends before its checkpoint")
         elif not verdict:
             continue
@@ -213,7 +213,7 @@ def _require_own_log(
             )
 
 
-def _was_put_back(copy: Copy, identity: Identity) -> bool:
+def _is_older_copy(copy: Copy, identity: Identity) -> bool:
     """Whether the log was replaced by an older copy: it ends before a checkpoint, and no snapshot explains that.
 
     A snapshot that is received but not yet installed also lies beyond the log's end. But such a snapshot comes from

@@ -109,7 +109,7 @@ class _LogFiles:
         own = {number: each for number, each in of_log.items() if self._identity_of(each).cluster == identity.cluster}
         data = self._journal_data(salt)
         records = journal.scan(data, salt)
-        doubt = self._doubt(data, salt, records, of_log)
+        doubt = self._why_end_is_unproven(data, salt, records, of_log)
         if records and identities.is_recovered(identity.cluster):
             # Records from before the recovery may be left, and the groups of both clusters have the same numbers.
             first = min(own, default=max([records[-1].generation, *(number + 1 for number in of_log)]))
@@ -162,7 +162,7 @@ class _LogFiles:
         size_bytes = next(sizes, JOURNAL_BYTES)
         return (self._journal or b"")[:size_bytes].ljust(size_bytes, b"\0")
 
-    def _doubt(self, data: bytes, salt: int, records: list[Record], found: Mapping[int, Segment]) -> str:
+    def _why_end_is_unproven(self, data: bytes, salt: int, records: list[Record], found: Mapping[int, Segment]) -> str:
         """Say why the log may have had more entries than can be read, or return "" if its end is proven."""
         if self._journal is None:
             return "is missing"

@@ -40,11 +40,11 @@ from dkv.sharding.wiring import Sharding
 from dkv.slots import HOME
 from dkv.store.contract import elsewhere
 
-LOOK_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 """The pause between two polls of a checkpoint that is being written, and between two attempts, to let writers in."""
 ATTEMPTS_MAX: Final = 10
 """An attempt fails if a move ends between two of its pins, or if its read lock is released as an orphan."""
-PIN_S: Final = 1.5
+PIN_TIMEOUT_S: Final = 1.5
 """The timeout of a pin, which takes two round trips. It is short because writers wait meanwhile."""
 FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 """The timeouts of successive attempts to fetch a chunk from another node. A lost frame is asked for again soon, and a
@@ -87,7 +87,7 @@ class Backups:
             try:
                 return await self._attempt(step_s)
             except SlotMoved:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
             except DkvError as error:
                 error.outcome = Outcome.NOT_APPLIED
                 raise
@@ -99,9 +99,9 @@ class Backups:
         nodes = {group: await self._ready(group, step_s) for group in sorted(self._routing.table.groups)}
         backup, keepers = (self._rpc.life, next(self._numbers)), set(nodes.values())
         with ExitStack() as stack:
-            stack.callback(lambda: self._tasks.spawn(self._tell(keepers, KeepExcerpts(backup, is_needed=False))))
+            stack.callback(lambda: self._tasks.spawn(self._broadcast(keepers, KeepExcerpts(backup, is_needed=False))))
             stack.callback(self._tasks.spawn(self._renew(backup, keepers)).cancel)
-            pins = await self._cut(backup, nodes, self._clock.now() + step_s)
+            pins = await self._pin_all(backup, nodes, self._clock.now() + step_s)
             manifest = self._describe(pins)
             chunks = backup_format.encode(manifest, self._chunks(backup, nodes, pins))
             return Backup(manifest.revision, backup_format.size_of(manifest), chunks, stack.pop_all().close)
@@ -119,17 +119,19 @@ class Backups:
         while index:
             if now() > give_up:
                 raise Timeout(f"Group {group} was not written down within {PREPARE_S_MAX:g} s. {ASK_ANOTHER}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             _, index = await self._rpc.ask(node, ReadyExcerpt(group, index), answer, now() + step_s)
         return node
 
-    async def _cut(self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float) -> dict[GroupId, Pinned]:
+    async def _pin_all(
+        self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float
+    ) -> dict[GroupId, Pinned]:
         """Pin all groups at one moment. Raises ``SlotMoved`` unless the pins are one state of all keys."""
 
         async def pin(group: GroupId, hold: entries.TxnId | None) -> Pinned:
             with suppress(Timeout):
                 request = PinExcerpt(group, backup, hold)
-                return await self._rpc.ask(nodes[group], request, Pinned, self._clock.now() + PIN_S)
+                return await self._rpc.ask(nodes[group], request, Pinned, self._clock.now() + PIN_TIMEOUT_S)
             raise elsewhere()
 
         if not self._routing.table.version:
@@ -181,8 +183,8 @@ class Backups:
     async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:
         while True:
             await asyncio.sleep(RENEW_S)
-            await self._tell(nodes, KeepExcerpts(backup, is_needed=True))
+            await self._broadcast(nodes, KeepExcerpts(backup, is_needed=True))
 
-    async def _tell(self, nodes: Collection[NodeId], request: KeepExcerpts) -> None:
+    async def _broadcast(self, nodes: Collection[NodeId], request: KeepExcerpts) -> None:
         deadline = self._clock.now() + RENEW_S
         await outcomes({node: self._rpc.ask(node, request, type(None), deadline) for node in nodes})

@@ -101,7 +101,7 @@ def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
     return set(counts) == {1}
 
 
-def _deferred_free(replicas: Sequence[Replica], slot: int) -> list[Replica]:
+def _partial_holders(replicas: Sequence[Replica], slot: int) -> list[Replica]:
     """The replicas that have some keys of a slot of which none has a whole copy, newest first."""
     moving = [each for each in replicas if each.ownership.phase is not Phase.DONE and slot in each.ownership.slots]
     return sorted(moving, key=lambda each: (-each.ownership.epoch, each.ownership.phase is Phase.ARRIVING))
@@ -161,7 +161,7 @@ class Merge:
         assert replicas[0].group == HOME, f"group {replicas[0].group} stands in the place of home"
         self._replicas, self._home = replicas, replicas[0].machine
         self._sources = [
-            _deferred_free(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole]
+            _partial_holders(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole]
             for slot in range(SLOTS)
         ]
 
@@ -217,17 +217,17 @@ class Merge:
         """Those of ``records`` that the merged state takes from this replica, with expiries converted to home's
         clock.
         """
-        machine, taken, mortal = replica.machine, {}, {}
+        machine, taken, expiring = replica.machine, {}, {}
         for key, record in records.items():
             for source in () if key.startswith(SYSTEM_PREFIX) else self._sources[slot_of(key)]:
                 if (row := source.machine.get(key)) is None:
                     continue
                 if source is replica and row.expires_ms:
-                    mortal[key] = replace(row, expires_ms=row.expires_ms - machine.clock_ms + self._home.clock_ms)
+                    expiring[key] = replace(row, expires_ms=row.expires_ms - machine.clock_ms + self._home.clock_ms)
                 elif source is replica:
                     taken[key] = record
                 break
-        return taken | _records(mortal) if mortal else taken
+        return taken | _records(expiring) if expiring else taken
 
     def _newest_ids(self, ids: list[list[bytes]], horizon: HorizonBlock) -> tuple[list[bytes], int, HorizonBlock]:
         """Merge the replicas' idempotency ids, keeping as many of the newest as one table holds.

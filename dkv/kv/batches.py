@@ -35,7 +35,7 @@ _SCOPE_OVERHEAD: Final = "..."
 _MARK_BYTES: Final = 14
 """What a ``MarkedId`` adds to an id: a map with two names, and an integer of nine bytes."""
 
-_ALONE: Final = ("",)
+_OWN_PAYLOAD: Final = ("",)
 """Stands for the keys that the deletion of a prefix writes. Every payload starts out as if it had written this key, so
 the deletion always begins a new payload. The empty string is no valid key.
 """
@@ -94,7 +94,7 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
     """
     payloads: list[Payload] = []
     payload = Payload([], [])
-    mutated = set(_ALONE)
+    mutated = set(_OWN_PAYLOAD)
     payload_bytes = 0
     for request, request_bytes in requests:
         if len(request) == 1:
@@ -110,13 +110,13 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
         ):
             payload = Payload([], [])
             payloads.append(payload)
-            mutated = set(_ALONE)
+            mutated = set(_OWN_PAYLOAD)
             payload_bytes = BATCH_OVERHEAD_BYTES
         assert payload_bytes + request_bytes <= BATCH_BYTES_MAX, "a request beyond the limit was let in"
         payload.commands.extend(request)
         payload.lengths.append(len(request))
         mutated.update(keys)
-        payload_bytes = BATCH_BYTES_MAX if keys == _ALONE else payload_bytes + request_bytes
+        payload_bytes = BATCH_BYTES_MAX if keys == _OWN_PAYLOAD else payload_bytes + request_bytes
     return payloads
 
 
@@ -125,5 +125,5 @@ def _keys_written(command: Command) -> Sequence[str]:
     if command.op is Op.TXN:
         return keys_written(command)
     if command.op is Op.DELETE_PREFIX:
-        return _ALONE
+        return _OWN_PAYLOAD
     return ()

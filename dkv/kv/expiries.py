@@ -85,13 +85,13 @@ class Expiries:
         Returns none at all if there are more than ``count_max``, because a selection would depend on the order in which
         they were added.
         """
-        behind = (clock_ms // SLOT_MS + 1) * DIVISIONS
+        end_slot = (clock_ms // SLOT_MS + 1) * DIVISIONS
         heap, slots, places = self._heap, self._slots, [0]
         found: dict[int, dict[str, None]] = {}
         count = 0
         while places:
             place = places.pop()
-            if place >= len(heap) or heap[place] >= behind:
+            if place >= len(heap) or heap[place] >= end_slot:
                 continue
             places += (2 * place + 1, 2 * place + 2)
             slot = heap[place]

@@ -40,7 +40,7 @@ HISTORY_BYTES_MAX = 64 * 1024 * 1024
 CHANGE_OVERHEAD_BYTES: Final = 100
 """Python's overhead for the two objects of a change."""
 
-JUNCTION_BYTES: Final = 500
+BARRIER_BYTES: Final = 500
 """The memory that a ``Crossing`` takes."""
 
 SEGMENT_CHANGES = 1000
@@ -72,7 +72,7 @@ DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
 the change's key is a prefix, all of whose keys were deleted.
 """
 
-JUNCTION: Final = ""
+BARRIER_KEY: Final = ""
 """The key of a change whose record is an encoded ``Barrier``. No real key is empty, and readers never get this
 change.
 """
@@ -88,7 +88,7 @@ class Place(NamedTuple):
     count: int = 0  # type: ignore[assignment]
 
 
-def whole(place: Place) -> int:
+def last_whole_entry(place: Place) -> int:
     """The index of the last entry whose changes all come before ``place``."""
     return place.index - 1 if place.count else place.index
 
@@ -174,7 +174,7 @@ class Segment:
     def matches(self, prefix: str, start: int, end: int, *, closed: bool) -> list[int]:
         """The offsets from ``start`` to ``end``, in order, of the changes that affect keys with this prefix."""
         if not prefix:
-            return [offset for offset in range(start, end) if self.keys[offset] != JUNCTION]
+            return [offset for offset in range(start, end) if self.keys[offset] != BARRIER_KEY]
         found = self._matches(prefix, start, end, closed=closed)
         wider = [
             at for at in self.cleared if start <= at < end and prefix.startswith(self.keys[at]) and at not in found
@@ -259,7 +259,7 @@ class History:
         self.records += [EXPIRED] * len(keys)
         self._open.size_bytes += sum(map(len, keys))
 
-    def weigh(self, size_bytes: int) -> None:
+    def add_bytes(self, size_bytes: int) -> None:
         """Count bytes that the current entry writes although they are not in its payload."""
         self._open.size_bytes += size_bytes
 
@@ -273,11 +273,11 @@ class History:
         del self.records[at]
         return True
 
-    def join(self, barrier: Barrier) -> None:
+    def add_barrier(self, barrier: Barrier) -> None:
         """Add a barrier, which must be the entry's last change."""
-        self.keys.append(JUNCTION)
+        self.keys.append(BARRIER_KEY)
         self.records.append(barriers.encode(barrier))
-        self.weigh(JUNCTION_BYTES + 2 * len(self.records[-1]))
+        self.add_bytes(BARRIER_BYTES + 2 * len(self.records[-1]))
 
     def close(self, index: int, size_bytes: int) -> None:
         """End the entry at ``index``. ``size_bytes`` is the size of its payload, an upper bound of what it changed."""
@@ -286,7 +286,7 @@ class History:
         before = segment.ends[-1] if segment.ends else 0
         if count == before:
             return
-        if segment.keys[-1] == JUNCTION:
+        if segment.keys[-1] == BARRIER_KEY:
             place = Place(index, count - before - 1) if count - before > 1 else Place(index - 1)
             crossing = Crossing(index, place, barriers.decode(segment.records[-1]))
             (self._deletions if isinstance(crossing.barrier, Cleared) else self._moves).append(crossing)
@@ -389,14 +389,14 @@ class History:
                     raise BadBlocks(f"A change set {key!r:.100} to what its row has, and there is no row.")
                 if record == CLEARED:
                     self.clear(key)
-                elif key == JUNCTION:
-                    self.join(_barrier_in(record))
+                elif key == BARRIER_KEY:
+                    self.add_barrier(_barrier_in(record))
                 else:
                     self.note(key, record)
             self.close(index, sum(map(len, filter(None, block.records[start:end]))))
             start = end
 
-    def begin_behind(self, index: int) -> None:
+    def begin_after(self, index: int) -> None:
         """Start an empty history after the entry at ``index``, because the state as of that entry was loaded."""
         assert not len(self), "a history that holds changes cannot begin anew"
         self.oldest = index
@@ -439,17 +439,17 @@ class History:
                 return found, Place(segment.entries[-1])
         return found, Place(until)
 
-    def moves_behind(self, place: Place) -> list[Crossing]:
+    def moves_after(self, place: Place) -> list[Crossing]:
         """The barriers of moves after ``place``."""
-        return self._moves[_count_until(self._moves, whole(place)) :]
+        return self._moves[_count_until(self._moves, last_whole_entry(place)) :]
 
     def next_deletion(self, place: Place) -> Crossing | None:
         """The first barrier of a deleted prefix after ``place``."""
-        return _first_behind(self._deletions, place)
+        return _first_after(self._deletions, place)
 
     def next_crossing(self, place: Place, until: int) -> Crossing | None:
         """The first barrier of any kind after ``place``, up to the entry ``until``."""
-        first, deletion = _first_behind(self._moves, place), _first_behind(self._deletions, place)
+        first, deletion = _first_after(self._moves, place), _first_after(self._deletions, place)
         if first is None or (deletion is not None and deletion.revision < first.revision):
             first = deletion
         return first if first is not None and first.revision <= until else None
@@ -496,10 +496,10 @@ def _count_until(crossings: list[Crossing], index: int) -> int:
     return bisect_right(crossings, index, key=_revision_of)
 
 
-def _first_behind(crossings: list[Crossing], place: Place) -> Crossing | None:
-    if not crossings or crossings[-1].revision <= whole(place):
+def _first_after(crossings: list[Crossing], place: Place) -> Crossing | None:
+    if not crossings or crossings[-1].revision <= last_whole_entry(place):
         return None
-    return crossings[_count_until(crossings, whole(place))]
+    return crossings[_count_until(crossings, last_whole_entry(place))]
 
 
 def _barrier_in(record: bytes) -> Barrier:

@@ -337,7 +337,7 @@ class IdempotencyTable:
         last_length = len(segments[-1]) if segments else 0
         return _walk(segments, first, last_length)
 
-    def behind(self, index: int) -> Iterator[tuple[Group, int]]:
+    def groups_after(self, index: int) -> Iterator[tuple[Group, int]]:
         """Yield each group of the entries after ``index``, with its encoded size. The table must not change
         meanwhile.
         """

@@ -36,7 +36,7 @@ RUN_KEYS, RUNS_MAX = 256, 16
 search each of them.
 """
 
-ATTENDED_MAX: Final = 2
+MAINTAINED_MAX: Final = 2
 """How many chunks one entry splits or tidies. Chunks fill at the same pace, so all are due at nearly the same time, and
 200 in a row would take half a second.
 """
@@ -97,11 +97,11 @@ class KeyOrder:
     def settle(self, with_rows: Callable[[list[str]], list[str]]) -> None:
         """Distribute the waiting keys if there are enough of them, and split or tidy a few chunks that are due."""
         if self._waiting() + len(self.lost) >= WAITING_MAX or len(self.runs) > RUNS_MAX:
-            self._catch_up()
+            self._distribute()
         if not self._due:
             return
-        for _ in range(min(len(self._due), ATTENDED_MAX)):
-            self._attend(self._due.pop(), with_rows)
+        for _ in range(min(len(self._due), MAINTAINED_MAX)):
+            self._maintain(self._due.pop(), with_rows)
 
     def slices(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
         """Yield the names from ``first`` up to but excluding ``end``, in sorted lists of up to ``size``.
@@ -113,8 +113,8 @@ class KeyOrder:
         for place in range(self._place(first), len(self._chunks)):
             if end is not None and self._bounds[place] >= end:
                 return
-            self._complete(place)
-            self._make_parts(place)
+            self._distribute_runs_to(place)
+            self._sort_tail(place)
             for names in _merged(self._chunks[place], self._ends[place], first, size):
                 stop = len(names) if end is None else bisect_left(names, end)
                 for begin in range(0, stop, size):
@@ -131,22 +131,22 @@ class KeyOrder:
 
         Whole chunks are moved, and only the two at the ends are split.
         """
-        self._catch_up()
-        low = self._begin_chunk(first, with_rows)
-        high = len(self._chunks) if end is None else self._begin_chunk(end, with_rows)
+        self._distribute()
+        low = self._split_at(first, with_rows)
+        high = len(self._chunks) if end is None else self._split_at(end, with_rows)
         taken = KeyOrder()
         for ours, theirs in zip(self._columns(), taken._columns(), strict=True):
             theirs[:] = ours[low:high]  # The chunks are moved, not copied.
             del ours[low:high]
-        self._be_whole()
-        taken._be_whole()
+        self._cover_all_keys()
+        taken._cover_all_keys()
         self._join_if_short(low)  # Otherwise each cut would leave one more short chunk.
         self._join_if_short(low - 1)
         return taken
 
     def take(self, count: int, with_rows: Callable[[list[str]], list[str]]) -> list[str]:
         """Remove and return the first ``count`` keys, or all if there are fewer."""
-        self._catch_up()
+        self._distribute()
         taken: list[str] = []
         while len(taken) < count and self._chunks:
             if self._gone[0]:
@@ -159,7 +159,7 @@ class KeyOrder:
                 self._ends[0] = [len(chunk)]
             else:
                 self._drop(0)
-        self._be_whole()
+        self._cover_all_keys()
         return taken
 
     def retire(self) -> Iterator[None]:
@@ -172,7 +172,7 @@ class KeyOrder:
     def _place(self, key: str) -> int:
         return bisect_right(self._bounds, key) - 1
 
-    def _complete(self, place: int) -> None:
+    def _distribute_runs_to(self, place: int) -> None:
         """Move the runs' keys that belong to this one chunk into it. The reader of a page needs no other chunk."""
         following = place + 1
         for run in self.runs:
@@ -201,7 +201,7 @@ class KeyOrder:
             self._due.append(keys[0])
         chunk += keys
 
-    def _catch_up(self) -> None:
+    def _distribute(self) -> None:
         """Put the waiting keys into their chunks, and count the removed ones."""
         while self.runs:
             self.fresh += self.runs.pop()
@@ -227,7 +227,7 @@ class KeyOrder:
             yield place - 1, keys[start:stop]
             start = stop
 
-    def _make_parts(self, place: int) -> None:
+    def _sort_tail(self, place: int) -> None:
         """Sort the chunk's tail, so that it has only sorted parts.
 
         The parts stay separate while the chunk grows, because merging them would fetch each name from memory.
@@ -253,18 +253,18 @@ class KeyOrder:
             self._ends[place] = [len(chunk)]
         return chunk
 
-    def _attend(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> None:
+    def _maintain(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> None:
         """Tidy the chunk of ``name``. Then split it if it is too long, or join it with its neighbour if it is short."""
         place = self._place(name)
         if self.lost or self._gone[place]:
             # A name may occur twice, and a split between the two would count one of them for ever. So the chunk is
             # tidied first, and ``with_rows`` may be asked only after all changes are distributed.
-            self._catch_up()
+            self._distribute()
         if self._gone[place]:
             self._tidy(place, with_rows)
         chunk = self._sort(place)
         if len(chunk) >= 2 * CHUNK_KEYS:
-            self._divide(place, chunk)
+            self._split(place, chunk)
         else:
             self._join_if_short(place)
 
@@ -282,7 +282,7 @@ class KeyOrder:
         left = with_rows(chunk) if self._gone[place] < len(chunk) else ()
         self._chunks[place], self._ends[place], self._gone[place] = list(set(left)), [0], 0
 
-    def _begin_chunk(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
+    def _split_at(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
         """Split a chunk so that one begins at ``name``, and return that chunk's position."""
         place = self._place(name)
         if self._bounds[place] == name:
@@ -302,7 +302,7 @@ class KeyOrder:
         """The parallel lists that have one item for each chunk."""
         return self._bounds, self._chunks, self._ends, self._gone
 
-    def _be_whole(self) -> None:
+    def _cover_all_keys(self) -> None:
         """After chunks were removed, make sure that every possible key belongs to a chunk again."""
         if self._chunks:
             self._bounds[0] = ""
@@ -314,7 +314,7 @@ class KeyOrder:
         for column in self._columns():
             del column[place]
 
-    def _divide(self, place: int, chunk: list[str]) -> None:
+    def _split(self, place: int, chunk: list[str]) -> None:
         size = -(-len(chunk) // (len(chunk) // CHUNK_KEYS))
         parts = [chunk[start : start + size] for start in range(0, len(chunk), size)]
         self._bounds[place + 1 : place + 1] = [part[0] for part in parts[1:]]

@@ -93,7 +93,7 @@ class Grant(NamedTuple):
     id: str
 
 
-class _Ask(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+class _LockRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The value of a ``LOCK`` command."""
 
     id: str
@@ -105,7 +105,7 @@ _AT_ONCE: Final = "now"
 """The value of a ``REVOKE_LOCK`` that passes the lock on without waiting for the holder's time to end."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_ask: Final = msgspec.msgpack.Decoder(_Ask).decode
+_decode_request: Final = msgspec.msgpack.Decoder(_LockRequest).decode
 
 
 def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, command_id: str = "") -> Command:
@@ -117,7 +117,7 @@ def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, 
     _validate(name, id, ttl_ms, command_id)
     if _size("label", label) > LABEL_BYTES_MAX:
         raise TooLarge(f"The label has more than {LABEL_BYTES_MAX} bytes of UTF-8. Nothing was done.")
-    return Command(Op.LOCK, name, _encode(_Ask(id, label, wait_ms)), ANY_REVISION, ttl_ms, command_id)
+    return Command(Op.LOCK, name, _encode(_LockRequest(id, label, wait_ms)), ANY_REVISION, ttl_ms, command_id)
 
 
 def renew_lock(name: str, id: str, ttl_ms: int, token: int, command_id: str = "") -> Command:
@@ -153,7 +153,7 @@ def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str 
 def claimant(command: Command) -> str:
     """The id of the client in a command that ``lock`` made."""
     assert isinstance(command.value, bytes), f"{command.op.name} carries no claim"
-    return _decode_ask(command.value).id
+    return _decode_request(command.value).id
 
 
 def validate_name(name: str) -> None:
@@ -228,24 +228,24 @@ class Locks:
         The result's ``revision`` is the lock's fencing token, whichever client holds it. ``found`` says whether the
         asking client holds the lock or, for a release, held it. Raises ``BadBatch`` for a malformed value.
         """
-        self._settle(command.key, index, clock_ms)
+        self._expire_if_due(command.key, index, clock_ms)
         if command.op is Op.LOCK:
-            return self._ask(command, index, clock_ms)
+            return self._acquire(command, index, clock_ms)
         if command.op is Op.REVOKE_LOCK:
             return self._revoke(command, index, clock_ms)
         if not isinstance(command.value, str):
             raise BadBatch("an id of a lock's holder that is no text")
         if command.op is Op.RENEW_LOCK:
             return self._renew(command, clock_ms)
-        return self._give_back(command, index, clock_ms)
+        return self._release(command, index, clock_ms)
 
-    def _ask(self, command: Command, index: int, clock_ms: int) -> Result:
+    def _acquire(self, command: Command, index: int, clock_ms: int) -> Result:
         try:
-            ask = _decode_ask(command.value)  # type: ignore[arg-type]
+            request = _decode_request(command.value)  # type: ignore[arg-type]
         except (*UNREADABLE, TypeError) as error:
             raise BadBatch(f"a lock's claim that cannot be read: {error}") from None
         name, lock = command.key, self._locks.get(command.key)
-        claim = Claim(ask.id, ask.label, command.ttl_ms, clock_ms + ask.wait_ms)
+        claim = Claim(request.id, request.label, command.ttl_ms, clock_ms + request.wait_ms)
         if lock is None:
             if self.count >= CLAIMS_MAX:
                 return Result(Code.BUSY, 0, False)
@@ -256,7 +256,7 @@ class Locks:
             held = msgspec.structs.replace(claim, until_ms=clock_ms + claim.ttl_ms)
             self._put(name, Lock(lock.token, held, _waiting(lock, clock_ms)))
         else:
-            waiting = _with(_waiting(lock, clock_ms), claim, is_patient=ask.wait_ms > 0)
+            waiting = _queue_with(_waiting(lock, clock_ms), claim, wants_to_wait=request.wait_ms > 0)
             if len(waiting) > WAITING_MAX or self.count + len(waiting) - len(lock.waiting) > CLAIMS_MAX:
                 return Result(Code.BUSY, lock.token, False)
             self._put(name, Lock(lock.token, lock.holder, waiting))
@@ -271,7 +271,7 @@ class Locks:
         self._put(command.key, Lock(lock.token, held, _waiting(lock, clock_ms)))
         return Result(Code.OK, lock.token, True)
 
-    def _give_back(self, command: Command, index: int, clock_ms: int) -> Result:
+    def _release(self, command: Command, index: int, clock_ms: int) -> Result:
         name, lock = command.key, self._locks.get(command.key)
         if lock is not None and lock.holder.id == command.value:
             self._put(name, self._pass_on(name, lock, index, clock_ms))
@@ -300,7 +300,7 @@ class Locks:
         for name in self._expiries.take(clock_ms, count_max):
             self._replace(name, self._pass_on(name, self._locks[name], index, clock_ms))
 
-    def _settle(self, name: str, index: int, clock_ms: int) -> None:
+    def _expire_if_due(self, name: str, index: int, clock_ms: int) -> None:
         """Pass on or free this lock if it has expired and ``sweep`` has not reached it yet."""
         lock = self._locks.get(name)
         if lock is not None and lock.holder.until_ms <= clock_ms:
@@ -405,11 +405,11 @@ def _waiting(lock: Lock, clock_ms: int) -> tuple[Claim, ...]:
     return tuple(claim for claim in lock.waiting if claim.until_ms > clock_ms)
 
 
-def _with(waiting: tuple[Claim, ...], claim: Claim, *, is_patient: bool) -> tuple[Claim, ...]:
+def _queue_with(waiting: tuple[Claim, ...], claim: Claim, *, wants_to_wait: bool) -> tuple[Claim, ...]:
     """The queue after ``claim`` has asked. A client that asks again keeps its place, unless it no longer wants to
     wait.
     """
-    if not is_patient:
+    if not wants_to_wait:
         return tuple(other for other in waiting if other.id != claim.id)
     if any(other.id == claim.id for other in waiting):
         return tuple(claim if other.id == claim.id else other for other in waiting)

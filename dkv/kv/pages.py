@@ -40,16 +40,16 @@ _row = msgspec.msgpack.Decoder(Row).decode
 _dates = msgspec.msgpack.Decoder(Dates).decode
 
 
-def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = None, visible: bytes = b"") -> Page:
-    """Read a page of the current state or, if ``hold`` is given, of the state when that view was opened.
+def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = None, visible: bytes = b"") -> Page:
+    """Read a page of the current state or, if ``view`` is given, of the state when that view was opened.
 
     ``visible`` says which slots may be shown: see ``Shard.visible``.
     """
-    if hold is not None:
-        clock_ms, visible = hold.clock_ms, hold.visible
+    if view is not None:
+        clock_ms, visible = view.clock_ms, view.visible
     found: list[tuple[str, Row]] = []
     size_bytes, last = 0, query.after
-    for looked, name in enumerate(_names(query, rows, hold)):
+    for looked, name in enumerate(_names(query, rows, view)):
         if looked == PAGE_NAMES_MAX:
             return Page(found, last, clock_ms)
         if name == last:  # A duplicate: the key was removed and set again.
@@ -57,9 +57,9 @@ def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = N
         if visible and not visible[slot_of(name)]:
             last = name
             continue
-        record = rows.record(name) if hold is None else hold.record(name, rows.record(name))
+        record = rows.record(name) if view is None else view.record(name, rows.record(name))
         row = None if record is None else _decode(record, keys_only=query.keys_only)
-        if record is not None and row is not None and _is_seen(name, row, clock_ms, hold):
+        if record is not None and row is not None and _is_visible(name, row, clock_ms, view):
             size_bytes += 0 if query.keys_only else len(record)
             if len(found) == query.limit or (found and size_bytes > PAGE_BYTES_MAX):
                 return Page(found, last, clock_ms)
@@ -68,7 +68,7 @@ def read_page(query: Query, rows: Rows, clock_ms: int, hold: ReadView | None = N
     return Page(found, None, clock_ms)
 
 
-def _is_seen(key: str, row: Row, clock_ms: int, hold: ReadView | None) -> bool:
+def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> bool:
     """Whether the row belongs on the page: it has not expired, and no deleted prefix hides it.
 
     Hidden rows are not in the current order, so only a view needs the second check. Its names include hidden keys,
@@ -76,16 +76,16 @@ def _is_seen(key: str, row: Row, clock_ms: int, hold: ReadView | None) -> bool:
     """
     if row.expires_ms and row.expires_ms <= clock_ms:
         return False
-    return hold is None or not hold.hides(key, row.revision)
+    return view is None or not view.hides(key, row.revision)
 
 
-def _names(query: Query, rows: Rows, hold: ReadView | None) -> Iterator[str]:
+def _names(query: Query, rows: Rows, view: ReadView | None) -> Iterator[str]:
     first, end = max(query.prefix, f"{query.after}\0" if query.after else ""), end_of(query.prefix)
     size = min(SLICE_NAMES, max(SLICE_NAMES_MIN, query.limit + 1))
     names = chain.from_iterable(rows.order.slices(first, end, size))
-    if hold is None:
+    if view is None:
         return names
-    others = [hold.names(first, end, SLICE_NAMES)]
+    others = [view.names(first, end, SLICE_NAMES)]
     others += [deletion.order.slices(first, end, SLICE_NAMES) for deletion in rows.deletions]
     return merge(names, *map(chain.from_iterable, others))
 

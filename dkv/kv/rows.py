@@ -69,7 +69,7 @@ the revision of the key's creation.
 """
 _EXPIRES: Final = b"\xdc\x00\x04"
 _AGED_HEADER: Final = b"\x94"
-_ETERNAL: Final = (b"\x92", _AGED_HEADER)
+_NO_EXPIRY_HEADERS: Final = (b"\x92", _AGED_HEADER)
 _AGE_BYTES: Final = 10
 """The length of an aged row's end: a 0 for "never expires", and the creation as a type byte and eight bytes. The key's
 next row copies these bytes unchanged, because decoding them was a tenth of the cost of a set in a batch.
@@ -101,7 +101,7 @@ def _row(record: Record) -> Row:
 
 
 def _expires_ms(record: Record) -> int:
-    if record[DIGEST_BYTES : DIGEST_BYTES + 1] in _ETERNAL:
+    if record[DIGEST_BYTES : DIGEST_BYTES + 1] in _NO_EXPIRY_HEADERS:
         return 0
     return _decode_dates(record[DIGEST_BYTES:]).expires_ms
 
@@ -122,23 +122,23 @@ class Rows:
     """
 
     __slots__ = (
-        "_came",
-        "_changes",
+        "_added_hashes",
         "_digest",
+        "_overlay",
+        "_removed_hashes",
         "_shared",
         "_system",
         "_system_rows",
         "_tables",
-        "_went",
         "count",
         "deferred_free",
         "deletions",
         "expiries",
         "history",
-        "holds",
         "keeps_created",
         "order",
         "size_bytes",
+        "views",
     )
 
     def __init__(self) -> None:
@@ -146,7 +146,7 @@ class Rows:
         self._system: Table = {}
         self._system_rows: Mapping[str, Row] | None = None
         """A cache of the decoded system rows, until one of them changes."""
-        self._changes: dict[str, Record | None] = {}
+        self._overlay: dict[str, Record | None] = {}
         """The overlay: changes that are not in the tables yet. None means that the key was removed."""
         self._shared = False
         """Whether a running snapshot reads the tables."""
@@ -157,12 +157,12 @@ class Rows:
         """The users' keys that no deletion hides."""
         self.deletions: list[Deletion] = []
         """The deleted prefixes whose rows are not all removed yet, oldest first."""
-        self.holds: list[ReadView] = []
+        self.views: list[ReadView] = []
         """The open read views. Each is given a key's old record when the key changes."""
         self.deferred_free = DeferredFree()
         self._digest = 0
-        self._came: list[bytes] = []
-        self._went: list[bytes] = []
+        self._added_hashes: list[bytes] = []
+        self._removed_hashes: list[bytes] = []
         """The hashes of added and of replaced rows that are not in ``_digest`` yet."""
         self.size_bytes = 0
         self.keeps_created = False
@@ -174,22 +174,22 @@ class Rows:
         return self._digest
 
     def _count_hashes(self) -> None:
-        self._digest += sum_of(self._came) - sum_of(self._went)
-        self._came, self._went = [], []
+        self._digest += sum_of(self._added_hashes) - sum_of(self._removed_hashes)
+        self._added_hashes, self._removed_hashes = [], []
 
     def settle(self) -> None:
         """Do the deferred work on digest and order. Called after each entry."""
-        if len(self._came) >= UNCOUNTED_MAX:
+        if len(self._added_hashes) >= UNCOUNTED_MAX:
             self._count_hashes()
-        self.order.settle(self.all_of)
+        self.order.settle(self.with_rows)
 
     def get(self, key: str) -> Row | None:
-        record = self._find(key) if self._changes or key < "\x01" else self._tables[hash(key) % TABLES].get(key)
+        record = self._find(key) if self._overlay or key < "\x01" else self._tables[hash(key) % TABLES].get(key)
         return None if record is None else _decode(record[DIGEST_BYTES:])
 
-    def all_of(self, keys: list[str]) -> list[str]:
+    def with_rows(self, keys: list[str]) -> list[str]:
         """Return those of ``keys`` that have a row, expired or not."""
-        if self._changes:
+        if self._overlay:
             return [key for key in keys if self._find(key) is not None]
         tables = self._tables  # System keys are never asked for, since they are in no order.
         return [key for key in keys if key in tables[hash(key) % TABLES]]
@@ -199,17 +199,17 @@ class Rows:
         return self._find(key)
 
     def _find(self, key: str) -> Record | None:
-        if key in self._changes:
-            return self._changes[key]
+        if key in self._overlay:
+            return self._overlay[key]
         # System keys begin with NUL, so they alone (and "", which is no key) sort before "\x01".
         return (self._system if key < "\x01" else self._tables[hash(key) % TABLES]).get(key)
 
     def put(self, key: str, value: Value, revision: int, expires_ms: int, clock_ms: int) -> bool:
         """Set a key, and return whether that replaces a row that had not expired at ``clock_ms``."""
-        # The fast path, for a user's key without a time to live. That is nearly every set. ``_put`` handles all other
-        # cases, and would handle this one too, but in a batch it would cost a third more.
-        if expires_ms or self._shared or self._changes or self.holds or key < "\x01":
-            return self._put(key, value, revision, expires_ms, clock_ms)
+        # The fast path, for a user's key without a time to live. That is nearly every set. ``_put_general`` handles
+        # all other cases, and would handle this one too, but in a batch it would cost a third more.
+        if expires_ms or self._shared or self._overlay or self.views or key < "\x01":
+            return self._put_general(key, value, revision, expires_ms, clock_ms)
         table = self._tables[hash(key) % TABLES]
         old = table.get(key)
         data = _encode((value, revision))
@@ -217,7 +217,7 @@ class Rows:
             if old[DIGEST_BYTES] == _AGED:
                 data = _AGED_HEADER + data[1:] + old[len(old) - _AGE_BYTES :]
             elif self.keeps_created or old[DIGEST_BYTES] != _PLAIN:
-                return self._put(key, value, revision, expires_ms, clock_ms)
+                return self._put_general(key, value, revision, expires_ms, clock_ms)
         # hash_row is inlined, because the call was a measurable part of an entry's cost.
         name = key.encode()
         hashed = hash_row_bytes(data + name)
@@ -225,26 +225,26 @@ class Rows:
         history = self.history
         history.keys.append(key)
         history.records.append(record)
-        self._came.append(hashed)
+        self._added_hashes.append(hashed)
         if old is None:
             self.size_bytes += len(data) + len(name)
             self.count += 1
             self.order.fresh.append(key)
             return False
-        self._went.append(old[:DIGEST_BYTES])
+        self._removed_hashes.append(old[:DIGEST_BYTES])
         self.size_bytes += len(record) - len(old)
         return True
 
-    def _put(self, key: str, value: Value, revision: int, expires_ms: int, clock_ms: int) -> bool:
+    def _put_general(self, key: str, value: Value, revision: int, expires_ms: int, clock_ms: int) -> bool:
         """The general case of ``put``."""
         old = self._find(key)
-        found, created = (False, 0) if old is None else self._give_way(key, old, clock_ms)
+        found, created = (False, 0) if old is None else self._prepare_to_replace(key, old, clock_ms)
         data = _encoded(value, revision, expires_ms, created)
         hashed = hash_row(key, data)
         record = hashed + data
-        self._put_aside(key, record)
-        if self.holds:
-            self._note(key, old)
+        self._store(key, record)
+        if self.views:
+            self._notify_views(key, old)
         if old is None:
             self._digest += number(hashed)
             self.size_bytes += len(data) + utf8_bytes(key)
@@ -259,28 +259,28 @@ class Rows:
         self.history.note(key, record)
         return found
 
-    def _note(self, key: str, record: Record | None) -> None:
+    def _notify_views(self, key: str, record: Record | None) -> None:
         """Give the open read views the record that ``key`` had before this change."""
         if key < "\x01":
             return
-        for hold in self.holds:
-            hold.note(key, record)
-        if any(hold.is_lost for hold in self.holds):
-            self.holds = [hold for hold in self.holds if not hold.is_lost]
+        for view in self.views:
+            view.note(key, record)
+        if any(view.is_lost for view in self.views):
+            self.views = [view for view in self.views if not view.is_lost]
 
-    def _put_aside(self, key: str, record: Record) -> None:
+    def _store(self, key: str, record: Record) -> None:
         """Store a record in the right place: the system table, the overlay during a snapshot, or else the key's
         table.
         """
         if key < "\x01":
             self._system[key], self._system_rows = record, None
         elif self._shared:
-            self._changes[key] = record
+            self._overlay[key] = record
         else:
-            self._changes.pop(key, None)
+            self._overlay.pop(key, None)
             self._tables[hash(key) % TABLES][key] = record
 
-    def _give_way(self, key: str, old: Record, clock_ms: int) -> tuple[bool, int]:
+    def _prepare_to_replace(self, key: str, old: Record, clock_ms: int) -> tuple[bool, int]:
         """Prepare to replace a row. Returns whether the row had not expired, and the ``created`` of the next row."""
         dates = _decode_dates(old[DIGEST_BYTES:])
         if dates.expires_ms:
@@ -299,16 +299,16 @@ class Rows:
             self.expiries.discard(key, dates.expires_ms)
         data = _encoded(dates.value, dates.revision, expires_ms, dates.created)
         record = hash_row(key, data) + data
-        self._put_aside(key, record)
-        if self.holds:
-            self._note(key, old)
+        self._store(key, record)
+        if self.views:
+            self._notify_views(key, old)
         self._digest += number(record[:DIGEST_BYTES]) - number(old[:DIGEST_BYTES])
         self.size_bytes += len(record) - len(old)
         self.expiries.add(key, expires_ms)
 
     def remove(self, key: str) -> None:
         """Delete a key, which must have a row."""
-        self._unlist(key, self._clear(key))
+        self._remove_from_order(key, self._delete_with_expiry(key))
         self.history.note(key, DELETED)
 
     def sweep(self, clock_ms: int, count_max: int) -> None:
@@ -319,21 +319,21 @@ class Rows:
 
     def expire(self, keys: list[str]) -> None:
         """Remove expired rows whose keys were already taken from ``expiries``."""
-        self.history.expire([key for key in keys if self._unlist(key, self._sweep_away(key))])
+        self.history.expire([key for key in keys if self._remove_from_order(key, self._delete_expired(key))])
 
-    def _sweep_away(self, key: str) -> Record:
+    def _delete_expired(self, key: str) -> Record:
         record = self._delete(key)
         self.deferred_free.keep(key, record)
         return record
 
-    def _clear(self, key: str) -> Record:
+    def _delete_with_expiry(self, key: str) -> Record:
         """Remove a row and its expiry, and return its record. The order and the history are left to the caller."""
         record = self._delete(key)
         if (expires_ms := _expires_ms(record)) != 0:
             self.expiries.discard(key, expires_ms)
         return record
 
-    def _unlist(self, key: str, record: Record) -> bool:
+    def _remove_from_order(self, key: str, record: Record) -> bool:
         """Take a key whose row was removed out of its order, and return whether the key was visible to readers."""
         if key < "\x01":
             return False
@@ -347,12 +347,12 @@ class Rows:
         """Store a user's row that arrives from another group, with its revisions."""
         if self._find(key) is None:
             self.order.fresh.append(key)
-            self._note(key, None)
+            self._notify_views(key, None)
         else:
-            self._clear(key)
+            self._delete_with_expiry(key)
         data = _encoded(row.value, row.revision, row.expires_ms, row.created)
         hashed = hash_row(key, data)
-        self._put_aside(key, hashed + data)
+        self._store(key, hashed + data)
         self._digest += number(hashed)
         self.size_bytes += len(data) + utf8_bytes(key)
         self.count += 1
@@ -362,9 +362,9 @@ class Rows:
     def disown(self, key: str) -> None:
         """Remove the key's row, if it has one."""
         if self._find(key) is not None:
-            self._unlist(key, self._clear(key))
+            self._remove_from_order(key, self._delete_with_expiry(key))
 
-    def reprieve(self, key: str, expires_ms: int) -> None:
+    def postpone_expiry(self, key: str, expires_ms: int) -> None:
         """Postpone the expiry of a row whose key was already taken from ``expiries``."""
         record = self._find(key)
         assert record is not None, f"the calendar of expiries named {key!r}, which has no row"
@@ -381,15 +381,15 @@ class Rows:
         """
         due = [key for key in self.expiries.due(clock_ms, EXPIRED_KEYS_MAX) if key.startswith(prefix)]
         expired = sum(self._is_expired(key, clock_ms) for key in due)
-        deletion = Deletion(prefix, index, self.order.cut(prefix, end_of(prefix), self.all_of))
+        deletion = Deletion(prefix, index, self.order.cut(prefix, end_of(prefix), self.with_rows))
         count = len(deletion.order)
         if count:
             self.history.clear(prefix)
         if count > count_max:
             self.deletions.append(deletion)
         else:
-            for key in deletion.order.take(count, self.all_of):
-                self._clear(key)
+            for key in deletion.order.take(count, self.with_rows):
+                self._delete_with_expiry(key)
         return count - expired
 
     def clear(self, count_max: int) -> None:
@@ -397,16 +397,16 @@ class Rows:
         while self.deletions and count_max:
             deletion = self.deletions[0]
             for key in deletion.order.take(count_max, partial(self._all_hidden_by, deletion)):
-                self.deferred_free.keep(key, self._clear(key))
+                self.deferred_free.keep(key, self._delete_with_expiry(key))
                 count_max -= 1
             if not deletion.order:
                 self.deletions.pop(0)
 
-    def uncover(self, key: str) -> None:
+    def remove_if_hidden(self, key: str) -> None:
         """Remove the key's row if a deleted prefix hides it. Called before the key is written."""
         record = self._find(key)
         if record is not None and self._hidden_by(key, record) is not None:
-            self._unlist(key, self._clear(key))
+            self._remove_from_order(key, self._delete_with_expiry(key))
 
     def _hidden_by(self, key: str, record: Record) -> Deletion | None:
         return deletions.find(self.deletions, key, _decode_dates(record[DIGEST_BYTES:]).revision)
@@ -427,12 +427,12 @@ class Rows:
             del self._system[key]
             self._system_rows = None
         elif self._shared:
-            self._changes[key] = None
+            self._overlay[key] = None
         else:
-            self._changes.pop(key, None)
+            self._overlay.pop(key, None)
             self._tables[hash(key) % TABLES].pop(key, None)
-        if self.holds:
-            self._note(key, record)
+        if self.views:
+            self._notify_views(key, record)
         self._digest -= number(record[:DIGEST_BYTES])
         self.size_bytes -= len(record) - DIGEST_BYTES + utf8_bytes(key)
         if key >= "\x01":
@@ -458,12 +458,12 @@ class Rows:
                 self.expiries.add(key, expires_ms)
         self.count += len(fresh) - before
         if self.deletions:
-            self._sort_out(records, before)
-        self.order.settle(self.all_of)
+            self._assign_hidden_keys(records, before)
+        self.order.settle(self.with_rows)
         self._digest += _sum(records)
         self.size_bytes += sum(map(len, records.values())) - DIGEST_BYTES * len(records) + utf8_bytes("".join(records))
 
-    def _sort_out(self, records: Table, first: int) -> None:
+    def _assign_hidden_keys(self, records: Table, first: int) -> None:
         """Move newly restored keys that are hidden into the order of their deletion.
 
         The new keys are ``order.fresh[first:]``.
@@ -486,9 +486,9 @@ class Rows:
         """Yield all keys with their records. The rows must not change meanwhile."""
         for table in (self._system, *self._tables):
             for key, record in table.items():
-                if key not in self._changes:
+                if key not in self._overlay:
                     yield key, record
-        for key, changed in self._changes.items():
+        for key, changed in self._overlay.items():
             if changed is not None:
                 yield key, changed
 
@@ -502,9 +502,9 @@ class Rows:
         The caller must call ``unshare`` at the end. Raises ``AssertionError`` for a row that does not match its hash,
         since the hashes are not checked again when a checkpoint is loaded.
         """
-        self.merge(len(self._changes))
+        self.merge(len(self._overlay))
         self._shared = True
-        return _checked(_one_by_one([self._system.copy(), *self._tables]), step)
+        return _checked(_popped_items([self._system.copy(), *self._tables]), step)
 
     def unshare(self) -> None:
         """End the snapshot that ``share`` began."""
@@ -513,32 +513,32 @@ class Rows:
     @property
     def is_merged(self) -> bool:
         """Whether the overlay is empty."""
-        return not self._changes
+        return not self._overlay
 
     def merge(self, count_max: int) -> None:
         """Move up to ``count_max`` changes from the overlay into the tables, unless a snapshot is reading them."""
-        if self._shared or not self._changes:
+        if self._shared or not self._overlay:
             return
-        for _ in range(min(count_max, len(self._changes))):
-            key, record = self._changes.popitem()
+        for _ in range(min(count_max, len(self._overlay))):
+            key, record = self._overlay.popitem()
             table = self._tables[hash(key) % TABLES]
             if record is None:
                 table.pop(key, None)
             else:
                 table[key] = record
-        if not self._changes:
-            self._changes = {}  # An emptied dict keeps the memory of its largest size.
+        if not self._overlay:
+            self._overlay = {}  # An emptied dict keeps the memory of its largest size.
 
     def retire(self, step: int) -> Iterator[None]:
         """Drop everything, ``step`` rows at a time. Tables that a snapshot is reading are left to the snapshot."""
-        tables: list[Table | dict[str, Record | None]] = [self._system, self._changes]
+        tables: list[Table | dict[str, Record | None]] = [self._system, self._overlay]
         if not self._shared:
             tables += self._tables
-        self._tables, self._system, self._changes, self.count = [{} for _ in range(TABLES)], {}, {}, 0
+        self._tables, self._system, self._overlay, self.count = [{} for _ in range(TABLES)], {}, {}, 0
         self._system_rows = None
-        for hold in self.holds:
-            hold.is_lost = True
-        self.holds = []
+        for view in self.views:
+            view.is_lost = True
+        self.views = []
         left = step
         for table in tables:
             while table:
@@ -551,7 +551,7 @@ class Rows:
             yield from order.retire()
 
 
-def _one_by_one(tables: list[Table]) -> Iterator[ItemsView[str, Record]]:
+def _popped_items(tables: list[Table]) -> Iterator[ItemsView[str, Record]]:
     # After ``retire`` this may be the last reference to the tables. So each is dropped once it is read, not all at the
     # end.
     while tables:
@@ -565,9 +565,9 @@ def _checked(tables: Iterator[ItemsView[str, Record]], step: int) -> Iterator[Ta
         records = part.values()
         hashes = map(hash_row_bytes, map(add, map(_data_of, records), map(str.encode, part)))
         if list(hashes) != list(map(_hash_of, records)):
-            raise AssertionError(f"the row of {_spoilt(part)!r} is not what its hash says")
+            raise AssertionError(f"the row of {_first_corrupt_key(part)!r} is not what its hash says")
         yield part
 
 
-def _spoilt(part: Table) -> str:
+def _first_corrupt_key(part: Table) -> str:
     return next(key for key, record in part.items() if hash_row(key, _data_of(record)) != _hash_of(record))

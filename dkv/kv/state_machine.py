@@ -65,8 +65,8 @@ PREPARE_STEP = 2000
 RETIRE_STEP: Final = 2000
 """Rows or ids dropped in one step, in well under a millisecond."""
 
-MARK_ENTRIES: Final = 256
-MARKS_KEPT: Final = 16
+DIGEST_INTERVAL_ENTRIES: Final = 256
+DIGESTS_KEPT: Final = 16
 """A replica keeps its digest at every 256th entry, for the last 16 of them. Busy replicas are never at the same entry,
 so they compare these digests. They have one in common as long as they are at most some seconds apart.
 """
@@ -101,7 +101,7 @@ class KeyValue:
         "clock_ms",
         "feature_level",
         "locks",
-        "marks",
+        "recent_digests",
         "revision",
         "shard",
         "value_bytes_max",
@@ -122,8 +122,8 @@ class KeyValue:
         self._answered = IdempotencyTable()
         self.locks = Locks()
         """Changed by ``apply`` alone."""
-        self.marks: dict[int, str] = {}
-        """Index → ``digest`` at that entry, for the latest multiples of ``MARK_ENTRIES``. Not saved in checkpoints."""
+        self.recent_digests: dict[int, str] = {}
+        """Index → ``digest`` at that entry, for the latest multiples of ``DIGEST_INTERVAL_ENTRIES``. Not saved."""
         self._freezing = False
         self._set_results = (Result(_OK, 0, False), Result(_OK, 0, True))
         """The result of every set of the current entry, indexed by whether its key had a value."""
@@ -173,8 +173,8 @@ class KeyValue:
             self.revision = index + shard.migration.ownership.revision_offset
         if self._system is not rows.system or shard is not self.shard:
             self._follow_system()
-        if index % MARK_ENTRIES == 0:
-            self.marks = dict([*self.marks.items(), (index, self.digest())][-MARKS_KEPT:])
+        if index % DIGEST_INTERVAL_ENTRIES == 0:
+            self.recent_digests = dict([*self.recent_digests.items(), (index, self.digest())][-DIGESTS_KEPT:])
         return results
 
     def _run(self, commands: list[Command]) -> list[Result]:
@@ -263,9 +263,9 @@ class KeyValue:
             return self._delete_prefix(command)
         if command.op is Op.DELETE:
             return self._delete(command)
-        return self._transact(command) if command.op is Op.TXN else self._beside_keys(command)
+        return self._transact(command) if command.op is Op.TXN else self._execute_lock_or_step(command)
 
-    def _beside_keys(self, command: Command) -> Result:
+    def _execute_lock_or_step(self, command: Command) -> Result:
         try:
             if command.op is Op.SHARD:
                 return self._own_shard().take(command, self)
@@ -300,7 +300,7 @@ class KeyValue:
 
     def _set(self, command: Command) -> Result:
         if self._rows.deletions:
-            self._rows.uncover(command.key)
+            self._rows.remove_if_hidden(command.key)
         if command.cas != ANY_REVISION:
             row = self.get(command.key)
             revision = 0 if row is None else row.revision
@@ -359,21 +359,21 @@ class KeyValue:
             return True
         return self._answered.recall(unmarked(id), fingerprint(command)) is not None
 
-    def page(self, query: Query, hold: ReadView | None = None) -> Page:
-        """Read a page of the current state or, if ``hold`` is given, of that view. The view must not be lost."""
-        return read_page(query, self._rows, self.clock_ms, hold, b"" if self.shard is None else self.shard.visible)
+    def page(self, query: Query, view: ReadView | None = None) -> Page:
+        """Read a page of the current state or, if ``view`` is given, of that view. The view must not be lost."""
+        return read_page(query, self._rows, self.clock_ms, view, b"" if self.shard is None else self.shard.visible)
 
-    def hold(self) -> ReadView:
-        """Open a read view of the current state (``read_views``). The caller must close it with ``let_go``."""
-        hold = ReadView(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
-        self._rows.holds.append(hold)
-        return hold
+    def open_view(self) -> ReadView:
+        """Open a read view of the current state (``read_views``). The caller must close it with ``close_view``."""
+        view = ReadView(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
+        self._rows.views.append(view)
+        return view
 
-    def let_go(self, hold: ReadView) -> Iterator[None]:
+    def close_view(self, view: ReadView) -> Iterator[None]:
         """Close a read view. The returned iterator drops the view's notes in steps."""
-        if hold in self._rows.holds:
-            self._rows.holds.remove(hold)
-        return hold.release()
+        if view in self._rows.views:
+            self._rows.views.remove(view)
+        return view.release()
 
     @property
     def count(self) -> int:
@@ -492,14 +492,14 @@ class KeyValue:
             raise BadBlocks(f"The state does not begin as format {blocks.FORMAT} does, but with {meta!r:.100}.")
         machine.applied_index, machine.clock_ms = meta.index, meta.clock_ms
         machine._begin_at(meta.index)
-        greater = 0
+        rehash_offset = 0
         for item in data:
             block = blocks.decode(item)
             if isinstance(block, blocks.RowsBlock):
                 records = block.records
                 if meta.format == blocks.FORMAT_OF_BLAKE2:
                     records, difference = rehashed(records)
-                    greater += difference
+                    rehash_offset += difference
                 machine._restore_rows(records)
             elif isinstance(block, ShardBlock):
                 machine._own_shard().restore(block)
@@ -515,7 +515,7 @@ class KeyValue:
             elif isinstance(block, blocks.HistoryBlock):
                 machine.history.restore(block, machine._rows.current)
             elif isinstance(block, blocks.End):
-                machine._verify(block, greater)
+                machine._verify(block, rehash_offset)
                 if next(data, None) is not None:
                     raise BadBlocks("The state goes on after its end.")
                 machine._follow_system()
@@ -526,7 +526,7 @@ class KeyValue:
 
     def _begin_at(self, revision: int) -> None:
         self.revision = revision
-        self.history.begin_behind(revision)
+        self.history.begin_after(revision)
 
     def _restore_rows(self, records: dict[str, bytes]) -> None:
         try:
@@ -546,11 +546,13 @@ class KeyValue:
         except UNREADABLE as error:
             raise BadBlocks(f"A group of answered ids cannot be read: {error}.") from None
 
-    def _verify(self, end: blocks.End, greater: int) -> None:
-        """Check the loaded state against its last block. ``greater`` corrects the digest for rows that were
+    def _verify(self, end: blocks.End, rehash_offset: int) -> None:
+        """Check the loaded state against its last block. ``rehash_offset`` corrects the digest for rows that were
         rehashed.
         """
-        loaded = blocks.End(self._rows.count, len(self.system), len(self._answered), digest_hex(self._hash() + greater))
+        loaded = blocks.End(
+            self._rows.count, len(self.system), len(self._answered), digest_hex(self._hash() + rehash_offset)
+        )
         if loaded != end:
             raise BadBlocks(f"The blocks hold {loaded}; their end says {end}.")
 

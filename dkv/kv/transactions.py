@@ -34,7 +34,7 @@ TXN_OPERATIONS_MAX: Final = 128
 """The limit for comparisons, and for the commands of each branch, as in etcd. They are applied without a pause."""
 
 
-class Target(IntEnum):
+class CompareTarget(IntEnum):
     """Which property of a key is compared. For an absent key both revisions are 0, and no value is equal."""
 
     VALUE = 0
@@ -55,7 +55,7 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     """One comparison of a transaction. ``operand`` is a revision, or text or bytes. Values are compared as bytes."""
 
     key: str
-    target: Target
+    target: CompareTarget
     relation: Relation
     operand: Any
 
@@ -116,14 +116,14 @@ def failure(place: int, row: Row | None) -> Result:
 def _holds(compare: Compare, row: Row | None) -> bool:
     relation, theirs = compare.relation, compare.operand
     ours: Any
-    if compare.target is Target.VALUE:
+    if compare.target is CompareTarget.VALUE:
         if row is None:
             return relation is Relation.NOT_EQUAL
         ours, theirs = _bytes(row.value), _bytes(theirs)
     elif row is None:
         ours = 0
     else:
-        ours = row.revision if compare.target is Target.REVISION else row.created_revision
+        ours = row.revision if compare.target is CompareTarget.REVISION else row.created_revision
     if relation is Relation.EQUAL:
         return bool(ours == theirs)
     if relation is Relation.NOT_EQUAL:

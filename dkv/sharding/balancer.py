@@ -30,12 +30,12 @@ from dkv.sharding.reconciler import STEP_S, HandOver, Report
 from dkv.sharding.routing import Routing
 from dkv.sharding.tasks import Bell, outcomes, successes
 
-LOOK_S, BUSY_LOOK_S = 0.5, 0.05
+POLL_INTERVAL_S, BUSY_POLL_INTERVAL_S = 0.5, 0.05
 BUSY_S: Final = 3.0
 """The balancer polls at the first interval, and at the second for ``BUSY_S`` after a change that leaves more to do."""
-REPORT_S: Final = 0.5
+REPORT_TIMEOUT_S: Final = 0.5
 """How long the nodes have to send their reports."""
-LOAD_LOOK_S: Final = 10.0
+LOAD_CHECK_INTERVAL_S: Final = 10.0
 """The interval between two checks for hot slots."""
 HANDOVER_PAUSE_S: Final = 5.0
 """The pause after a failed transfer of leadership, since each attempt holds up the group's writes."""
@@ -58,7 +58,7 @@ class Balancer:
         self._bell, self._editing = Bell(), asyncio.Lock()
         self._tracker, self._term = ReportTracker(failed_after_s), 0
         self._busy_until = self._hand_over_at = float("-inf")
-        self._load_at = self._clock.now() + LOAD_LOOK_S
+        self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
 
     def wake(self) -> None:
@@ -69,18 +69,18 @@ class Balancer:
         while True:
             if self._home.replica.can_serve_reads:
                 try:
-                    await self._look()
+                    await self._poll()
                 except DkvError as error:
                     log.info("the placement stays for now: %s", error)
-            await asyncio.sleep(BUSY_LOOK_S)
+            await asyncio.sleep(BUSY_POLL_INTERVAL_S)
             if not self._home.replica.is_leader:  # ``wake`` is called when that changes.
                 await self._bell.wait(BUSY_S)
             elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
-                await self._bell.wait(LOOK_S)
+                await self._bell.wait(POLL_INTERVAL_S)
 
     async def reports(self) -> dict[NodeId, NodeReport]:
         """Ask all members for their reports, and return those that arrive in time."""
-        ask, deadline = self._routing.rpc.ask, self._clock.now() + REPORT_S
+        ask, deadline = self._routing.rpc.ask, self._clock.now() + REPORT_TIMEOUT_S
         return successes(
             await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
         )
@@ -92,19 +92,19 @@ class Balancer:
             self._tracker, self._term = ReportTracker(self._failed_after_s), term
         return self._tracker
 
-    async def _picture(self) -> ClusterReport:
+    async def _cluster_report(self) -> ClusterReport:
         reports = await self.reports()
         return self._current_tracker().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
 
-    async def _look(self) -> None:
-        picture = await self._picture()
+    async def _poll(self) -> None:
+        report = await self._cluster_report()
         async with self._editing:
             now = self._clock.now()
             if minds_load := now >= self._load_at:
-                self._load_at = now + LOAD_LOOK_S
+                self._load_at = now + LOAD_CHECK_INTERVAL_S
             plan = planner.plan(
                 self._routing.table,
-                picture,
+                report,
                 minds_load=minds_load,
                 moves=not self._slot_orders,
                 hands_over=now >= self._hand_over_at,
@@ -168,11 +168,11 @@ class Balancer:
         if order.slots:
             await self._move_slots(sorted(set(order.slots)), group, deadline)
             return
-        picture = await self._picture()
+        report = await self._cluster_report()
         async with self._editing:
-            shift = orders.shift_of(routing.table, picture, order)
+            shift = orders.shift_of(routing.table, report, order)
             edit = planner.with_handover if order.leader else planner.with_shift
-            await self._write(edit(routing.table, shift, picture), deadline)
+            await self._write(edit(routing.table, shift, report), deadline)
         if order.leader:
             await self._hand_over(shift, deadline)
             return
@@ -191,11 +191,11 @@ class Balancer:
                 await self._until(lambda: routing.table.move is None, "A slot", deadline)
                 if not (slots := [slot for slot in slots if routing.table.slots[slot] != group]):
                     return
-                picture = await self._picture()
+                report = await self._cluster_report()
                 async with self._editing:
                     if routing.table.move is None and routing.table.slots[slots[0]] != group:
-                        move = shares.move_of(routing.table, picture, slots, group, orders.BY_HAND)
-                        await self._write(planner.with_move(routing.table, move, picture), deadline)
+                        move = shares.move_of(routing.table, report, slots, group, orders.BY_HAND)
+                        await self._write(planner.with_move(routing.table, move, report), deadline)
         finally:
             self._slot_orders -= 1
 
@@ -213,6 +213,6 @@ class Balancer:
 
     async def _until(self, is_done: Callable[[], bool], what: str, deadline: float) -> None:
         while not is_done():
-            if self._clock.now() + BUSY_LOOK_S > deadline:
+            if self._clock.now() + BUSY_POLL_INTERVAL_S > deadline:
                 raise Timeout(f"{what} is still on its way, and goes on. dkv shards shows it; ask again for the rest.")
-            await asyncio.sleep(BUSY_LOOK_S / 2)
+            await asyncio.sleep(BUSY_POLL_INTERVAL_S / 2)

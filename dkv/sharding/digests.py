@@ -21,18 +21,19 @@ from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes, successes
 
-ASK_S: Final = 2.0
+ASK_TIMEOUT_S: Final = 2.0
 """How long the other voters have to answer. One that does not answer is compared the next time."""
 
-Marks = Mapping[int, str]
+DigestsByIndex = Mapping[int, str]
 """Index → the digest of one replica's state as of that entry."""
 
 log = logging.getLogger(__name__)
 
 
 class Digests(Request, frozen=True):
-    """Asks a node for the ``Marks`` of each of its replicas. If digests are ever computed differently, this request
-    needs a new name.
+    """Asks a node for the ``DigestsByIndex`` of each of its replicas.
+
+    If digests are ever computed differently, this request needs a new name.
     """
 
 
@@ -47,25 +48,27 @@ class Comparison(NamedTuple):
     contradicted_at: int | None
 
 
-def compare(mine: Marks, others: Mapping[NodeId, Marks], voters: Collection[NodeId]) -> Comparison:
+def compare(mine: DigestsByIndex, others: Mapping[NodeId, DigestsByIndex], voters: Collection[NodeId]) -> Comparison:
     """Compare this node's digests with those of the other voters. Pure. ``others`` must not include this node."""
     common = {
-        node: {index: digest for index, digest in marks.items() if index in mine}
-        for node, marks in others.items()
+        node: {index: digest for index, digest in digests.items() if index in mine}
+        for node, digests in others.items()
         if node in voters
     }
-    differing = {node: [each for each in marks.items() if each[1] != mine[each[0]]] for node, marks in common.items()}
-    witnesses = Counter(mark for marks in differing.values() for mark in marks)
+    differing = {
+        node: [each for each in digests.items() if each[1] != mine[each[0]]] for node, digests in common.items()
+    }
+    witnesses = Counter(pair for pairs in differing.values() for pair in pairs)
     return Comparison(
-        frozenset(node for node, marks in common.items() if marks and not differing[node]),
-        frozenset(node for node, marks in differing.items() if marks),
+        frozenset(node for node, digests in common.items() if digests and not differing[node]),
+        frozenset(node for node, digests in differing.items() if digests),
         min((index for (index, _), count in witnesses.items() if 2 * count > len(voters)), default=None),
     )
 
 
-def marks_of(machine: KeyValue) -> dict[int, str]:
+def digests_of(machine: KeyValue) -> dict[int, str]:
     """A replica's recent digests. The current index is included, since idle replicas have that one in common."""
-    return machine.marks | {machine.applied_index: machine.digest()} if machine.applied_index else {}
+    return machine.recent_digests | {machine.applied_index: machine.digest()} if machine.applied_index else {}
 
 
 class Comparer:
@@ -93,13 +96,13 @@ class Comparer:
                 await self._compare_all()
 
     async def _compare_all(self) -> None:
-        routing, before = self._routing, self._marks()
+        routing, before = self._routing, self._digests()
         voters = {node for local in routing.local.values() for node in local.replica.voters} - {routing.me}
-        deadline, answer = routing.clock.now() + ASK_S, dict[GroupId, dict[int, str]]
+        deadline, answer = routing.clock.now() + ASK_TIMEOUT_S, dict[GroupId, dict[int, str]]
         told = successes(await outcomes({node: routing.rpc.ask(node, Digests(), answer, deadline) for node in voters}))
-        for group, marks in self._marks().items():
+        for group, digests in self._digests().items():
             others = {node: groups.get(group, {}) for node, groups in told.items()}
-            self._judge(group, compare(before.get(group, {}) | marks, others, routing.local[group].replica.voters))
+            self._judge(group, compare(before.get(group, {}) | digests, others, routing.local[group].replica.voters))
 
     def _judge(self, group: GroupId, found: Comparison) -> None:
         self.compared += len(found.agreeing) + len(found.dissenting)
@@ -112,8 +115,8 @@ class Comparer:
             log.error("in group %d this node has another state at the same index than %s", group, names)
         self._dissenting[group] = (known - found.agreeing) | found.dissenting
 
-    def _marks(self) -> dict[GroupId, dict[int, str]]:
-        return {group: marks_of(local.replica.machine) for group, local in self._routing.local.items()}
+    def _digests(self) -> dict[GroupId, dict[int, str]]:
+        return {group: digests_of(local.replica.machine) for group, local in self._routing.local.items()}
 
     async def _answer(self, request: Digests, deadline: float) -> dict[GroupId, dict[int, str]]:
-        return self._marks()
+        return self._digests()

@@ -26,7 +26,7 @@ from dkv.store.scans import HeldStates
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
-LINE_MAX: Final = 1024
+QUEUE_MAX: Final = 1024
 """The limit for one group's queue: as many requests as a node accepts from its clients."""
 _NOTHING: Final = Ownership()
 
@@ -49,7 +49,7 @@ class LocalGroup:
     def __init__(self, replica: Replica[KeyValue], store: GroupStore, waiters: Waiters, held: HeldStates) -> None:
         self.id, self.replica, self.store, self.held = replica.group, replica, store, held
         self._waiters = waiters
-        self._line: dict[Place, None] = {}
+        self._queue: dict[Place, None] = {}
         self._is_due = False
         self._followed = (0, False)
         self._bytes_before_moves = 0
@@ -60,18 +60,18 @@ class LocalGroup:
         return _NOTHING if shard is None else shard.migration.ownership
 
     @contextmanager
-    def in_line(self, key_set: KeySet, *, locks: bool = False) -> Iterator[Place]:
+    def queued(self, key_set: KeySet, *, locks: bool = False) -> Iterator[Place]:
         """Keep a place in the queue during the ``with`` block. Raises ``Busy`` if the queue is full."""
-        if len(self._line) >= LINE_MAX:
-            text = f"{LINE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
+        if len(self._queue) >= QUEUE_MAX:
+            text = f"{QUEUE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
             raise Busy(text, retry_after_s=0.1)
         place = Place(key_set, locks)
-        self._line[place] = None
+        self._queue[place] = None
         try:
             yield place
         finally:
-            del self._line[place]
-            self._soon()
+            del self._queue[place]
+            self._wake_soon()
 
     async def wait(self, place: Place, deadline: float) -> None:
         """Wait until the request's keys are free. Raises ``Timeout``, or ``NotLeader`` if this node is deposed
@@ -96,7 +96,7 @@ class LocalGroup:
             return True
         # Only a request that locks lets earlier ones go first. A reader must not, since they may be waiting for the
         # reader's own read lock.
-        for other in self._line if place.locks else ():
+        for other in self._queue if place.locks else ():
             if other is place:
                 break
             if other.key_set.meets(key_set):
@@ -107,12 +107,12 @@ class LocalGroup:
         """Wake the waiting requests, or fail them if the leadership was lost. Called after each turn."""
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:
-            self.send_away(self.store.not_leader)
+            self.fail_waiting(self.store.not_leader)
         elif index != self.replica.applied_index:
-            self._soon()
-            self._mind_checkpoint()
+            self._wake_soon()
+            self._checkpoint_if_shrunk()
 
-    def _mind_checkpoint(self) -> None:
+    def _checkpoint_if_shrunk(self) -> None:
         """Ask for a checkpoint once moves have taken away half of the state.
 
         Slots leave with little log, so none would be due. Each start and each new replica would go on loading them.
@@ -124,19 +124,19 @@ class LocalGroup:
             self._bytes_before_moves = 0
             self.replica.want_checkpoint(self.replica.applied_index)
 
-    def send_away(self, why: Callable[[], DkvError]) -> None:
+    def fail_waiting(self, why: Callable[[], DkvError]) -> None:
         """Fail all waiting requests with the error that ``why`` makes."""
-        for place in self._line:
+        for place in self._queue:
             if place.waiter is not None:
                 place.waiter.fail(why())
 
-    def _soon(self) -> None:
-        if self._line and not self._is_due:
+    def _wake_soon(self) -> None:
+        if self._queue and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._wake)
 
     def _wake(self) -> None:
         self._is_due = False
-        for place in self._line:
+        for place in self._queue:
             if place.waiter is not None and not place.waiter.done and not self.must_wait(place):
                 place.waiter.complete(None)

@@ -52,8 +52,8 @@ from dkv.sharding.writes import Writes
 from dkv.slots import HOME
 from dkv.store.contract import elsewhere
 
-LOOK_S: Final = 0.25
-AGAIN_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.25
+POLL_AFTER_DUTY_S: Final = 0.02
 """The interval between two polls, and the pause between the end of a duty and the next poll."""
 ORPHANED_S: Final = 1.0
 ORPHANED_S_MAX: Final = 5.0
@@ -117,10 +117,10 @@ class Reconciler:
 
     async def run(self) -> None:
         while True:
-            self._look(self._routing.clock.now())
-            await self._bell.wait(LOOK_S)
+            self._poll(self._routing.clock.now())
+            await self._bell.wait(POLL_INTERVAL_S)
 
-    def _look(self, now: float) -> None:
+    def _poll(self, now: float) -> None:
         routing = self._routing
         self._load.follow(now)
         for group, placement in routing.table.groups.items():
@@ -153,7 +153,7 @@ class Reconciler:
         async def carry_out() -> None:
             try:
                 await work()
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(POLL_AFTER_DUTY_S)
                 self._bell.ring()
             except DkvError as error:
                 level = logging.DEBUG if duty.startswith("transaction") else logging.INFO  # There may be hundreds.
@@ -189,7 +189,7 @@ class Reconciler:
         if await self._is_confirmed_host(group):
             return
         if group in self._routing.local:
-            self._routing.remove(group).send_away(elsewhere)
+            self._routing.remove(group).fail_waiting(elsewhere)
             log.info("this node closes its replica of group %d", group)
             await self._host.remove(group, elsewhere())
         if self._stored is not None:
@@ -208,12 +208,16 @@ class Reconciler:
         await self._host.transfer(self._routing.led(request.group).id, request.target, deadline)
 
     async def _report(self, request: Report, deadline: float) -> NodeReport:
-        led = {group: self._of(local) for group, local in self._routing.local.items() if local.replica.can_serve_reads}
+        led = {
+            group: self._group_report(local)
+            for group, local in self._routing.local.items()
+            if local.replica.can_serve_reads
+        }
         return NodeReport(
             self._zone, self._host.space.room() is Room.ALL and not self._is_stopping, led, self._load.rates
         )
 
-    def _of(self, local: LocalGroup) -> GroupReport:
+    def _group_report(self, local: LocalGroup) -> GroupReport:
         replica = local.replica
         return GroupReport(
             leader=replica.me,
@@ -237,7 +241,7 @@ STEP_S: Final = 5.0
 HEIR_CONTACT_S: Final = 1.0
 HEIR_LAG_ENTRIES: Final = 256
 """A voter within these limits catches up in a moment, once writes are held for a transfer of leadership."""
-CHASES_MAX: Final = 200
+CATCH_UP_COPIES_MAX: Final = 200
 """After this many copies of changes, which take some seconds, the slots are frozen even if writers are still ahead."""
 _CURSOR: Final = CopyProgress | None
 
@@ -287,7 +291,7 @@ class LeaderDuties:
         """End a transaction that holds keys here. With ``inquires``, it is spared if its coordinator is still working
         on it.
         """
-        if inquires and await self._coordinator.is_attended(record.txn):
+        if inquires and await self._coordinator.is_still_coordinated(record.txn):
             await asyncio.sleep(INQUIRY_S)
         elif record.part is not None and record.part.is_hold:  # A read lock concerns no other group.
             await self._writes.step(local.id, Finish(record.txn, Verdict(Branch.NONE)), object, self._deadline())
@@ -310,17 +314,17 @@ class LeaderDuties:
         slots, epoch = list(move.slots), move.epoch
         await self._step(move.source, Leave(epoch, slots, move.target))
         cursor = await self._step(move.target, Arrive(epoch, slots, move.source))
-        chases = 0
+        catch_up_copies = 0
         while cursor is not None:
             if local.replica.machine.revision < cursor.revision:
                 await local.store.read((), Level.LINEARIZABLE, deadline=self._deadline())
             if (migration := self._migration(move)) is None:
                 return
             machine = local.replica.machine
-            copy, is_level = migration.next_copy(cursor, machine.revision, machine.clock_ms)
+            copy, is_caught_up = migration.next_copy(cursor, machine.revision, machine.clock_ms)
             cursor = await self._step(move.target, copy)
-            chases += copy.since.after is None
-            if (is_level or chases >= CHASES_MAX) and local.ownership.phase is Phase.LEAVING:
+            catch_up_copies += copy.since.after is None
+            if (is_caught_up or catch_up_copies >= CATCH_UP_COPIES_MAX) and local.ownership.phase is Phase.LEAVING:
                 await self._step(move.source, Freeze(epoch, slots))
         after: str | None = ""
         while after is not None and (migration := self._migration(move)) and migration.ownership.phase is Phase.FROZEN:

@@ -26,7 +26,7 @@ PAUSE_S, PAUSE_S_MAX = 0.002, 0.05
 """The pause between two attempts. It doubles from the time of one commit to the time that a group takes to replace a
 dead leader.
 """
-LEADER_PATIENCE_S: Final = 1.5
+LEADER_WAIT_S: Final = 1.5
 """How long a request waits for a group without a leader. This is longer than an election takes."""
 ATTEMPT_S: Final = 1.0
 """The timeout of one attempt of a request that may be repeated. A frame may be lost, or the other node paused."""
@@ -166,7 +166,7 @@ class Routing:
         The request is retried as long as it certainly had no effect. With ``repeats``, which says that a repetition is
         harmless, it is also retried when its outcome is unknown.
         """
-        group, give_up, attempt = request.group, self._patience(deadline), 0
+        group, give_up, attempt = request.group, self._leader_deadline(deadline), 0
         if group not in self.table.groups:
             raise _no_leader(group)
         node = self.me if nearby and self.serving(group) else self.leader(group)
@@ -182,7 +182,7 @@ class Routing:
                 if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):
                     raise
                 if is_late:
-                    give_up = self._patience(deadline)
+                    give_up = self._leader_deadline(deadline)
                 elif self.clock.now() >= give_up:
                     raise _no_leader(group) from None
                 failed, node = node, self._hinted(group, error)
@@ -192,12 +192,12 @@ class Routing:
             if node is None and (self.leader(group) != failed or is_late):
                 node = self.leader(group)
 
-    def _patience(self, deadline: float) -> float:
+    def _leader_deadline(self, deadline: float) -> float:
         """When to stop waiting for a leader. That is well before the client's deadline, so that the client still hears
         that nothing was changed.
         """
         now = self.clock.now()
-        return now + min(LEADER_PATIENCE_S, (deadline - now) / 2)
+        return now + min(LEADER_WAIT_S, (deadline - now) / 2)
 
     def _hinted(self, group: GroupId, error: DkvError) -> NodeId | None:
         self._guesses.pop(group, None)

@@ -81,7 +81,7 @@ class _Failure(msgspec.Struct, array_like=True, gc=False):
     leader: LeaderHint | None
 
 
-class _Asked(msgspec.Struct, array_like=True, gc=False, tag=100):
+class _RequestFrame(msgspec.Struct, array_like=True, gc=False, tag=100):
     """The frame of a request. ``life`` and ``number`` identify it, and ``name`` is its class."""
 
     life: int
@@ -93,7 +93,7 @@ class _Asked(msgspec.Struct, array_like=True, gc=False, tag=100):
     """The process that is to serve the request, or None for any."""
 
 
-class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
+class _AnswerFrame(msgspec.Struct, array_like=True, gc=False, tag=101):
     """The frame of an answer. ``life`` and ``number`` are those of the request."""
 
     life: int
@@ -104,7 +104,9 @@ class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_frames: Final[msgspec.msgpack.Decoder[_Asked | _Told]] = msgspec.msgpack.Decoder(_Asked | _Told)
+_frames: Final[msgspec.msgpack.Decoder[_RequestFrame | _AnswerFrame]] = msgspec.msgpack.Decoder(
+    _RequestFrame | _AnswerFrame
+)
 _decoder_of: Final[Callable[[Any], msgspec.msgpack.Decoder[Any]]] = cache(msgspec.msgpack.Decoder)
 
 
@@ -189,7 +191,9 @@ class Rpc:
             self._waiters.add(waiter)
             left_s = deadline - self._clock.now()
             timeout_s = max(left_s - MARGIN_S, left_s / 2)
-            self._send(node, _Asked(self.life, number, type(request).__name__, timeout_s, _encode(request), life))
+            self._send(
+                node, _RequestFrame(self.life, number, type(request).__name__, timeout_s, _encode(request), life)
+            )
             return waiter
 
         try:
@@ -212,7 +216,7 @@ class Rpc:
         except UNREADABLE as error:
             log.debug("a frame of %s cannot be read: %s", sender, error)
             return
-        if isinstance(frame, _Asked):
+        if isinstance(frame, _RequestFrame):
             self._seen[frame.life] = seen = self._seen.pop(frame.life, None) or _Seen()
             if len(self._seen) > LIVES_KEPT:
                 del self._seen[next(iter(self._seen))]
@@ -224,20 +228,20 @@ class Rpc:
                 self._lives[sender] = frame.server_life
             waiter.complete(frame.body) if frame.failure is None else waiter.fail(_error_of(frame.failure))
 
-    async def _answer(self, sender: NodeId, asked: _Asked) -> None:
-        told = _Told(asked.life, asked.number, None, server_life=self.life)
+    async def _answer(self, sender: NodeId, asked: _RequestFrame) -> None:
+        answer = _AnswerFrame(asked.life, asked.number, None, server_life=self.life)
         self._serving += 1
         try:
-            told.body = await self._carry_out(asked)
+            answer.body = await self._carry_out(asked)
         except DkvError as error:
-            told.failure = _Failure(
+            answer.failure = _Failure(
                 error.code, error.message, error.outcome, error.retryable, error.retry_after_s, error.leader
             )
         finally:
             self._serving -= 1
-        self._send(sender, told)
+        self._send(sender, answer)
 
-    async def _carry_out(self, asked: _Asked) -> bytes:
+    async def _carry_out(self, asked: _RequestFrame) -> bytes:
         if asked.server_life not in (None, self.life):
             text = f"{name_in(self.me)} was restarted after the request was sent; it may have taken effect before."
             raise LeadershipLost(text, retry_after_s=MARGIN_S)
@@ -257,7 +261,7 @@ class Rpc:
             )
         return body
 
-    def _send(self, node: NodeId, frame: _Asked | _Told) -> None:
+    def _send(self, node: NodeId, frame: _RequestFrame | _AnswerFrame) -> None:
         if not self._outbox:
             asyncio.get_running_loop().call_soon(self._flush)
         self._outbox.setdefault(node, []).append((CHANNEL, _encode(frame)))

@@ -20,7 +20,7 @@ from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
-from dkv.sharding.snapshot_reads import Freshness, Mark, SnapshotReads, Span, slots_under
+from dkv.sharding.snapshot_reads import Freshness, SnapshotReads, Span, StateVersion, slots_under
 from dkv.sharding.tasks import Tasks, outcomes, successes, values
 from dkv.slots import SLOTS
 from dkv.store.contract import Scan, ScanReply
@@ -48,7 +48,7 @@ class Paged(msgspec.Struct, frozen=True, array_like=True):
     """
 
     page: Page
-    mark: Mark
+    mark: StateVersion
     number: int
 
 
@@ -177,7 +177,7 @@ class ShardedScans:
     # ---- the serving side
 
     async def _read_page(self, request: ReadPage, deadline: float) -> Paged:
-        local = await self._snapshot_reads.look(
+        local = await self._snapshot_reads.readable(
             request.group, KeySet(prefix=request.query.prefix), request.freshness, deadline
         )
         machine = local.replica.machine

@@ -36,7 +36,7 @@ from dkv.sharding.two_phase_commit import Coordinator
 from dkv.slots import SLOTS, slot_of, tag_of
 from dkv.store.contract import elsewhere
 
-FOLLOWER_PATIENCE_S: Final = 0.05
+FOLLOWER_WAIT_S: Final = 0.05
 """How long a read waits at a follower for locked keys. Then it goes to the leader, whose queue gives it a fair turn."""
 
 T = TypeVar("T")
@@ -65,7 +65,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return lambda key: key.startswith(prefix) and key > after and (last is None or key <= last)
 
 
-class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class StateVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies the state of a group that was read, and the node that read it.
 
     ``ends_ms`` is when the first of the rows that were read expires, or 0.
@@ -92,8 +92,9 @@ class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ReadKeys(GroupRequest, frozen=True):
-    """Asks a group for keys. The answer is a ``Mark`` and the rows, whose ``expires_ms`` is the time that they have
-    left.
+    """Asks a group for keys.
+
+    The answer is a ``StateVersion`` and the rows, whose ``expires_ms`` is the time that they have left.
     """
 
     keys: Sequence[str]
@@ -104,13 +105,13 @@ class StillStands(GroupRequest, frozen=True):
     """Validates a read. The answer is whether the span is unchanged since ``mark``, and whether its hold has lasted."""
 
     span: Span
-    mark: Mark
+    mark: StateVersion
 
 
 class SnapshotReads:
     """The asking and the serving side of snapshot reads.
 
-    ``read`` reads keys. Other reads, such as scans, are built on ``take``, ``look`` and ``verify``.
+    ``read`` reads keys. Other reads, such as scans, are built on ``take``, ``readable`` and ``verify``.
     """
 
     def __init__(self, routing: Routing, coordinator: Coordinator, load: Load) -> None:
@@ -153,7 +154,7 @@ class SnapshotReads:
                 await self._routing.catch_up(attempt, deadline)
 
     async def verify(
-        self, spans: Mapping[GroupId, Span], marks: Mapping[GroupId, Mark], level: Level, deadline: float
+        self, spans: Mapping[GroupId, Span], marks: Mapping[GroupId, StateVersion], level: Level, deadline: float
     ) -> None:
         """Raise ``SlotMoved`` unless each slot was read at exactly one group, and all reads were current at one
         moment.
@@ -181,7 +182,7 @@ class SnapshotReads:
 
         async def collect(spans: dict[GroupId, Span]) -> list[Row | None]:
             asked = [ReadKeys(group, span.keys, freshness) for group, span in spans.items()]
-            seen = values(await self.ask_all(asked, tuple[Mark, list[Row | None]], deadline))
+            seen = values(await self.ask_all(asked, tuple[StateVersion, list[Row | None]], deadline))
             await self.verify(spans, {group: mark for group, (mark, _) in seen.items()}, freshness.level, deadline)
             found = {
                 key: row for group, (_, rows) in seen.items() for key, row in zip(spans[group].keys, rows, strict=True)
@@ -192,7 +193,7 @@ class SnapshotReads:
 
     # ---- the serving side
 
-    async def look(self, group: GroupId, key_set: KeySet, freshness: Freshness, deadline: float) -> LocalGroup:
+    async def readable(self, group: GroupId, key_set: KeySet, freshness: Freshness, deadline: float) -> LocalGroup:
         """Wait until this node's replica is new enough, and no transaction locks ``key_set``. The level ``none``
         ignores locks.
 
@@ -201,31 +202,31 @@ class SnapshotReads:
         local = self._routing.hosted(group)
         if freshness.level is Level.NONE and local.replica.machine.revision >= freshness.revision:
             await local.store.read((), Level.NONE, deadline=deadline, freshness_s=freshness.age_s)
-            return self._open(local)
+            return self._require_open(local)
         if freshness.level is Level.STRONG:
             await local.store.look(lambda machine: None, Level.STRONG, deadline=deadline)
         else:
             await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
-        with local.in_line(key_set) as place:
+        with local.queued(key_set) as place:
             if local.replica.is_leader:
                 await local.wait(place, deadline)
-                return self._open(local)
+                return self._require_open(local)
             try:
-                await local.wait(place, min(deadline, self._routing.clock.now() + FOLLOWER_PATIENCE_S))
+                await local.wait(place, min(deadline, self._routing.clock.now() + FOLLOWER_WAIT_S))
             except Timeout:
                 raise local.store.not_leader() from None
-        return self._open(local)
+        return self._require_open(local)
 
-    def _open(self, local: LocalGroup) -> LocalGroup:
+    def _require_open(self, local: LocalGroup) -> LocalGroup:
         """Raise ``SlotMoved`` if the replica was closed meanwhile, since its state is being freed."""
         if self._routing.hosted(local.id) is not local:
             raise elsewhere()
         return local
 
-    def mark(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> Mark:
+    def mark(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> StateVersion:
         replica, machine, ownership = local.replica, local.replica.machine, local.ownership
         ends_ms = min([row.expires_ms for row in rows if row is not None and row.expires_ms], default=0)
-        return Mark(
+        return StateVersion(
             replica.me,
             replica.applied_index,
             machine.revision,
@@ -235,8 +236,8 @@ class SnapshotReads:
             ends_ms,
         )
 
-    async def _read_keys(self, request: ReadKeys, deadline: float) -> tuple[Mark, list[Row | None]]:
-        local = await self.look(request.group, KeySet(frozenset(request.keys)), request.freshness, deadline)
+    async def _read_keys(self, request: ReadKeys, deadline: float) -> tuple[StateVersion, list[Row | None]]:
+        local = await self.readable(request.group, KeySet(frozenset(request.keys)), request.freshness, deadline)
         machine = local.replica.machine
         if machine.shard is None or not machine.shard.owns(request.keys):
             raise elsewhere()
@@ -245,7 +246,7 @@ class SnapshotReads:
         return self.mark(local, rows), [row and with_time_left(row, time_ms) for row in rows]
 
     async def _still_stands(self, request: StillStands, deadline: float) -> tuple[bool, bool]:
-        local = await self.look(request.group, request.span.key_set(), Freshness(), deadline)
+        local = await self.readable(request.group, request.span.key_set(), Freshness(), deadline)
         machine, then, now = local.replica.machine, request.mark, self.mark(local)
         if (now.epoch, now.owned) != (then.epoch, then.owned):
             return False, False
@@ -253,7 +254,7 @@ class SnapshotReads:
         return not _has_changed(machine, request.span.test(), then), is_held
 
 
-def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: Mark) -> bool:
+def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: StateVersion) -> bool:
     history, shard = machine.history, machine.shard
     # Renewals are not in the history, and one may have made a key expire earlier.
     if 0 < then.ends_ms <= machine.clock_ms or (shard and shard.has_expired(is_read, then.clock_ms, machine.clock_ms)):

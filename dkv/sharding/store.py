@@ -49,7 +49,7 @@ _TXN: Final = Op.TXN
 _DELETE_PREFIX: Final = Op.DELETE_PREFIX
 
 
-def _goes_on(error: DkvError) -> bool:
+def _may_retry(error: DkvError) -> bool:
     """Whether the long path may succeed after this error of the local replica."""
     return isinstance(error, SlotMoved | NotLeader | NoLeader | LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
 
@@ -66,7 +66,7 @@ class _ShortWrite:
         self._ticket.complete(value)
 
     def fail(self, error: DkvError) -> None:
-        if _goes_on(error):
+        if _may_retry(error):
             self._store.tasks.spawn(self._store.long_write(self._commands, self._deadline), self._ticket)
         else:
             self._ticket.fail(error)
@@ -97,7 +97,7 @@ class _ShortRead:
         self._ticket.complete(value)
 
     def fail(self, error: DkvError) -> None:
-        if _goes_on(error) and not isinstance(error, NoLeader):  # A read has waited for a leader already.
+        if _may_retry(error) and not isinstance(error, NoLeader):  # A read has waited for a leader already.
             self._store.tasks.spawn(self._store.long_read(self._keys, self._freshness, self._deadline), self._ticket)
         else:
             self._ticket.fail(error)
@@ -241,7 +241,7 @@ class ShardedStore:
             raise
         if first.op not in (_TXN, _DELETE_PREFIX):
             return votes.in_order(placed) if verdict.answer is None else [verdict.answer] * len(commands)
-        result = votes.whole(verdict, placed, clears=first.op is _DELETE_PREFIX)
+        result = votes.combined_result(verdict, placed, clears=first.op is _DELETE_PREFIX)
         if verdict.branch is Branch.NONE and isinstance(result.value, list):
             keys = [each.key for each in transactions.commands_in(first) if each.op is Op.GET]
             rows = dict(zip(keys, await self._snapshot_reads.read(keys, Freshness(), deadline), strict=True))

@@ -136,7 +136,7 @@ class Coordinator:
 
     # ---- recovery
 
-    async def is_attended(self, txn: TxnId) -> bool:
+    async def is_still_coordinated(self, txn: TxnId) -> bool:
         """Whether the transaction's coordinator says that it is still working on it."""
         routing = self._routing
         for member in routing.directory.named(txn.node):

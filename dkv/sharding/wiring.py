@@ -61,24 +61,26 @@ class Dependencies:
 class Sharding:
     """Owns the components of sharding. ``replica`` and ``store`` are those of the home group."""
 
-    def __init__(self, around: Dependencies, replica: Replica[KeyValue], store: GroupStore) -> None:
-        self._around, host, clock = around, around.host, around.clock
-        self.host, self.wall_ms = host, around.wall_ms
-        self.tasks = tasks = Tasks(around.die)
-        self.rpc = rpc = Rpc(replica.me, around.life, around.links, host.waiters, tasks, clock)
-        self.routing = routing = Routing(self._local(replica, store), around.directory, rpc, clock)
+    def __init__(self, dependencies: Dependencies, replica: Replica[KeyValue], store: GroupStore) -> None:
+        self._dependencies, host, clock = dependencies, dependencies.host, dependencies.clock
+        self.host, self.wall_ms = host, dependencies.wall_ms
+        self.tasks = tasks = Tasks(dependencies.die)
+        self.rpc = rpc = Rpc(replica.me, dependencies.life, dependencies.links, host.waiters, tasks, clock)
+        self.routing = routing = Routing(self._local(replica, store), dependencies.directory, rpc, clock)
         load = Load(clock.now())
         writes = Writes(routing, load)
-        self.coordinator = coordinator = Coordinator(routing, writes, tasks, first_number=around.wall_ms() * 1000)
+        self.coordinator = coordinator = Coordinator(routing, writes, tasks, first_number=dependencies.wall_ms() * 1000)
         self.snapshot_reads = snapshot_reads = SnapshotReads(routing, coordinator, load)
-        self.revocation = Revocation(routing, tasks, around.notice_s)
-        pages = ShardedScans(routing, snapshot_reads, tasks, around.cluster, store.scans)
+        self.revocation = Revocation(routing, tasks, dependencies.notice_s)
+        pages = ShardedScans(routing, snapshot_reads, tasks, dependencies.cluster, store.scans)
         self.store = ShardedStore(
             routing, writes, coordinator, snapshot_reads, pages, self.revocation, load, tasks, host.waiters
         )
         duties = LeaderDuties(routing, host, writes, coordinator)
-        self.reconciler = Reconciler(routing, host, duties, load, tasks, self._open, around.stored, around.zone)
-        self.balancer = Balancer(routing, around.enable, around.wall_ms, around.failed_after_s)
+        self.reconciler = Reconciler(
+            routing, host, duties, load, tasks, self._open, dependencies.stored, dependencies.zone
+        )
+        self.balancer = Balancer(routing, dependencies.enable, dependencies.wall_ms, dependencies.failed_after_s)
         self._has_begun = False
         self._when_sharded: list[Callable[[], None]] = []
         self._home_seen: tuple[bool, tuple[NodeId, ...]] = (False, ())
@@ -104,7 +106,7 @@ class Sharding:
         if self.routing.table.move is not None:  # Writers of the moving slots wait for the next table.
             home.attend()
         self.revocation.follow()
-        now = self._around.clock.now()
+        now = self._dependencies.clock.now()
         if self.host.pacing.is_due(now):
             self.host.pacing.observe(now, *linux.scheduled_s())
         for local in self.routing.local.values():
@@ -122,9 +124,9 @@ class Sharding:
                 call()
 
     async def _open(self, group: GroupId) -> LocalGroup:
-        replica, store = await self._around.recover(group, self.routing.table)
-        self._around.host.add(replica, store)
+        replica, store = await self._dependencies.recover(group, self.routing.table)
+        self._dependencies.host.add(replica, store)
         return self._local(replica, store)
 
     def _local(self, replica: Replica[KeyValue], store: GroupStore) -> LocalGroup:
-        return LocalGroup(replica, store, self._around.host.waiters, HeldStates(1 + self._around.wall_ms()))
+        return LocalGroup(replica, store, self._dependencies.host.waiters, HeldStates(1 + self._dependencies.wall_ms()))

@@ -58,7 +58,7 @@ class Writes:
 
     async def _write(self, request: Write, deadline: float) -> list[Result]:
         local, key_set = await self._led(request.group, deadline), key_set_of(request.commands)
-        with local.in_line(key_set) as place:
+        with local.queued(key_set) as place:
             while True:
                 await local.wait(place, deadline)
                 shard = local.replica.machine.shard
@@ -78,7 +78,7 @@ class Writes:
         if key_set is None:
             return await _propose(local, step, deadline)
         self._load.count(key_set.keys)
-        with local.in_line(key_set, locks=True) as place:
+        with local.queued(key_set, locks=True) as place:
             if isinstance(step, Prepare) and not step.is_patient:
                 against = entries.Resolve(step.txn, step.groups)
                 return await _propose(local, against if local.must_wait(place) else step, deadline)

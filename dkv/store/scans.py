@@ -63,7 +63,7 @@ class HeldStates:
                 retry_after_s=1.0,
             )
         number, self._next_number = self._next_number, self._next_number + 1
-        self._readers[number] = _Reader(machine.hold(), machine, now + IDLE_S_MAX)
+        self._readers[number] = _Reader(machine.open_view(), machine, now + IDLE_S_MAX)
         return number
 
     def read(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
@@ -106,7 +106,7 @@ class HeldStates:
 
     def _end(self, number: int) -> None:
         reader = self._readers.pop(number)
-        self._released.append(reader.machine.let_go(reader.hold))
+        self._released.append(reader.machine.close_view(reader.hold))
 
 
 def _is_over(reader: _Reader, now: float) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
 from dkv.kv.barriers import Arrived, Cleared, Left
-from dkv.kv.history import CLEARED, Change, Crossing, History, Place, whole
+from dkv.kv.history import CLEARED, Change, Crossing, History, Place, last_whole_entry
 
 Offsets = tuple[Place, ...]
 """A place in group 1, in group 2, and so on. Groups beyond the tuple's end are newer, and are read from ``START``."""
@@ -81,7 +81,7 @@ class Merge:
         return tuple(places)
 
     def _skip_torn_moves(self, places: list[Place]) -> None:
-        moves = [(at, each) for at, track in enumerate(self.tracks) for each in track.history.moves_behind(places[at])]
+        moves = [(at, each) for at, track in enumerate(self.tracks) for each in track.history.moves_after(places[at])]
         arriving = {each.barrier.epoch for _, each in moves if isinstance(each.barrier, Arrived)}
         for at, (revision, _, barrier) in moves:
             if isinstance(barrier, Left) and barrier.epoch not in arriving:
@@ -112,7 +112,7 @@ class Merge:
                 else:
                     places[at], crossings[at] = crossing.before, crossing
             goes_on = any(self._cross(places, at, crossing) for at, crossing in crossings.items())
-        self.published = tuple([Place(whole(place)) for place in places])
+        self.published = tuple([Place(last_whole_entry(place)) for place in places])
         return self.published != before
 
     def read(self, cursor: Offsets, prefix: str, count_max: int) -> tuple[list[Told], Offsets]:
@@ -132,7 +132,7 @@ class Merge:
     def _read_track(self, places: list[Place], at: int, prefix: str, told: list[Told], count_max: int) -> bool:
         """Read one track up to its next barrier, and across it if possible. False if this ``read`` should stop."""
         place, history, until = places[at], self.tracks[at].history, self.published[at].index
-        if whole(place) >= until:
+        if last_whole_entry(place) >= until:
             return True
         if (crossing := history.next_crossing(place, until)) is not None:
             until = crossing.revision
@@ -152,7 +152,7 @@ class Merge:
         """Move ``places`` across the barrier and return its crossings; none if other groups must be read first."""
         barrier, crossed = crossing.barrier, {at: crossing}
         if isinstance(barrier, Arrived):
-            if barrier.source > len(self.tracks) or whole(places[barrier.source - 1]) < barrier.revision:
+            if barrier.source > len(self.tracks) or last_whole_entry(places[barrier.source - 1]) < barrier.revision:
                 return []
         elif isinstance(barrier, Cleared):
             crossed = self._parts(places, barrier)

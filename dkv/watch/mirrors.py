@@ -161,7 +161,7 @@ class Mirror:
         # A gap: the history starts anew, so that watchers learn that changes are missing.
         if excerpt.after > self.revision:
             self.history = History()
-            self.history.begin_behind(excerpt.after)
+            self.history.begin_after(excerpt.after)
         self.history.append(excerpt)
         self.revision, self.is_placed = excerpt.until, True
         if self.revision == pulled.revision:

@@ -43,7 +43,7 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
 
 def outline_of(track: Track, ownership: Ownership, place: Place) -> Outline:
     moves: dict[int, tuple[int, Onset]] = {}
-    for _, before, move in track.history.moves_behind(place):
+    for _, before, move in track.history.moves_after(place):
         if isinstance(move, Left | Arrived):
             moves[move.epoch] = (move.target if isinstance(move, Left) else move.source, _onset(track, before))
     epoch = ownership.epoch - (ownership.phase in (Phase.LEAVING, Phase.ARRIVING))

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dkv.errors import BadRequest, Compacted, DkvError, NoLeader, Outcome, Timeout
-from dkv.kv.history import Place, whole
+from dkv.kv.history import Place, last_whole_entry
 from dkv.kv.sharded.key_sets import NO_DELETION
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.sharding.routing import ATTEMPT_S, GroupRequest
@@ -48,7 +48,7 @@ def serve_other_nodes(sharding: Sharding) -> None:
     sharding.host.after_turn.append(HistoryServer(routing).follow)
 
     async def survey(request: Survey, deadline: float) -> Outline:
-        local = await snapshot_reads.look(request.group, NO_DELETION, Freshness(), deadline)
+        local = await snapshot_reads.readable(request.group, NO_DELETION, Freshness(), deadline)
         track = ReplicaTrack(local.replica)
         return outline_of(track, local.ownership, Place(track.revision if request.after is None else request.after))
 
@@ -248,7 +248,9 @@ class ShardedFeed:
         published = self._merge.padded(self._merge.published)
         unplaced = [mirror.group for mirror in self._mirrors if not mirror.is_placed]
         return [
-            group for group, place in places.items() if group in unplaced or published[group - 1].index < whole(place)
+            group
+            for group, place in places.items()
+            if group in unplaced or published[group - 1].index < last_whole_entry(place)
         ]
 
     async def _catch_up_to(self, places: Mapping[GroupId, Place]) -> None:

@@ -149,7 +149,7 @@ MUTANTS = (
         ((pysyncobj_engine._NoDumps, "deserialize", _voters_of_the_start),),
     ),
     Mutant("what a key had is noted for a held scan", "tcp", ((ReadView, "note", lambda self, key, record: None),)),
-    Mutant("who began from a snapshot knows no changes before it", "any", ((History, "begin_behind", _know_all),)),
+    Mutant("who began from a snapshot knows no changes before it", "any", ((History, "begin_after", _know_all),)),
     Mutant(
         "a checkpoint tells which prefixes are being cleared",
         "tcp",

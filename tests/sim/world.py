@@ -16,7 +16,7 @@ from unittest import mock
 
 from dkv.kv import idempotency
 from dkv.kv.commands import Command, Op, Result
-from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
+from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
 from dkv.raft.contracts import Damaged, NodeId
 from dkv.raft.replica import Replica
 from dkv.raft.status import ReplicaStatus
@@ -230,7 +230,7 @@ class World:
     def _new_transaction(self, name: str) -> Command:
         """Two keys at once if one of them is as it was last seen, else a third."""
         first, second, third = self.rng.sample(KEYS, 3)
-        compare = Compare(first, Target.REVISION, Relation.EQUAL, self.truth.floor(first))
+        compare = Compare(first, CompareTarget.REVISION, Relation.EQUAL, self.truth.floor(first))
         then = [Command(Op.SET, first, name), Command(Op.SET, second, name)]
         return command_of(Transaction([compare], then, [Command(Op.SET, third, name)]), name)
 

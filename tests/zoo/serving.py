@@ -225,7 +225,7 @@ DATA = (
     Mutant(
         "lock-for-everybody",
         "Whoever asks for a lock is given it, though somebody else holds it: two do at once what only one may do.",
-        (edit(Locks, "_ask", ("elif lock.holder.id == claim.id:", "elif True:")),),
+        (edit(Locks, "_acquire", ("elif lock.holder.id == claim.id:", "elif True:")),),
         workload="lock",
     ),
     Mutant(

@@ -34,7 +34,7 @@ SHARDS = (
     _sharded(
         "replica-closed-early",
         "A node closes a replica that is to move while it still votes: the group may lose its majority for good.",
-        tuple(edit(Reconciler, name, (".hosts", ".replicas")) for name in ("_look", "_is_confirmed_host")),
+        tuple(edit(Reconciler, name, (".hosts", ".replicas")) for name in ("_poll", "_is_confirmed_host")),
         faults="move-replica",
         replicas=2,
         time_s_max=5.0,

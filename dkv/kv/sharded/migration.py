@@ -42,7 +42,7 @@ taken.
 """
 NAMES_MAX: Final = 4000
 """Keys or ids examined for one copy, of any slot: about 2 ms."""
-REPRIEVE_MS: Final = 1000
+POSTPONE_MS: Final = 1000
 """Only a slot's owner lets a key expire. A row that expires in a group that does not own it lives this much longer."""
 
 
@@ -59,9 +59,9 @@ class Migration:
         self._has_arrived = False
         self.barrier: Barrier | None = None
         """The barrier to add to the history when the current entry ends."""
-        self.hold(ownership)
+        self.set_ownership(ownership)
 
-    def hold(self, ownership: Ownership) -> None:
+    def set_ownership(self, ownership: Ownership) -> None:
         self.ownership = ownership
         self.moving = frozenset(() if ownership.phase is Phase.DONE else ownership.slots)
 
@@ -78,7 +78,7 @@ class Migration:
         rows.expire([key for key in due if owned[slot_of(key)]])
         for key in due:
             if not owned[slot_of(key)]:
-                rows.reprieve(key, clock_ms + REPRIEVE_MS)
+                rows.postpone_expiry(key, clock_ms + POSTPONE_MS)
 
     def note(self, keys: Iterable[str]) -> None:
         """Add changed keys to the journal, if their slots are moving."""
@@ -96,7 +96,7 @@ class Migration:
             self._has_arrived = False
             self.barrier = Arrived(self.ownership.epoch, self.ownership.partner, self.ownership.cursor.revision)
             revision_offset = max(self.ownership.revision_offset, self.ownership.cursor.revision - index)
-            self.hold(
+            self.set_ownership(
                 replace(self.ownership, owned=self._owning(True), revision_offset=revision_offset, phase=Phase.DONE)
             )
 
@@ -137,7 +137,7 @@ class Migration:
         phase, partner = (Phase.LEAVING, step.target) if isinstance(step, Leave) else (Phase.ARRIVING, step.source)
         wrong = [slot for slot in step.slots if bool(ownership.owned[slot]) != (phase is Phase.LEAVING)]
         assert not wrong, f"move {step.epoch} is wrong about who owns the slots {wrong}"
-        self.hold(
+        self.set_ownership(
             Ownership(
                 ownership.owned,
                 ownership.revision_offset,
@@ -171,7 +171,7 @@ class Migration:
             if row is not None and row.expires_ms <= clock_ms and slot_of(key) in self.moving:
                 self._rows.expiries.discard(key, row.expires_ms)
                 self._rows.expire([key])
-        self.hold(replace(self.ownership, owned=self._owning(False), phase=Phase.FROZEN))
+        self.set_ownership(replace(self.ownership, owned=self._owning(False), phase=Phase.FROZEN))
         self.barrier = Left(self.ownership.epoch, self.ownership.partner)
 
     def _drop(self, drop: Drop) -> None:
@@ -181,7 +181,7 @@ class Migration:
         self.ownership = replace(self.ownership, is_dropping=not drop.is_last)
         if drop.is_last:
             self.journal = {}
-            self.hold(replace(self.ownership, phase=Phase.DONE))
+            self.set_ownership(replace(self.ownership, phase=Phase.DONE))
 
     def _owning(self, owns: bool) -> bytes:
         return bytes(owns if slot in self.moving else had for slot, had in enumerate(self.ownership.owned))
@@ -203,13 +203,13 @@ class Migration:
         # The ids of one entry and the largest value would not fit into an entry together.
         rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms) if has_all_ids else []
         until = CopyProgress(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
-        is_level = has_all_ids and len(rows) == len(newer)
-        is_last = is_level and self.ownership.phase is Phase.FROZEN
+        is_caught_up = has_all_ids and len(rows) == len(newer)
+        is_last = is_caught_up and self.ownership.phase is Phase.FROZEN
         epoch, ids = self.ownership.epoch, self._answered
         if not ids.has_marks_or_runs:  # A member may still run a version that knows neither.
-            return Copy(epoch, since, until, rows, answers, is_last), is_level
+            return Copy(epoch, since, until, rows, answers, is_last), is_caught_up
         marks = (ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
-        return MarkedCopy(epoch, since, until, rows, answers, is_last, runs, *marks), is_level
+        return MarkedCopy(epoch, since, until, rows, answers, is_last, runs, *marks), is_caught_up
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
         """Return the next keys of the moving slots after ``after``, and the name after which to go on (None at the
@@ -246,7 +246,7 @@ class Migration:
         answers: list[Answer] = []
         runs: list[Run] = []
         count = size_bytes = 0
-        for group, group_bytes in self._answered.behind(index):
+        for group, group_bytes in self._answered.groups_after(index):
             if group.index != index and (count >= NAMES_MAX or size_bytes > COPY_BYTES_MAX):
                 return answers, runs, index, False
             index, count, size_bytes = group.index, count + len(group.answers), size_bytes + group_bytes

@@ -91,11 +91,11 @@ class Shard:
     def pass_time(self, before_ms: int, clock_ms: int) -> None:
         """Before the clock advances, keep alive the keys that transactions hold, since their votes depend on them."""
         for key_set in self.prepared.taken.values():
-            for key in self._ending(key_set, before_ms, clock_ms):
+            for key in self._expiring_in(key_set, before_ms, clock_ms):
                 self._rows.renew(key, clock_ms + 1)
                 self.migration.note((key,))
 
-    def _ending(self, key_set: KeySet, after_ms: int, until_ms: int) -> list[str]:
+    def _expiring_in(self, key_set: KeySet, after_ms: int, until_ms: int) -> list[str]:
         """The keys of ``key_set`` that expire after ``after_ms``, up to ``until_ms``."""
         first_ms = self._rows.expiries.next_ms()
         if first_ms is None or first_ms > until_ms + SLOT_MS:
@@ -122,7 +122,7 @@ class Shard:
         match step := entries.step_of(command):
             case entries.Begin():
                 if self.migration.ownership == Ownership():
-                    self.migration.hold(Ownership(b"\x01" * SLOTS))
+                    self.migration.set_ownership(Ownership(b"\x01" * SLOTS))
             case Prepare():
                 self.prepared.forget(step.forget)
                 if (answer := self.prepared.vote_on(step.txn) or self._prepare(step, machine)) is None:
@@ -147,7 +147,7 @@ class Shard:
         if not self.owns(key_set.keys) or (key_set.clears and cannot_clear):
             return self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.ELSEWHERE)))
         # A key that is only kept alive for other transactions is not given to one more, or it might never expire.
-        if self.prepared.blocks(key_set) or self._ending(key_set, machine.clock_ms, machine.clock_ms + 1):
+        if self.prepared.blocks(key_set) or self._expiring_in(key_set, machine.clock_ms, machine.clock_ms + 1):
             return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.BLOCKED)))
         answered, expired = self._answered_before(step.part, machine.clock_ms)
         vote = Vote(
@@ -155,13 +155,13 @@ class Shard:
             failure=_first_failure(step.part, machine),
             is_final=step.part.otherwise is None,
             is_anchor=step.part.anchor is not None,
-            earlier=expired or self._earlier(step.part.anchor, machine.clock_ms),
+            earlier=expired or self._earlier_result(step.part.anchor, machine.clock_ms),
             slots=sum(self.migration.ownership.owned) if key_set.clears else None,
             cleared=self.migration.ownership.cleared,
         )
         return self.prepared.add(Record(step.txn, step.groups, vote, step.part, answered), key_set)
 
-    def _earlier(self, anchor: Anchor | None, clock_ms: int) -> Result | None:
+    def _earlier_result(self, anchor: Anchor | None, clock_ms: int) -> Result | None:
         """The answer to give instead of running the command with this id and fingerprint, or None if it may run."""
         if anchor is None:
             return None
@@ -182,14 +182,14 @@ class Shard:
         answered: Placed = []
         for place, command in part.then:
             if isinstance(command.id, MarkedId) and command.id.mark != NO_MARK:
-                earlier = self._earlier(Anchor(command.id, fingerprint(command)), clock_ms)
+                earlier = self._earlier_result(Anchor(command.id, fingerprint(command)), clock_ms)
                 if earlier is not None and earlier.code is Code.MARK_EXPIRED:
                     return [], earlier
                 if earlier is not None:
                     answered.append((place, earlier))
         return answered, None
 
-    def _judged(self, command: Command) -> Command:
+    def _without_mark(self, command: Command) -> Command:
         """Strip the mark from a command that was voted for, so that it is not judged again. The table still notes the
         mark.
         """
@@ -204,16 +204,18 @@ class Shard:
             return record.results
         commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
         answered = dict(record.results)
-        results = [(place, answered.get(place) or machine.execute(self._judged(each))) for place, each in commands]
+        results = [
+            (place, answered.get(place) or machine.execute(self._without_mark(each))) for place, each in commands
+        ]
         history, number = self._rows.history, step.verdict.cleared
-        history.weigh(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
+        history.add_bytes(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
         if number:
             self.migration.barrier = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
-            self.migration.hold(replace(self.migration.ownership, cleared=number))
+            self.migration.set_ownership(replace(self.migration.ownership, cleared=number))
         self.prepared.finish(record, step.verdict, results)
         anchor = part.anchor
         if anchor is not None and branch is not Branch.NONE and self._answered.find(unmarked(anchor.id)) is None:
-            whole = votes.whole(step.verdict, results + step.others, clears=record.vote.slots is not None)
+            whole = votes.combined_result(step.verdict, results + step.others, clears=record.vote.slots is not None)
             self._answered.record(
                 Answer(self._answered.note(anchor.id), anchor.fingerprint, transactions.remembered(whole))
             )
@@ -225,7 +227,7 @@ class Shard:
             self.migration.note(changed)
             self.migration.close(index)
         if self.migration.barrier is not None:
-            self._rows.history.join(self.migration.barrier)
+            self._rows.history.add_barrier(self.migration.barrier)
             self.migration.barrier = None
         self.prepared.close()
 
@@ -247,7 +249,7 @@ class Shard:
 
     def restore(self, block: entries.ShardBlock) -> None:
         if block.ownership is not None:
-            self.migration.hold(block.ownership)
+            self.migration.set_ownership(block.ownership)
         self.migration.journal.update(block.journal)
         self.prepared.floors.update(block.floors)
         for record in block.records:

@@ -88,7 +88,7 @@ def without_values(placed: Placed) -> Placed:
     return [(place, each if isinstance(each.value, int) else replace(each, value="")) for place, each in placed]
 
 
-def whole(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
+def combined_result(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
     """Combine the groups' results of a transaction or a prefix deletion into the result that one group would give."""
     if verdict.answer is not None:
         return verdict.answer

@@ -138,7 +138,7 @@ def test_those_that_wait_are_bounded_and_the_refusal_is_not_remembered(monkeypat
 def test_a_reader_with_a_state_of_its_own_sees_what_was_there() -> None:
     machine = filled()
     apply(machine, delete_prefix("a/0"))
-    hold = machine.hold()
+    hold = machine.open_view()
     apply(machine, delete_prefix("a/"))
 
     def held() -> list[str]:

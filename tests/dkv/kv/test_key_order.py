@@ -75,7 +75,7 @@ class Ordered:
     def check_counts(self) -> None:
         """A chunk's names less those counted as gone are its keys."""
         assert len(self.order) == len(self.keys)
-        self.order._catch_up()
+        self.order._distribute()
         order = self.order
         ends = [*order._bounds[1:], None]
         for chunk, gone, first, end in zip(order._chunks, order._gone, order._bounds, ends, strict=True):

@@ -108,9 +108,9 @@ def run_script(steps: list[Batch | Query | str]) -> None:
             for hold, state in held:
                 assert read_all(machine, step, hold) == expected(state, step)
         elif step == "hold":
-            held.append((machine.hold(), live(machine)))
+            held.append((machine.open_view(), live(machine)))
         elif step == "let go" and held:
-            list(machine.let_go(held.pop(0)[0]))
+            list(machine.close_view(held.pop(0)[0]))
         elif step.startswith("checkpoint"):
             list(checkpoint)
             checkpoint = machine.freeze() if step == "checkpoint" else iter(())
@@ -151,20 +151,20 @@ def test_a_hold_that_has_noted_too_much_is_lost_and_costs_writes_nothing_more(mo
     monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 1000)
     machine = KeyValue()
     apply(machine, *(put(f"k{number}") for number in range(20)))
-    hold, other = machine.hold(), machine.hold()
+    hold, other = machine.open_view(), machine.open_view()
     apply(machine, put("k0"), put("k0"), put("k0"))
     assert not hold.is_lost
     assert 0 < hold.size_bytes < 200, "only the first change of a key counts"
-    list(machine.let_go(other))
+    list(machine.close_view(other))
     apply(machine, *(put(f"k{number}") for number in range(20)))
     assert hold.is_lost
-    assert machine._rows.holds == []
+    assert machine._rows.views == []
 
 
 def test_a_hold_is_lost_with_the_state_that_it_belongs_to() -> None:
     machine = KeyValue()
     apply(machine, put("k"))
-    hold = machine.hold()
+    hold = machine.open_view()
     list(machine.retire())
     assert hold.is_lost
 
@@ -175,10 +175,10 @@ def test_a_hold_is_taken_apart_in_steps() -> None:
     for _ in range(3):
         apply(machine, *map(put, names))
         names = [f"{name}+" for name in names]
-    hold = machine.hold()
+    hold = machine.open_view()
     for length in (0, 1, 2):
         apply(machine, *(put(f"k{number}{'+' * length}") for number in range(2000)))
-    assert sum(1 for _ in machine.let_go(hold)) >= 3
+    assert sum(1 for _ in machine.close_view(hold)) >= 3
 
 
 def test_keys_alone_are_read_without_their_values() -> None:

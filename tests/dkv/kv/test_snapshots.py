@@ -20,7 +20,7 @@ from dkv.kv.commands import ANY_REVISION, Batch, Command, Op, Result, encode_bat
 from dkv.kv.digest import digest_hex, hash_bytes, number
 from dkv.kv.key_order import CHUNK_KEYS
 from dkv.kv.state_machine import KeyValue
-from dkv.kv.transactions import Compare, Relation, Target, Transaction, command_of
+from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction, command_of
 
 from .twin import Twin
 
@@ -28,12 +28,12 @@ KEYS = ["a", "b", "c", "dd", "é", "f", "f1", "f2", "f3", "f4", "\x00member/n1"]
 VALUES = ["", "x", "yé", b"", b"x", b"\xff"]
 COMPARES = st.one_of(
     st.builds(
-        Compare, st.sampled_from(KEYS), st.just(Target.VALUE), st.sampled_from(Relation), st.sampled_from(VALUES)
+        Compare, st.sampled_from(KEYS), st.just(CompareTarget.VALUE), st.sampled_from(Relation), st.sampled_from(VALUES)
     ),
     st.builds(
         Compare,
         st.sampled_from(KEYS),
-        st.sampled_from([Target.REVISION, Target.CREATED]),
+        st.sampled_from([CompareTarget.REVISION, CompareTarget.CREATED]),
         st.sampled_from(Relation),
         st.integers(0, 6),
     ),
@@ -234,7 +234,7 @@ def test_long_transactions_do_not_keep_the_tables_from_catching_up() -> None:
     for index in range(2, 8):
         sets = [Command(Op.SET, f"{index}/{n}", "v") for n in range(1000)]
         machine.apply(index, encode_batch(Batch(5, [command_of(Transaction([], sets), commands_max=1000)])))
-        changes.append(len(machine._rows._changes))
+        changes.append(len(machine._rows._overlay))
         list(frozen)
     assert (changes[0], changes[-1]) == (1000, 0)
 
@@ -247,12 +247,12 @@ def test_tables_stand_still_under_a_snapshot_and_are_brought_up_to_date_after_it
     machine.apply(2, encode_batch(Batch(5, [Command(Op.SET, "k1", "1"), Command(Op.DELETE, "k2")])))
     machine.apply(3, encode_batch(Batch(5, [Command(Op.SET, f"n{n}", "3") for n in range(2000)])))
     assert machine._rows._tables == before
-    assert (machine.count, machine.get("k2"), len(machine._rows._changes)) == (6999, None, 2002)
+    assert (machine.count, machine.get("k2"), len(machine._rows._overlay)) == (6999, None, 2002)
     assert sum(1 for _ in frozen) > 3
     changes = []
     for index in range(4, 20):
         machine.apply(index, encode_batch(Batch(5, [Command(Op.SET, "k3", "4")])))
-        changes.append(len(machine._rows._changes))
+        changes.append(len(machine._rows._overlay))
     assert changes[0] < 2002
     assert changes[-1] == 0
     assert (machine.count, machine.digest()) == (6999, machine.recompute_digest())

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from dkv.kv import features
 from dkv.kv.commands import ANY_REVISION, Batch, Code, Command, Op, Result, Row
-from dkv.kv.transactions import Relation, Target, transaction_of
+from dkv.kv.transactions import CompareTarget, Relation, transaction_of
 
 
 @dataclass
@@ -71,11 +71,17 @@ class Twin:
         transaction = transaction_of(command)
         for place, (key, target, relation, operand) in enumerate(map(_fields, transaction.compares)):
             row = self.rows.get(key)
-            if target is Target.VALUE:
+            if target is CompareTarget.VALUE:
                 ours = None if row is None else _bytes(row.value)
                 theirs = _bytes(operand)
             else:
-                ours = 0 if row is None else row.revision if target is Target.REVISION else row.created or row.revision
+                ours = (
+                    0
+                    if row is None
+                    else row.revision
+                    if target is CompareTarget.REVISION
+                    else row.created or row.revision
+                )
                 theirs = operand
             holds = {
                 Relation.EQUAL: lambda ours=ours, theirs=theirs: ours == theirs,

@@ -3,8 +3,8 @@
 import pytest
 
 from dkv.kv.commands import Batch, Command, Op, encode_batch
-from dkv.kv.state_machine import MARK_ENTRIES, MARKS_KEPT, KeyValue
-from dkv.sharding.digests import compare, marks_of
+from dkv.kv.state_machine import DIGEST_INTERVAL_ENTRIES, DIGESTS_KEPT, KeyValue
+from dkv.sharding.digests import compare, digests_of
 
 MINE = {256: "x", 300: "y"}
 
@@ -38,9 +38,9 @@ def test_replicas_at_different_entries_have_marks_in_common():
             machine.apply(index, encode_batch(Batch(index, [Command(Op.SET, f"k{index % 7}", str(index))])))
         return machine
 
-    last_mark = (MARKS_KEPT + 2) * MARK_ENTRIES
-    ahead, behind = marks_of(applied_to(last_mark + 9)), marks_of(applied_to(last_mark - 3))
-    assert len(ahead) == MARKS_KEPT + 1
+    last_mark = (DIGESTS_KEPT + 2) * DIGEST_INTERVAL_ENTRIES
+    ahead, behind = digests_of(applied_to(last_mark + 9)), digests_of(applied_to(last_mark - 3))
+    assert len(ahead) == DIGESTS_KEPT + 1
     assert ahead[last_mark] == applied_to(last_mark).digest()
     assert compare(ahead, {"b": behind}, ["a", "b"]).agreeing == {"b"}
-    assert marks_of(KeyValue()) == {}
+    assert digests_of(KeyValue()) == {}

@@ -77,7 +77,7 @@ async def test_a_held_scan_reads_one_state_and_lets_it_go_at_its_end(inside: Any
     inside.pass_time(module.LINGERING_S)
     await inside.turn()
     assert len(inside.scans._held) == 0
-    assert inside.replica.machine._rows.holds == []
+    assert inside.replica.machine._rows.views == []
     for _ in range(5):
         await inside.turn()
     assert inside.scans._held._released == []

@@ -69,7 +69,7 @@ class Copy:
 
     def rebuild_backwards(self) -> None:
         self.history, original = History(), self.group.history
-        self.history.begin_behind(self.revision)
+        self.history.begin_after(self.revision)
         while oldest := self.history.oldest:
             self.history.prepend(original.excerpt(original.segment_start(oldest), oldest))
 

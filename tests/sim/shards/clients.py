@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from dkv.errors import Compacted, DkvError, MarkExpired, NotLeader, Outcome
 from dkv.kv import transactions
 from dkv.kv.commands import Code, Command, MarkedId, Op, Result, Row
-from dkv.kv.transactions import Compare, Relation, Target, Transaction
+from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
 from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, ScanReply
 from tests.sim.shards.model import Request
@@ -184,14 +184,14 @@ class Clients:
         rng, compares = self._rng, []
         for key in rng.sample(self._keys, rng.randrange(3)):
             relation, operand = rng.choice(((Relation.EQUAL, self._revision(key)), (Relation.NOT_EQUAL, 0)))
-            compares.append(Compare(key, Target.REVISION, relation, operand))
+            compares.append(Compare(key, CompareTarget.REVISION, relation, operand))
         otherwise = self._some(rng.randrange(3)) if rng.random() < 0.5 else None
         transaction = Transaction(compares, self._some(rng.randint(1, 3)), otherwise)
         await self._write("writes of a transaction", [transactions.command_of(transaction)])
 
     async def transfer(self) -> None:
         rows, amount = await self.read(self._rng.sample(self._accounts, 2), Level.LINEARIZABLE), self._rng.randint(1, 9)
-        compares = [Compare(key, Target.VALUE, Relation.EQUAL, row.value) for key, row in rows.items()]
+        compares = [Compare(key, CompareTarget.VALUE, Relation.EQUAL, row.value) for key, row in rows.items()]
         then = [
             self._deposit(key, _amount(rows[key]) + more) for key, more in zip(rows, (amount, -amount), strict=True)
         ]

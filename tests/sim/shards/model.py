@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dkv.kv.commands import ANY_REVISION, Code, Command, Op, Result, Row
-from dkv.kv.transactions import Compare, Relation, Target, transaction_of
+from dkv.kv.transactions import Compare, CompareTarget, Relation, transaction_of
 from tests.sim.shards.rules import Broken, Rule
 
 
@@ -130,7 +130,7 @@ class Model:
 
     def _holds(self, compare: Compare) -> bool:
         version = self.state.get(compare.key) or Version(compare.key, revision=0)
-        ours = version.value if compare.target is Target.VALUE else version.revision
+        ours = version.value if compare.target is CompareTarget.VALUE else version.revision
         return (ours == compare.operand) == (compare.relation is Relation.EQUAL)
 
     def stood_between_writes(self, rows: dict[str, Row | None], first: int, last: int) -> bool:

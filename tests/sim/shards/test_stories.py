@@ -15,11 +15,11 @@ from dkv.kv import transactions
 from dkv.kv.commands import Command, Op
 from dkv.kv.expiries import SLOT_MS
 from dkv.kv.sharded.entries import Part
-from dkv.kv.transactions import Compare, Relation, Target, Transaction
+from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
 from dkv.placement.orders import MoveOrder
 from dkv.protocol.levels import Level
 from dkv.sharding import reconciler
-from dkv.sharding.snapshot_reads import Freshness, Mark, ReadKeys, Span
+from dkv.sharding.snapshot_reads import Freshness, ReadKeys, Span, StateVersion
 from dkv.slots import slot_of
 from dkv.store.contract import Scan
 from tests.sim.shards import peace
@@ -54,7 +54,7 @@ def story(plot: Callable[[World, str], Awaitable[None]]) -> Callable[[], None]:
 
 @story
 async def test_two_attempts_with_one_id_whose_first_key_is_only_compared(world: World, node: str) -> None:
-    guard = Compare(FIRST, Target.REVISION, Relation.NOT_EQUAL, 0)
+    guard = Compare(FIRST, CompareTarget.REVISION, Relation.NOT_EQUAL, 0)
     command = transactions.command_of(Transaction([guard], [world.clients.command(Op.SET, SECOND)]))
     request = world.clients.request([command], has_id=True)
 
@@ -147,7 +147,8 @@ async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, nod
         spans = snapshot_reads.spans(Span([FIRST, SECOND]))
         asked = [ReadKeys(group, span.keys, Freshness()) for group, span in spans.items()]
         marks = {
-            group: end[0] for group, end in (await snapshot_reads.ask_all(asked, tuple[Mark, Any], deadline)).items()
+            group: end[0]
+            for group, end in (await snapshot_reads.ask_all(asked, tuple[StateVersion, Any], deadline)).items()
         }
         await world.until(lambda: store.time_ms() % SLOT_MS < 5)  # The sweep then comes after the second round.
         request = world.clients.request([world.clients.command(Op.RENEW, FIRST, ttl_ms=1)], has_id=False)
