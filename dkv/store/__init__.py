@@ -1,1 +1,1 @@
-"""Requests of one Raft group: routed to the log or to the state, and answered."""
+"""The store of one Raft group: takes reads and writes, sends them to the log or the state, and answers them."""

@@ -1,10 +1,11 @@
-"""The batch delay decides how long a leader's writes wait while an entry is on its way. ``GroupStore`` asks it before
-it proposes. Pure.
+"""The batch delay: how long a leader holds new writes back while an entry is in flight. Pure.
 
-Meanwhile writes gather for the next, so that a busy node makes few entries and fsyncs, and an idle one waits for
-nothing (Nagle's rule). An entry may take long for two reasons. If the majority is far away, several should be under
-way. If it is near, the entry waits for a processor or a disk, and more entries would only make that queue longer. The
-quickest of the recent entries tells which it is.
+``GroupStore`` checks it before it proposes. The held writes share the next entry, so a busy node makes few entries and
+fsyncs, and an idle one waits for nothing (Nagle's rule).
+
+An entry may be slow for two reasons. If the majority is far away, several entries should be in flight, so the delay is
+short. If the majority is near, the entry is waiting for a processor or a disk, and more entries would only make that
+queue longer. The quickest of the recent entries shows which case applies.
 """
 
 from __future__ import annotations
@@ -14,17 +15,19 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 FAR_PATIENCE_S = 0.002
-"""All that the delay adds to a write's latency over a long distance."""
+"""The delay if the majority is far away. It is the most that batching adds to a write's latency there."""
 NEAR_PATIENCE_S = 0.01
-"""About the longest way of an entry on saturated cores. Twice as much gained nothing."""
+"""The delay if the majority is near: about the longest that an entry takes on saturated cores. Twice as much gained
+nothing.
+"""
 NEAR_S: Final = 0.003
-"""A round trip within a region, and an fsync of a solid-state disk."""
+"""An entry faster than this shows a near majority: a round trip within a region, and an fsync of a solid-state disk."""
 MEMORY_S: Final = 10.0
-"""Under full load thousands of entries pass in this time, and some of them meet no queue."""
+"""How long one fast entry counts. Under full load thousands of entries pass in this time, and some meet no queue."""
 
 
 class BatchDelay:
-    """``until``: when those who gather go in any case. Times are the clock's seconds."""
+    """Delays proposals so that writes share an entry, until ``until`` at the latest. Times are monotonic seconds."""
 
     __slots__ = ("_near_until", "_under_way", "until")
 
@@ -40,10 +43,10 @@ class BatchDelay:
         self.until = now + (NEAR_PATIENCE_S if now < self._near_until else FAR_PATIENCE_S)
 
     def applied(self, way_s: float, now: float) -> None:
-        """An entry took so long. ``ended`` follows."""
+        """Note that an entry took ``way_s`` from proposal to application. The caller also calls ``ended``."""
         if way_s < NEAR_S:
             self._near_until = now + MEMORY_S
 
     def ended(self) -> None:
-        """An entry was applied, or is lost to us."""
+        """Note that an entry is no longer in flight: it was applied, or it failed."""
         self._under_way -= 1

@@ -1,7 +1,7 @@
-"""The protocol ``Keys``, by which the HTTP routes read and write, and the values that it takes and returns.
+"""The protocol ``Keys``, through which the HTTP routes read and write, and the values that it takes and returns.
 
-Every method may raise the errors of ``dkv.errors``; no other exception is expected from them. A ``deadline`` is in the
-clock's time (``time.monotonic``); a method that is given one answers or raises ``Timeout`` by then.
+Every method may raise the errors of ``dkv.errors``, and no other exception is expected. A ``deadline`` is in monotonic
+seconds. A method that is given one answers or raises ``Timeout`` by then.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from dkv.store.locks import LockWaiters
 
 
 class View(msgspec.Struct, frozen=True, gc=False):
-    """This node at this instant, for the headers of each reply. ``node`` is its name.
+    """This node's current view of the cluster, for the headers of each reply. ``node`` is the node's name.
 
-    A struct, since one is made for each reply: 0.2 µs, a frozen dataclass takes 1.5.
+    It is a Struct because one may be made for each reply: that takes 0.2 µs, and a frozen dataclass 1.5 µs.
     """
 
     node: str
@@ -32,11 +32,11 @@ class View(msgspec.Struct, frozen=True, gc=False):
     term: int
     applied_index: int
     shards: int = 0
-    """The version of its table of slots; 0 if the cluster is not sharded."""
+    """The version of the node's table of slots, or 0 if the cluster is not sharded."""
 
 
 class ReadReply(msgspec.Struct, frozen=True, gc=False):
-    """``rows`` in the order of the keys; ``index``: the state's that was read; ``level``: the effective one."""
+    """The result of a read: the ``rows`` in the order of the keys, the state's ``index``, and the ``level`` used."""
 
     rows: list[Row | None]
     index: int
@@ -44,7 +44,7 @@ class ReadReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class Looked(msgspec.Struct, frozen=True, gc=False):
-    """``value``: what the look returned; ``index`` and ``level`` as of ``ReadReply``."""
+    """The result of ``Keys.look``: what the function returned, with ``index`` and ``level`` as in ``ReadReply``."""
 
     value: Any
     index: int
@@ -52,13 +52,16 @@ class Looked(msgspec.Struct, frozen=True, gc=False):
 
 
 Look = Callable[[KeyValue], Any]
-"""Whatever can be learnt from the state at once. It may raise the errors of ``dkv.errors``."""
+"""A function that reads anything from the state, without waiting. It may raise the errors of ``dkv.errors``."""
 
 
 class Scan(msgspec.Struct, frozen=True):
-    """What one page is asked for: up to ``limit`` keys that begin with ``prefix``, behind ``after`` ("": from the
-    first). ``token``: goes on where the page that told it ended. ``held``: all pages are of one state.
-    ``closes``: the reader wants no page after this one, so that such a state can be let go."""
+    """A request for one page of a scan: up to ``limit`` keys with ``prefix``, after the key ``after`` ("": from the
+    start).
+
+    ``token`` continues from the page that returned it. With ``held``, all pages are read from one state. ``closes``
+    says that the reader wants no further page, so that this state can be released.
+    """
 
     prefix: str | None
     after: str
@@ -73,7 +76,7 @@ class Scan(msgspec.Struct, frozen=True):
 
 
 class HeldElsewhere(Compacted):
-    """The state that a scan reads is kept by another member, which the HTTP edge asks for the page."""
+    """Another member keeps the state that this scan reads. The HTTP layer asks that member for the page."""
 
     def __init__(self, message: str, holder: LeaderHint) -> None:
         super().__init__(message)
@@ -81,9 +84,14 @@ class HeldElsewhere(Compacted):
 
 
 class ScanReply(msgspec.Struct, frozen=True):
-    """``next``: the token of the next page, None where there is none. ``token``: from here a watch misses nothing that
-    came after the scan's first page. ``time_ms``: from when times to live are counted. ``index`` and ``level`` as of
-    ``ReadReply``. ``prefix``: the scan's, which a token may have told."""
+    """One page of a scan, with its tokens.
+
+    - ``next``: the token of the next page, or None on the last page.
+    - ``token``: a watch that begins here misses nothing that came after the scan's first page.
+    - ``time_ms``: the time from which the rows' times to live are counted.
+    - ``index`` and ``level``: as in ``ReadReply``.
+    - ``prefix``: the scan's prefix, which may have come from a token.
+    """
 
     page: Page
     next: str | None
@@ -95,14 +103,17 @@ class ScanReply(msgspec.Struct, frozen=True):
 
 
 def elsewhere() -> SlotMoved:
-    """The error of a group that cannot serve a key just now. The node mostly tries again, and no client hears of it."""
+    """Make the error of a group that cannot serve a key now. The node usually retries, so that no client sees it."""
     text = "A key is on its way to another group, or a transaction holds it. Nothing was changed; try again."
     return SlotMoved(text, retry_after_s=0.05)
 
 
 class Queue(Protocol):
-    """One group's store at this node, for the requests of a pipeline. Writes and reads of the log take effect in the
-    order of the calls, or not at all: what the group refuses is not tried again."""
+    """One group's store at this node, as the requests of a pipeline use it.
+
+    Writes and reads through the log take effect in the order of the calls, or not at all. What the group refuses is not
+    retried.
+    """
 
     @property
     def group(self) -> GroupId: ...
@@ -111,13 +122,13 @@ class Queue(Protocol):
     def applied_index(self) -> int: ...
 
     def value_length(self, key: str) -> int:
-        """By the state as it is; 0 for a key without a value."""
+        """The length of the key's value in the local state, or 0 if it has none."""
         ...
 
     def take_write(self, commands: Sequence[Command], ticket: Ticket, deadline: float) -> Waiter: ...
 
     def take_log_read(self, key: str, level: Level, ticket: Ticket, deadline: float) -> Waiter:
-        """The ticket gets a ``ReadReply`` with the value and revision that the key had at this place of the log."""
+        """Read a key through the log. The ticket gets a ``ReadReply`` with its value and revision at that point."""
         ...
 
     def begin_read(
@@ -133,32 +144,34 @@ class Queue(Protocol):
 
 
 class Keys(Protocol):
-    """Keys, locks and dkv's own rows, wherever they live: ``NotReadyStore``, ``GroupStore`` or ``ShardedStore``."""
+    """Access to keys, locks and system rows. Implemented by ``NotReadyStore``, ``GroupStore`` and ``ShardedStore``."""
 
     @property
     def cluster(self) -> str:
-        """The cluster's label (``dkv.protocol.cluster_header``), empty as long as this node belongs to none."""
+        """The cluster's label (``dkv.protocol.cluster_header``), or "" while this node belongs to none."""
         ...
 
     def system(self) -> Mapping[str, Row]:
-        """dkv's own rows as this node has them; the same object as long as none changes."""
+        """The system rows as this node has them. The same object is returned until one of them changes."""
         ...
 
     def view(self) -> View:
-        """Cheap: called for each reply."""
+        """This node's view of the cluster. It must be cheap, since it is called for each reply."""
         ...
 
     def time_ms(self) -> int:
-        """Now, on the clock by which keys expire."""
+        """The current time on the clock by which keys expire."""
         ...
 
     def mark(self, floor: int = 0) -> int | None:
-        """The mark for a call that begins now (``dkv.protocol.marks``); None if this node has no state yet. This one
-        and all later ones are above ``floor``, which a group at another node may have told."""
+        """The mark for a call that begins now (``dkv.protocol.marks``), or None if this node has no state yet.
+
+        This mark and all later ones are above ``floor``, which may come from a group at another node.
+        """
         ...
 
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
-        """In order, in one entry of the log. One result a command."""
+        """Apply the commands in order, in one log entry, and return a result for each."""
         ...
 
     async def read(
@@ -170,46 +183,50 @@ class Keys(Protocol):
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> ReadReply:
-        """All keys as of one state whose index is at least ``min_index``.
+        """Read all keys from one state, whose index is at least ``min_index``.
 
-        ``freshness_s``: with ``Level.NONE``, how old this node's last word from the leader may be.
+        With ``Level.NONE``, ``freshness_s`` limits how long ago this node may have last heard from the leader.
         """
         ...
 
     async def look(
         self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
     ) -> Looked:
-        """As ``read``, for whatever can be learnt from the state at once."""
+        """Like ``read``, but call the function ``look`` on the state instead of reading keys."""
         ...
 
     def locks(self) -> LockWaiters:
-        """Who waits for locks at this node."""
+        """The requests that wait for locks at this node."""
         ...
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
-        """A page of keys in order, as of one state."""
+        """Read a page of keys in order, from one state."""
         ...
 
     def check_leader(self) -> None:
-        """Raises ``NotLeader`` if any write would be sent on at this moment."""
+        """Raise ``NotLeader`` if every write would be redirected at this moment."""
         ...
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> Queue | None:
-        """What would take these commands into its log at once. None if there is none at this node, or if it is not
-        that of ``group`` (0: of any)."""
+        """The local store that would take these commands into its log at once.
+
+        Returns None if there is none at this node, or if it is not that of ``group`` (0: any group will do).
+        """
         ...
 
     def read_queue(self, keys: Sequence[str], group: GroupId) -> Queue | None:
-        """The same for a read that needs no leader."""
+        """Like ``write_queue``, for a read that needs no leader."""
         ...
 
     def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """As ``begin_write``, but each group's commands take effect by themselves. The ticket gets a ``Result`` for
-        each command, or the ``DkvError`` of its group."""
+        """Like ``begin_write``, but each group's commands take effect independently.
+
+        For each command the ticket gets a ``Result``, or the ``DkvError`` of its group.
+        """
         ...
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """``write`` without a coroutine: the ticket hears of the results. Raises what is refused at once."""
+        """Like ``write``, but without a coroutine: the ticket gets the results. An immediate refusal is raised."""
         ...
 
     def begin_read(
@@ -222,5 +239,8 @@ class Keys(Protocol):
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> Waiter | None:
-        """``read`` without a coroutine; the ticket may hear before this returns. Raises what is refused at once."""
+        """Like ``read``, but without a coroutine. An immediate refusal is raised.
+
+        The ticket may be called before this returns.
+        """
         ...

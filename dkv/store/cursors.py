@@ -1,7 +1,8 @@
-"""A cursor says where a scan or a watch stands. Clients get it as an opaque ``token`` and hand it back.
+"""Cursors, which say where a scan or a watch stands. Clients get a cursor as an opaque ``token`` and send it back.
 
-One form serves pages and watches, so that a watch goes on from where a page was read. A cursor has a position for each
-Raft group. The cluster's fingerprint tells the cursor of another cluster, where the same positions mean something else.
+Scans and watches use the same form, so that a watch can continue from where a page was read. A cursor has a position
+for each Raft group. It also has a fingerprint of the cluster, because the same positions would mean something else in
+another cluster.
 """
 
 from __future__ import annotations
@@ -16,17 +17,21 @@ from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX, UNREADABLE
 
 TOKEN_CHARS_MAX = 8 * 1024
-"""A key of 4 KiB in base64, and positions in a few hundred groups."""
+"""Room for a key of 4 KiB in base64, and for positions in a few hundred groups."""
 
 NO_CUT = 0
-"""In the place of a group, where a scan's positions are no cut through all groups (``dkv.watch.resume``). Its index
-is the one slot that the scan covered, or the number of slots if it covered all."""
+"""The group of a special ``Position``, which says that a scan's positions are not one consistent cut through all groups
+(``dkv.watch.resume``). Its index is the one slot that the scan covered, or the number of slots if it covered all.
+"""
 
 Natural = Annotated[int, msgspec.Meta(ge=0, le=REVISION_MAX)]
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """Behind so many changes (``place``) of a group's entry with the revision ``index``; 0: behind all of them."""
+    """A position in one group's history: after ``place`` changes of the entry with the revision ``index``.
+
+    A ``place`` of 0 means after all changes of that entry.
+    """
 
     group: Natural
     index: Natural
@@ -34,15 +39,19 @@ class Position(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_un
 
 
 class Held(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A state that the node of this name keeps for a scan, under this number."""
+    """Names a state that is kept for a scan: the node that keeps it, and its number there."""
 
     node: str
     number: Natural
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
-    """``after``: the last key that a page came to, None where no page is meant; it begins with the scan's prefix, of
-    ``prefix_chars`` characters. ``held``: where all pages are of one state; by group in a sharded cluster."""
+    """The decoded form of a token.
+
+    ``after`` is the last key of the previous page, or None in a cursor for a watch. Its first ``prefix_chars``
+    characters are the scan's prefix. ``held`` is set if all pages are read from one state, and is by group in a sharded
+    cluster.
+    """
 
     cluster: Natural
     positions: tuple[Position, ...]
@@ -56,17 +65,17 @@ _decode = msgspec.msgpack.Decoder(Cursor).decode
 
 
 def fingerprint(cluster: str) -> int:
-    """Of a cluster's id. It tells two clusters apart by mistake's measure, and guards nothing."""
+    """A checksum of a cluster's id. It catches mix-ups, and is no protection against an attacker."""
     return crc32(cluster.encode())
 
 
 def encode_cursor(token: Cursor) -> str:
-    """Letters, digits, ``-`` and ``_``: fit for a query, a header and a line of a stream."""
+    """Encode a cursor in letters, digits, ``-`` and ``_``, which are safe in a query, a header and an event stream."""
     return urlsafe_b64encode(_encode(token)).rstrip(b"=").decode()
 
 
 def decode_cursor(text: str, cluster: str) -> Cursor:
-    """Raises ``BadRequest`` for a word that is none of ours, or of another cluster than ``cluster``."""
+    """Decode a token. Raises ``BadRequest`` if it is malformed, or from another cluster than ``cluster``."""
     if len(text) > TOKEN_CHARS_MAX:
         raise BadRequest(f"The token has {len(text)} characters; none of ours has more than {TOKEN_CHARS_MAX}.")
     try:

@@ -1,9 +1,12 @@
-"""``GroupStore`` serves the reads and writes of one Raft group. The HTTP routes call it, or in a sharded cluster the
-``ShardedStore``.
+"""Serves the reads and writes of one Raft group.
 
-Writes and reads are collected and handed over once a turn, so a turn's writes share one log entry and its reads one
-quorum round. Invariant: a request that was refused here was never appended; what was handed over ends with the log's
-result, or as ``unknown``.
+The HTTP routes call ``GroupStore``, directly or through the ``ShardedStore``. It collects writes and reads and hands
+them to the replica once a turn, so a turn's writes share one log entry and its reads one quorum round. The small
+classes before it are the tickets (callbacks) that carry a request from one stage to the next.
+
+Invariants: a request that is refused here was never appended. A request that was handed over ends with the log's
+result, or as ``unknown``. Every ticket ends its request exactly once, with a result or with an error that says what
+became of the request.
 """
 
 from __future__ import annotations
@@ -38,18 +41,13 @@ if TYPE_CHECKING:
     from dkv.runtime.counters import Distribution
 
 
-# Requests under way in a store, as the tickets that they are: each is told of the next stage, or of its failure.
-#
-# Invariant: every ticket ends its request once, in the word of the log or in an error that says what became of it.
-
-
 _ELSEWHERE: Final = Code.ELSEWHERE
 _GET: Final = Op.GET
 _NONE: Final = Level.NONE
 
 
 class Write(Waiter):
-    """One request's commands, on their way into the log."""
+    """One write request, waiting to be proposed or to be applied."""
 
     __slots__ = ("commands", "size_bytes")
 
@@ -60,7 +58,9 @@ class Write(Waiter):
 
 
 class PostponedWrite:
-    """A write that waits for a leader: tried again once there is one, or patience is at its end."""
+    """The ticket of a write that waits for a leader. It retries the write once a leader is known or the wait times
+    out.
+    """
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
@@ -81,8 +81,10 @@ class PostponedWrite:
 
 
 class DoubtedWrite:
-    """A write with an idempotency id that met a full store. An earlier attempt may still be on its way, here or in the
-    log of the last leader, and then "not applied" would be false. So it is judged behind an entry that changes nothing.
+    """The ticket of a write with an idempotency id that found the store full.
+
+    An earlier attempt may still be in flight, here or in the last leader's log, and then "not applied" would be false.
+    So an entry that changes nothing is committed first, and the write is judged again after it.
     """
 
     __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
@@ -103,7 +105,7 @@ class DoubtedWrite:
 
 
 class Read:
-    """One request's keys, on their way to a state that is new enough: ``complete`` is called at each stage of it."""
+    """One read request, waiting for a state that is new enough. It is its own ticket at each stage of the wait."""
 
     __slots__ = ("_store", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
 
@@ -131,7 +133,7 @@ class Read:
         self.ticket.fail(error)
 
     def answer(self, machine: KeyValue, index: int) -> None:
-        """``machine`` has applied ``index``, and is new enough."""
+        """Read the keys and complete the request. ``machine`` has applied ``index``, and is new enough."""
         shard = machine.shard
         if shard is not None and not (shard.owns(self.keys) if self.level is Level.NONE else shard.shows(self.keys)):
             raise elsewhere()
@@ -139,7 +141,7 @@ class Read:
 
 
 class StateRead(Read):
-    """A look at the state, instead of some of its keys."""
+    """A read that calls a function on the state instead of reading keys."""
 
     __slots__ = ("_look",)
 
@@ -161,7 +163,7 @@ class StateRead(Read):
 
 
 class LogRead:
-    """A read that went through the log as commands: it reads what its entry left."""
+    """The ticket of a ``strong`` read, which goes through the log. It reads the state that its entry has left."""
 
     __slots__ = ("_keys", "_store", "_ticket")
 
@@ -181,8 +183,10 @@ class LogRead:
 
 
 class OrderedRead:
-    """A get that went through the log between the writes of a pipeline. It tells what the command found, since later
-    writes may have been applied by now."""
+    """The ticket of a get that goes through the log between the writes of a pipeline.
+
+    It returns what the command found, and does not read the state, since later writes may have been applied by now.
+    """
 
     __slots__ = ("_level", "_store", "_ticket")
 
@@ -199,7 +203,7 @@ class OrderedRead:
 
 
 class EntryTicket:
-    """One log entry: its results go back to the requests that share it."""
+    """The ticket of one log entry, which distributes the results among the requests that share the entry."""
 
     __slots__ = ("_began", "_store", "_writes")
 
@@ -227,7 +231,7 @@ class EntryTicket:
 
 
 class RoundTicket:
-    """The reads of one turn, served by one read index."""
+    """The ticket of one read index, which serves all linearizable reads of a turn."""
 
     __slots__ = ("_readers", "_store")
 
@@ -245,26 +249,33 @@ class RoundTicket:
 
 
 REQUESTS_MAX = 4096
-"""Writes, and likewise reads, that may be under way: about half a second's work; a longer queue only adds latency."""
+"""How many writes, and likewise reads, may be in flight: about half a second's work. A longer queue only adds
+latency.
+"""
 
 TURN_COMMANDS_MAX = 2048
-"""Handed over in one turn (or one request's, if that alone has more): what a turn appends, a later one applies, and
-meanwhile nobody is answered. The rest goes with the next turn."""
+"""How many commands are proposed in one turn, though always at least one request. A later turn applies them all, and no
+request is answered meanwhile. The rest waits for the next turn.
+"""
 
 WRITE_BYTES_MAX = 64 * 1024 * 1024
-"""Of all writes under way: they are in memory three times (request, payload, log)."""
+"""The limit for all writes in flight. Each is in memory three times: as request, as payload and in the log."""
 
 RETRY_AFTER_S: Final = 1.0
-"""An election takes about that long, and so does a full queue to drain."""
+"""An election takes about this long, and so does draining a full queue."""
 
 ELECTION_PATIENCE_S: Final = 0.3
-"""A write that meets no leader waits so long for one. Where a leader's process died, its successor leads within some
-50 ms: whoever is told who it is goes there at once; whoever is told to come back loses ``RETRY_AFTER_S``."""
+"""How long a write waits if no leader is known. When a leader's process dies, its successor leads within some 50 ms. A
+client that is told the successor goes there at once, while one that is told to retry loses ``RETRY_AFTER_S``.
+"""
 
 
 class GroupStore:
-    """One group's ``Keys`` and ``Queue`` (``dkv.store.contract``), and the ``Source`` of its turn
-    (``dkv.raft.host``)."""
+    """The store of one Raft group.
+
+    It implements ``Keys`` and ``Queue`` of ``dkv.store.contract`` for its callers, and ``Source`` of ``dkv.raft.host``,
+    through which each turn takes its requests.
+    """
 
     def __init__(
         self,
@@ -277,8 +288,7 @@ class GroupStore:
         commit_duration: Distribution,
         wall_ms: Callable[[], int],
     ) -> None:
-        """``cluster`` is the cluster's id. ``wall_ms``: milliseconds since the epoch, where a new cluster's time
-        begins."""
+        """``cluster`` is the cluster's id. ``wall_ms`` is the wall clock, at which a new cluster's time begins."""
         self.cluster = cluster
         """The label that replies carry. The node adds the origin of a restored cluster to it."""
         self.scans = Scans(
@@ -306,9 +316,9 @@ class GroupStore:
         self._writing_commands = 0
         self._batch_delay = BatchDelay()
         self._is_urgent = False
-        """A write waits that holds keys or locks up, and is not paced."""
+        """Whether a waiting write is exempt from pacing, because other requests may wait for its keys or locks."""
 
-    # ---- what is known
+    # ---- status
 
     @property
     def machine(self) -> KeyValue:
@@ -328,8 +338,8 @@ class GroupStore:
         return self._writing
 
     def view(self) -> View:
-        """As of the last turn, which is what its replies may tell; they share the answer."""
-        # While a turn stands still, a leader may fall silent all the same.
+        """The view as of the last turn. It is cached, so that all replies of that turn share it."""
+        # While a turn is stalled, the leader may still fall silent.
         if self._seen_turn != self._host.turns or self._host.phase is not Phase.IDLE:
             replica, seen = self._replica, self._seen
             self._seen_turn = self._host.turns
@@ -339,11 +349,13 @@ class GroupStore:
         return self._seen
 
     def member(self, name: str) -> LeaderHint | None:
-        """Where the member of this name is asked; None if there is none."""
+        """The address of the member with this name, or None if there is no such member."""
         return next((LeaderHint(name, each.rest) for each in self._directory.named(name)), None)
 
     def not_leader(self) -> DkvError:
-        """Why this node cannot take a write, and who can."""
+        """Make the error for a write at a node that does not lead: ``NotLeader`` with the leader, or else
+        ``NoLeader``.
+        """
         identity = self._replica.leader
         leader = self._directory.hint(identity)
         if leader is None or identity == self._replica.me:
@@ -353,7 +365,9 @@ class GroupStore:
         return NotLeader(text, leader=leader)
 
     def explained(self, error: DkvError) -> DkvError:
-        """A replica's refusal, for one of several who get it: with the leader's name and address."""
+        """Copy a replica's error for one of the requests that share it, adding the leader's name and address to a
+        refusal.
+        """
         if isinstance(error, NotLeader | NoLeader) and error.outcome is Outcome.NOT_APPLIED:
             return self.not_leader()
         return type(error)(error.message, outcome=error.outcome, leader=error.leader, retry_after_s=error.retry_after_s)
@@ -370,12 +384,12 @@ class GroupStore:
         return await self.scans.scan(scan, deadline=deadline)
 
     def follow(self) -> None:
-        """After each turn; only home's store needs it."""
+        """Update scans and lock waiters after each turn. Only home's store needs this."""
         self.scans.follow()
         self._locks.follow()
 
     def time_ms(self) -> int:
-        """By which keys expire, carried on since the last entry."""
+        """The current time on the clock by which keys expire, extrapolated from the last entry."""
         return self._timekeeper.time_ms(self._replica, self._clock.now())
 
     def mark(self, floor: int = 0) -> int:
@@ -383,13 +397,16 @@ class GroupStore:
         return self.mark_above(max(floor, ids.floor), ids.newest_mark)
 
     def mark_above(self, floor: int, newest: int) -> int:
-        """Only home's store gives out marks. The arguments are the greatest of all groups that this node knows of."""
+        """Give out a mark, which only home's store does.
+
+        The arguments are the greatest floor and the newest mark of all groups that this node knows of.
+        """
         if self._replica.machine.feature_level < features.MARKED_CALLS:
             return marks.EARLIEST
         return self._mark_clock.mark(max(self.time_ms(), newest), floor, self._clock.now())
 
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
-        """``begin_write``, awaited."""
+        """Call ``begin_write`` and await its results."""
         results: list[Result] = await self._host.waiters.outcome(
             lambda ticket: self.begin_write(commands, ticket, deadline=deadline)
         )
@@ -404,7 +421,7 @@ class GroupStore:
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> ReadReply:
-        """``begin_read``, awaited."""
+        """Call ``begin_read`` and await its result."""
         reply: ReadReply = await self._host.waiters.outcome(
             lambda ticket: self.begin_read(
                 keys, level, ticket, deadline=deadline, min_index=min_index, freshness_s=freshness_s
@@ -413,12 +430,14 @@ class GroupStore:
         return reply
 
     def check_leader(self) -> None:
-        """Raises ``NotLeader`` if any write would be sent on at this moment."""
+        """Raise ``NotLeader`` if every write would be redirected at this moment."""
         if not self._replica.is_leader and self._knows_leader():
             raise self.not_leader()
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
-        """None also where a write might be refused or put off for want of room, which a get must not be."""
+        """See ``Keys.write_queue``. It is also None when room is short, since gets use this queue too, and must not be
+        refused or delayed for that reason.
+        """
         if (group and group != self._group) or not self._replica.is_leader or self._is_near_quota:
             return None
         is_full = self._writing >= REQUESTS_MAX or self._writing_bytes > WRITE_BYTES_MAX // 2
@@ -438,7 +457,10 @@ class GroupStore:
         return self.begin_write(commands, ticket, deadline=deadline)
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """The ticket gets one result a command; all are in one log entry. Raises what is refused at once."""
+        """Begin a write, waiting briefly for a leader if none is known. An immediate refusal is raised.
+
+        All commands go into one log entry, and the ticket gets a result for each.
+        """
         if self._replica.is_leader or self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
             return self.take_write(commands, ticket, deadline)
         patience_s = min(deadline, self._clock.now() + ELECTION_PATIENCE_S)
@@ -448,7 +470,7 @@ class GroupStore:
         return waiter
 
     def take_write(self, commands: Sequence[Command], ticket: Ticket, deadline: float) -> Waiter:
-        """Into the next turn, if this node leads; raises what is refused."""
+        """Queue a write for the next turn. Raises if this node does not lead, or refuses the write."""
         if not self._replica.is_leader:
             raise self.not_leader()
         size_bytes = validate_request(commands)
@@ -481,7 +503,7 @@ class GroupStore:
         return write
 
     def _held_until(self, now: float) -> float:
-        """For how long writes gather; 0 if they may be proposed now."""
+        """The time until which writes are held back, or 0 if they may be proposed now."""
         pacing = self._host.pacing
         if not self._is_urgent and pacing.holds(now, self._host.turns):
             return pacing.until
@@ -494,13 +516,13 @@ class GroupStore:
     def _within_quota(
         self, commands: Sequence[Command], ticket: Ticket, deadline: float
     ) -> tuple[Sequence[Command], Ticket]:
-        """What goes into the log for a request when memory is short, and who hears of it. Raises what is refused."""
+        """Decide about a write when memory is short: return the commands to propose and their ticket, or raise."""
         if not any(grows(command, self.machine) for command in commands):
             return commands, ticket
         if not self.quota.is_full:
             text = "The writes that wait at this node may fill the store. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
-        if not any(command.id or command.op is Op.LOCK for command in commands):  # A claim has an id of its own.
+        if not any(command.id or command.op is Op.LOCK for command in commands):  # A lock's claim has an id of its own.
             raise self.quota.refusal()
         return [Command(Op.CLOCK)], DoubtedWrite(self, commands, deadline, ticket)
 
@@ -513,7 +535,7 @@ class GroupStore:
             )
 
     def _knows_leader(self) -> bool:
-        """Whether a write can be taken here, or sent on."""
+        """Whether this node leads, or can redirect to the leader."""
         replica = self._replica
         if replica.is_leader:
             return True
@@ -529,7 +551,9 @@ class GroupStore:
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> Waiter | None:
-        """The ticket gets a ``ReadReply``: all keys as of one state. Raises what is refused at once."""
+        """Begin a read. The ticket gets a ``ReadReply`` with all keys from one state. An immediate refusal is
+        raised.
+        """
         if level is Level.STRONG:
             commands = [Command(Op.GET, key) for key in keys]
             return self.begin_write(commands, LogRead(self, keys, ticket), deadline=deadline)
@@ -538,11 +562,11 @@ class GroupStore:
     async def look(
         self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
     ) -> Looked:
-        """As ``read``, for whatever can be learnt from the state at once."""
+        """Like ``read``, but call the function ``look`` on the state instead of reading keys."""
 
         def begin(ticket: Ticket) -> Waiter | None:
             read = StateRead(self, look, level, ticket, deadline, min_index, freshness_s)
-            if level is Level.STRONG:  # an entry that changes nothing: once it is applied the state is new enough
+            if level is Level.STRONG:  # Once this empty entry is applied, the state is new enough.
                 return self.begin_write([Command(Op.CLOCK)], read, deadline=deadline)
             return self._begin(read)
 
@@ -558,7 +582,9 @@ class GroupStore:
         return None
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
-        """The ticket gets an index that is applied here, with everything that was acknowledged before this call."""
+        """Get a read index. The ticket gets an index that is applied here, and covers all that was acknowledged
+        before.
+        """
         if len(self._readers) >= REQUESTS_MAX:
             raise Busy("Too many reads wait at this node already; try again shortly.", retry_after_s=RETRY_AFTER_S)
         reader = Waiter("read", deadline, ticket)
@@ -568,11 +594,13 @@ class GroupStore:
         return reader
 
     def go_on(self, read: Read) -> None:
-        """Its level's promise is kept: answer it, once what its session has seen is applied here. May raise."""
+        """Answer a read whose level is satisfied, as soon as its ``min_index`` is applied here. May raise
+        ``DkvError``.
+        """
         self._replica.attend()
         applied_index = self._replica.applied_index
         needed = read.min_index
-        if read.level is _NONE and self._host.phase is Phase.IDLE:  # A turn that stands still would apply nothing.
+        if read.level is _NONE and self._host.phase is Phase.IDLE:  # A stalled turn would apply nothing.
             needed = max(needed, self._replica.deferred_index)
         if needed > applied_index:
             self._host.begin_wait_applied(self._group, needed, read.deadline, read)
@@ -611,7 +639,7 @@ class GroupStore:
         self._leaderless += [waiter for waiter in waiting if not waiter.done]
 
     def _hand_over_writes(self, replica: Replica[KeyValue]) -> None:
-        # Whoever timed out or hung up while waiting is left out: that is what makes "not applied" true.
+        # Writes that timed out or whose client hung up while they waited are left out. That makes "not applied" true.
         waiting = [write for write in self._writes if not write.done]
         if len(waiting) < len(self._writes):
             self._ended([write for write in self._writes if write.done])
@@ -646,14 +674,14 @@ class GroupStore:
             waiter.fail(self.explained(error))
 
     def entry_ended(self) -> None:
-        """One of those under way was applied, or is lost to us: whoever gathered meanwhile may go."""
+        """Note that an entry was applied or has failed, so that the writes held back meanwhile may be proposed."""
         self._batch_delay.ended()
         if self._writes:
             self._host.wake(self._group)
             self._host.linger()  # The replies have yet to leave.
 
     def committed(self, writes: list[Write], began: float) -> None:
-        """One entry's writes were applied; ``began``: when it was proposed."""
+        """Account for one entry's applied writes. ``began`` is when the entry was proposed."""
         self.committed_count += len(writes)
         now = self._clock.now()
         self._commit_duration.observe(now - began)
@@ -661,7 +689,7 @@ class GroupStore:
         self._ended(writes)
 
     def failed(self, writes: list[Write], error: DkvError) -> None:
-        """Each gets an error of its own: who raises one adds its own traceback."""
+        """Fail the writes. Each gets its own copy of the error, because raising an error adds a traceback to it."""
         for write in writes:
             write.fail(self.explained(error))
         self.failed_count += len(writes)
@@ -674,19 +702,23 @@ class GroupStore:
             self._writing_commands -= len(write.commands)
 
     def next_timer(self, replica: Replica[KeyValue]) -> float:
-        """When a turn is due though nothing arrives: for writes that gathered, or keys that expire. Clock seconds."""
+        """When the next turn is due even if nothing arrives, in monotonic seconds: for held writes, or expiring
+        keys.
+        """
         due = self._timekeeper.due(replica)
         return min(due, self._held_until(self._clock.now())) if self._writes else due
 
 
 def _may_need_more(commands: Sequence[Command], level: int) -> bool:
-    """Whether the request needs the full check of ``features.needed_by``. Groups beside home stay at the level
-    ``SHARDED``, so all their writes come here."""
+    """Whether the request needs the full check of ``features.needed_by``.
+
+    Groups other than home stay at the level ``SHARDED``, so this quick check runs for all their writes.
+    """
     return level < LEVEL_OF_BATCHES or PROPERTIES[commands[0].op].level > level
 
 
 def _room_needed(commands: Sequence[Command]) -> Room:
-    """Deletes bring room back, and who belongs to the cluster has to be written whatever the disk says."""
+    """How much room on the disk the request needs. Deletes free room, and membership must be written in any case."""
     if all(command.key.startswith(SYSTEM_PREFIX) for command in commands):
         return Room.UPKEEP
     return Room.DELETES if all(command.op in FREEING for command in commands) else Room.ALL

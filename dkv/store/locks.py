@@ -1,7 +1,7 @@
-"""Those who wait at the leader for locks: each is woken by the grant that is theirs, and by no other.
+"""The requests that wait at the leader for a lock. Each is woken only by its own grant.
 
-The queue itself is in the state (``dkv.kv.locks``); here are only the requests that want to hear of it. Whoever waited
-at a leader that leads no more asks the next one, and still has the same place.
+The queue itself is replicated state (``dkv.kv.locks``). This module only notifies the waiting requests. A client that
+waited at a deposed leader asks the next one, and keeps its place in the queue.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import Waiter, Waiters
 
 PATIENCE_MAX: Final = 4096
-"""Who waits at once: 1 % of a core looks after their deadlines, and each keeps a connection."""
+"""How many requests may wait at once. Each keeps a connection open, and their deadlines cost 1 % of a core."""
 
 PLACE_S: Final = 5.0
-"""So much longer than a request waits its place is kept: an election, and the way to the next leader."""
+"""A waiter's place is kept this much longer than its request waits: time for an election and to reach the next
+leader.
+"""
 
 
 class _Waiter(Waiter):
-    """Whose patience ends without an error."""
+    """A waiter that completes normally at its deadline, instead of failing."""
 
     __slots__ = ()
 
@@ -32,25 +34,28 @@ class _Waiter(Waiter):
 
 
 class LockWaiters:
-    """One group's. ``machine`` is the state as it is; ``leads``: whether it can be believed to be the newest."""
+    """The requests that wait for locks at one group's store.
+
+    ``machine`` returns the current state, and ``leads`` whether this node is the leader.
+    """
 
     def __init__(self, machine: Callable[[], KeyValue], leads: Callable[[], bool], waiters: Waiters) -> None:
         self._machine, self._leads, self._waiters = machine, leads, waiters
         self._waiting: dict[tuple[str, str], list[Waiter]] = {}
         self._count = 0
         self._seen = 0
-        """The newest grant that was looked at."""
+        """The token of the newest grant that ``follow`` has seen."""
 
     def __len__(self) -> int:
         return self._count
 
     def get(self, name: str) -> Lock | None:
-        """As of now."""
+        """The lock in the local state, or None if it is free."""
         machine = self._machine()
         return machine.locks.get(name, machine.clock_ms)
 
     def check_room(self) -> None:
-        """Raises ``Busy``."""
+        """Raise ``Busy`` if no further request may wait."""
         if self._count >= PATIENCE_MAX:
             raise Busy(
                 f"{self._count} requests wait for locks at this node already. Nothing was done; ask again in a moment.",
@@ -58,12 +63,14 @@ class LockWaiters:
             )
 
     def is_awaited(self, name: str, id: str) -> bool:
-        """Whether somebody waits here for this very grant."""
+        """Whether a request waits here for the lock ``name`` to be granted to ``id``."""
         return (name, id) in self._waiting
 
     async def wait(self, name: str, id: str, until: float) -> None:
-        """Until the lock is given to ``id``, which does not have it; at most until then (clock seconds). Raises
-        ``LeadershipLost``, and what ``send_away`` is given."""
+        """Wait until the lock is granted to ``id``, which does not hold it yet, or until the monotonic time ``until``.
+
+        Raises ``LeadershipLost``, or the error given to ``send_away``.
+        """
         begun: list[Waiter] = []
 
         def begin(ticket: Ticket) -> Waiter:
@@ -83,13 +90,15 @@ class LockWaiters:
                 self._waiting[name, id] = others
 
     def send_away(self, why: Callable[[], DkvError]) -> None:
-        """Each with an error of its own."""
+        """Fail all waiting requests, each with a new error from ``why``."""
         for waiters in list(self._waiting.values()):
             for waiter in waiters:
                 waiter.fail(why())
 
     def follow(self) -> None:
-        """After each turn."""
+        """Wake the requests whose lock was granted, or fail all if this node no longer leads. Called after each
+        turn.
+        """
         locks, seen = self._machine().locks, self._seen
         self._seen = locks.token
         if not self._waiting:

@@ -1,7 +1,8 @@
-"""The limit on the state's memory: whether it is reached, and which commands would need more.
+"""The quota on the state's memory: whether it is reached, and which commands would need more.
 
-Every node holds every key, so the smallest limit of all members counts. Each node works this out for its status, but
-only the leader refuses, and before it appends: in the state machine, different limits would make different states.
+Every node holds every key, so the smallest limit of all members counts. Each node works this out for its status. Only
+the leader refuses writes, and it does so before appending them: if the state machine refused them, different limits
+would lead to different states.
 """
 
 from __future__ import annotations
@@ -17,17 +18,18 @@ from dkv.kv.transactions import commands_in
 from dkv.runtime.memory import format_size
 
 KEY_OVERHEAD_BYTES: Final = 155
-"""What Python takes for a key beside its encoded row. ``python -m tests.benchmarks.memory`` checks it."""
+"""Python's overhead for a key, besides its encoded row. ``python -m tests.benchmarks.memory`` checks it."""
 
 CLAIM_BYTES: Final = 500
-"""For each who holds a lock or waits for one."""
+"""The memory for each holder of a lock, and each waiter."""
 
 RESUME_SHARE: Final = 0.95
-"""A full store takes sets again below this share of the limit, so that it does not flicker at the edge."""
+"""A full store accepts sets again below this share of the limit, so that it does not flap at the edge."""
 
 OVERSHOOT_BYTES: Final = 4 * 1024 * 1024
-"""Writes under way may pass the limit by this much. Without it, a store just below its limit would take one write at a
-time, even of those that only replace values."""
+"""Writes in flight may exceed the limit by this much. Otherwise a store just below its limit would accept only one
+write at a time, even writes that only replace values.
+"""
 
 
 class Limit(NamedTuple):
@@ -41,13 +43,19 @@ NO_LIMIT: Final = Limit(2**63, "")
 
 
 def estimate_bytes(machine: KeyValue) -> int:
-    """The memory of keys, values and locks. The log, the history for watchers and the answered ids are left out: they
-    have bounds of their own, and deleting keys does not shrink them."""
+    """Estimate the memory of keys, values and locks.
+
+    The log, the history and the idempotency ids are left out. They have limits of their own, and deleting keys does not
+    shrink them.
+    """
     return machine.size_bytes + KEY_OVERHEAD_BYTES * machine.count + CLAIM_BYTES * machine.locks.count
 
 
 def grows(command: Command, machine: KeyValue) -> bool:
-    """Whether a full store refuses it. Any set counts, because what it replaces may be gone when it is applied."""
+    """Whether the command may grow the state, so that a full store refuses it.
+
+    Every set counts, because the value that it replaces may be gone by the time it is applied.
+    """
     if command.key.startswith(SYSTEM_PREFIX) or (command.id and machine.has_answered(command)):
         return False
     if command.op is Op.TXN:
@@ -59,7 +67,7 @@ def grows(command: Command, machine: KeyValue) -> bool:
 
 
 class Quota:
-    """How full the store was after the last turn. ``room_bytes`` is what writes under way may still add."""
+    """How full the store was after the last turn. ``room_bytes`` is what writes in flight may still add."""
 
     __slots__ = ("is_full", "limit", "room_bytes", "used_bytes")
 
@@ -69,14 +77,18 @@ class Quota:
         self.follow(0, NO_LIMIT)
 
     def follow(self, used_bytes: int, limit: Limit) -> None:
-        """A limit that was raised above the use ends the refusals at once, however little above it is."""
+        """Update use and limit. If the limit was raised above the use, however slightly, writes are accepted again at
+        once.
+        """
         share = RESUME_SHARE if self.is_full and limit.size_bytes <= self.limit.size_bytes else 1
         self.used_bytes, self.limit = used_bytes, limit
         self.is_full = used_bytes >= limit.size_bytes * share
         self.room_bytes = 0 if self.is_full else limit.size_bytes - used_bytes + OVERSHOOT_BYTES
 
     def refusal(self) -> NoSpace:
-        """It is not retryable: room comes when somebody makes it, and a client should hear so at once."""
+        """Make the error for a full store. It is not retryable: room has to be made, and the client should know at
+        once.
+        """
         limit_bytes, node = self.limit
         return NoSpace(
             f"The store is full: it takes {format_size(self.used_bytes)} of memory, and {node} allows "

@@ -1,8 +1,11 @@
-"""Scans of one group: pages with tokens between them, and the states that are held for those who want one throughout.
+"""Scans of one group: pages linked by tokens, and the states that are kept for snapshot scans.
 
-A plain scan reads each page from the newest state: a page is one state, and the next one is never older than the first.
-A held scan reads all its pages from the state of its first one, which this node keeps for it (``dkv.kv.read_views``)
-until the last page was read, nobody has asked for a while, or it has grown too large.
+A plain scan reads each page from the newest state. Each page shows one state, which is never older than the first
+page's.
+
+A *held* scan (``snapshot`` in the API) reads all pages from the state of its first page. This node keeps that state
+(``dkv.kv.read_views``) until the last page was read, the scan has been idle for a while, or the view has grown too
+large.
 """
 
 from __future__ import annotations
@@ -21,19 +24,19 @@ from dkv.store.contract import HeldElsewhere, Look, Looked, Scan, ScanReply, els
 from dkv.store.cursors import Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 
 HOLDS_MAX = 8
-"""States that a node keeps at once. Each may take ``holds.HELD_BYTES_MAX`` of memory."""
+"""How many states a node keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
 
 IDLE_S_MAX = 60.0
-"""Between two pages of a held scan: enough for a reader that writes to a slow disk."""
+"""The longest pause between two pages of a held scan: enough for a reader that writes to a slow disk."""
 
 LINGERING_S = 5.0
-"""After the last page, which may have to be sent again: as long as a request takes that names no time."""
+"""How long a state is kept after its last page, which may have to be sent again: a request's default timeout."""
 
 AGAIN = "Nothing was changed; begin the scan again."
 
 
 class _Reader:
-    """Who reads a state that is held. ``machine``: whose it is. ``has_all``: the last page was read."""
+    """One held scan: its view, the ``machine`` that the view belongs to, and whether the last page was read."""
 
     __slots__ = ("has_all", "hold", "idle_at", "machine")
 
@@ -43,10 +46,10 @@ class _Reader:
 
 
 class HeldStates:
-    """Those of one node, by their numbers. ``now``: clock seconds."""
+    """The states that this node keeps for held scans, by their numbers. ``now`` is in monotonic seconds."""
 
     def __init__(self, first_number: int) -> None:
-        """``first_number``: none that an earlier life of this node has given."""
+        """``first_number`` must be above all numbers that earlier processes of this node have given out."""
         self._readers: dict[int, _Reader] = {}
         self._released: list[Iterator[None]] = []
         self._next_number = first_number
@@ -55,7 +58,7 @@ class HeldStates:
         return len(self._readers)
 
     def begin(self, machine: KeyValue, now: float) -> int:
-        """Keep the state as it is. Raises ``Busy``."""
+        """Keep the current state, and return its number. Raises ``Busy`` if too many are kept."""
         if len(self._readers) >= HOLDS_MAX and not self._end_one_that_has_all():
             raise Busy(
                 f"{HOLDS_MAX} scans of one state are under way at this node already. {AGAIN[:-1]} in a moment, at "
@@ -67,19 +70,19 @@ class HeldStates:
         return number
 
     def read(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
-        """The next page; soon after the last one the state is let go. Raises ``Compacted``."""
+        """Read the next page. Soon after the last page the state is released. Raises ``Compacted``."""
         page = self.read_part(number, query, machine, now)
         if page.last is None:
             self.finish(number, now)
         return page
 
     def finish(self, number: int, now: float) -> None:
-        """Its last page was read."""
+        """Note that the scan is over, so that its state is released soon."""
         if (reader := self._readers.get(number)) is not None:
             reader.has_all, reader.idle_at = True, now + LINGERING_S
 
     def read_part(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
-        """One group's share of a page, whose end says nothing of the scan's. Raises ``Compacted``."""
+        """Read one group's share of a page. The end of that share does not end the scan. Raises ``Compacted``."""
         reader = self._readers.get(number)
         if reader is None or reader.hold.is_lost or reader.machine is not machine:
             raise Compacted(
@@ -90,7 +93,7 @@ class HeldStates:
         return machine.page(query, reader.hold)
 
     def tidy(self, now: float) -> None:
-        """After each turn: let go of what is lost or nobody reads, a little at a time."""
+        """Release lost and idle states, a little at a time. Called after each turn."""
         if self._readers:
             for number in [number for number, reader in self._readers.items() if _is_over(reader, now)]:
                 self._end(number)
@@ -129,12 +132,12 @@ class Group(Protocol):
 
 
 class Scans:
-    """One group's ``Keys.scan``."""
+    """Implements ``Keys.scan`` for one group."""
 
     def __init__(
         self, store: Group, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
     ) -> None:
-        """``node``: this one's name. ``first_number``: see ``HeldStates``."""
+        """``node`` is this node's name. For ``first_number`` see ``HeldStates``."""
         self._store = store
         self._clock = clock
         self._cluster = cluster
@@ -143,11 +146,11 @@ class Scans:
         self._held = HeldStates(first_number)
 
     def follow(self) -> None:
-        """After each turn."""
+        """Release unused states. Called after each turn."""
         self._held.tidy(self._clock.now())
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
-        """As the store's."""
+        """See ``Keys.scan``."""
         token = None if scan.token is None else decode_cursor(scan.token, self._cluster)
         query = query_of(scan, token)
         if token is not None and token.held is not None:
@@ -173,7 +176,9 @@ class Scans:
         return self._reply(looked.value, query, positions, held, looked.index, looked.level)
 
     def _go_on(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
-        """A later page of a state that is here, or nowhere."""
+        """Read a later page of a held scan. Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps its
+        state.
+        """
         if held.node != self._node:
             text = f"The state that this scan reads is kept by the node {held.node}, and this is {self._node}. {AGAIN}"
             holder = self._store.member(held.node)
@@ -190,12 +195,13 @@ class Scans:
         more = None
         if page.last is not None:
             more = encode_cursor(Cursor(cluster, positions, page.last, len(query.prefix), held))
-        # What is held stands still, its clock as well.
+        # The clock of a held state stands still too.
         time_ms = self._store.time_ms() if held is None else page.clock_ms
         return ScanReply(page, more, encode_cursor(Cursor(cluster, positions)), time_ms, index, level, query.prefix)
 
 
 def query_of(scan: Scan, token: Cursor | None) -> Query:
+    """Combine a request with its token into a query. Raises ``BadRequest`` if they contradict each other."""
     if token is None:
         return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only)
     if token.after is None:

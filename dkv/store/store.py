@@ -1,7 +1,7 @@
-"""The one object by which the HTTP routes reach the node's keys, from the process's start to its end.
+"""The one object through which the HTTP routes reach the node's keys, for the whole life of the process.
 
-The server listens before there are any keys: while the node recovers, or waits to be let into a cluster. So the node
-changes what is behind the object: a ``NotReadyStore``, then home's ``GroupStore``, and a ``ShardedStore`` once the
+The server listens before there are any keys, while the node recovers or waits to join a cluster. So the node replaces
+what the object points to: first a ``NotReadyStore``, then home's ``GroupStore``, and a ``ShardedStore`` once the
 cluster is sharded.
 """
 
@@ -21,30 +21,30 @@ _NO_ROWS: Final[Mapping[str, Row]] = {}
 
 
 class Store:
-    """The routes read ``keys`` anew for each request."""
+    """Holds the node's current ``Keys``. The routes read the attribute ``keys`` anew for each request."""
 
     def __init__(self, keys: Keys) -> None:
         self.keys = keys
 
     def open(self, keys: Keys) -> None:
-        """Serve these from now on, unless the store was closed, which is for good."""
+        """Serve ``keys`` from now on, unless the store was closed, which is final."""
         if not isinstance(self.keys, NotReadyStore) or not self.keys.why:
             self.keys = keys
 
     def close(self, why: str) -> None:
-        """Take no more requests; those that were taken are still answered. ``why`` is a sentence."""
+        """Refuse new requests with the sentence ``why``. Requests already accepted are still answered."""
         self.keys = NotReadyStore(self.keys.view().node, why, self.keys)
 
     def check_open(self) -> None:
-        """Raises ``NotReady``."""
+        """Raise ``NotReady`` if the node is starting or was closed."""
         if isinstance(self.keys, NotReadyStore):
             self.keys.check_leader()
 
 
 class NotReadyStore:
-    """The ``Keys`` of a node that is starting, or was closed: every request is refused, and so is not applied.
+    """The ``Keys`` of a node that is starting or was closed. It refuses every request as not applied.
 
-    A closed node still has the keys from ``before``, for its tokens and for the replies that are under way.
+    A closed node keeps its former keys in ``before``, for checking tokens and for the replies still in flight.
     """
 
     def __init__(self, node: str, why: str = "", before: Keys | None = None) -> None:

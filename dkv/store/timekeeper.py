@@ -1,5 +1,7 @@
-"""A ``Timekeeper`` gives one group's entries their time, and proposes an entry with the time alone when a key is due to
-expire and nobody writes. ``GroupStore`` calls it in each turn."""
+"""Gives one group's entries their time, and proposes a ``CLOCK`` entry when a key is due to expire and no write comes.
+
+``GroupStore`` calls it in each turn.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +18,25 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 CLOCK_PAUSE_S: Final = 0.005
-"""Between two entries that only remove rows, of which a million takes a thousand or two: each keeps the node busy for
-some milliseconds, and whoever asks it for something else is to have a turn in between."""
+"""The pause between two entries that only remove rows. A million rows need one or two thousand entries, each of which
+keeps the node busy for some milliseconds. Other requests get a turn in between.
+"""
 
 CLOCK_RETRY_S: Final = 0.1
-"""After a refused attempt to let keys expire: it must not be repeated in each turn."""
+"""The pause after a refused ``CLOCK`` entry, which must not be retried in every turn."""
 
 CLOCK_PERIOD_MS: Final = 60_000
-"""While keys wait for their end the log hears of the time at least so often: what it has not heard of is lost when all
-nodes are started again, and a key that nobody writes beside would live that much longer each time."""
+"""While any key has a time to live, the time is written to the log at least this often. Time that is not in the log is
+lost when all nodes restart, and in a quiet store a key would live that much longer with each restart.
+"""
 
 
 class Timekeeper:
-    """It is the ticket of its own entry, and proposes the next one only when that has ended. ``wall_ms``: where a new
-    cluster's time begins."""
+    """One group's source of log time.
+
+    It is the ticket of its own ``CLOCK`` entry, and has only one in flight. ``wall_ms`` is the wall clock, at which a
+    new cluster's time begins.
+    """
 
     def __init__(self, clock: Clock, wall_ms: Callable[[], int]) -> None:
         self._clock, self._wall_ms = clock, wall_ms
@@ -38,16 +45,16 @@ class Timekeeper:
         self._paused_until = -NEVER
 
     def follow(self, replica: Replica[KeyValue]) -> None:
-        """Before anything is proposed in a turn."""
+        """Synchronize with the state's clock. Called in each turn before anything is proposed."""
         machine = replica.machine
         self._log_clock.follow(machine.applied_index, machine.clock_ms, self._clock.now(), leads=replica.is_leader)
 
     def time_ms(self, replica: Replica[KeyValue], now: float) -> int:
-        """For an entry that is proposed now."""
+        """The time for an entry that is proposed now."""
         return self._log_clock.time_ms(replica.machine.clock_ms or self._wall_ms(), now)
 
     def due(self, replica: Replica[KeyValue]) -> float:
-        """When a turn must move the clock on. Clock seconds."""
+        """When the next ``CLOCK`` entry is due, in monotonic seconds."""
         machine = replica.machine
         expiry_ms = machine.next_expiry_ms()
         if expiry_ms is None or self._has_asked or not replica.is_leader:
@@ -57,7 +64,7 @@ class Timekeeper:
         return max(self._paused_until, now + (due_ms - self.time_ms(replica, now)) / 1000)
 
     def let_expire(self, replica: Replica[KeyValue]) -> None:
-        """If that is due."""
+        """Propose a ``CLOCK`` entry if one is due."""
         if self.due(replica) <= self._clock.now():
             self._has_asked = True
             replica.propose(encode_batch(Batch(self.time_ms(replica, self._clock.now()), [Command(Op.CLOCK)])), self)
