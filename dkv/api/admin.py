@@ -1,6 +1,6 @@
-"""The operations API: is it alive, does it serve, who leads, who belongs.
+"""The routes for operators: health, status, metrics, leadership and membership.
 
-Queries are not checked here: probes and scrapers add parameters of their own.
+Query parameters are not checked here, because probes and scrapers add their own.
 """
 
 from __future__ import annotations
@@ -54,20 +54,20 @@ _KEY_IN_QUERY: Final = re.compile(r"(?:^|&)key=")
 
 
 class TransferRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """``POST /leader``: ``target`` is a node's name; none: whoever is furthest."""
+    """The body of ``POST /leader``. ``target`` is a node's name. Without it, the most up-to-date node is chosen."""
 
     target: str | None = None
 
 
 _NOT_VERBOSE: Final = re.compile(r"(^|&)verbose=(0|false)(&|$)")
-"""A probe's query is never refused, so it is not parsed."""
+"""A probe's query must never be refused, so it is matched and not parsed."""
 
 _transfer: Final = msgspec.json.Decoder(TransferRequest)
 _join: Final = msgspec.json.Decoder(JoinRequest)
 
 
 class AdminRoutes:
-    """The handlers, over one ``Operations``."""
+    """The handlers of these routes, which call the node's ``Operations``."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class AdminRoutes:
         self._metrics = metrics
 
     def resources(self) -> list[Resource]:
-        """All but ``GET /``, whose path has a POST as well."""
+        """All routes except ``GET /``, whose path also has a POST."""
         return [
             Resource("/livez", {"GET": self.livez}, always=True, need=Need.PROBE),
             Resource("/readyz", {"GET": self.readyz}, always=True, need=Need.PROBE),
@@ -99,7 +99,7 @@ class AdminRoutes:
         ]
 
     async def greeting(self, exchange: Exchange) -> Response:
-        """``GET /``: what there is, and a command that works as it is typed, by the address that the client used."""
+        """``GET /``: lists the endpoints, and gives a ready-to-run command with the address that the client used."""
         if _KEY_IN_QUERY.search(exchange.query):
             raise BadRequest("A key goes into the path: GET /v1/kv/KEY reads it. GET / alone lists what there is.")
         command = '{"cmd": "set", "key": "a", "val": "b"}'
@@ -108,11 +108,13 @@ class AdminRoutes:
         return self._envelope.json(exchange, document)
 
     async def livez(self, exchange: Exchange) -> Response:
-        """200 as long as the loop turns. Never looks at quorum: killing healthy members cures no lost quorum."""
+        """``GET /livez``: 200 as long as the event loop runs. It ignores quorum, which killing healthy members cannot
+        restore.
+        """
         return self._envelope.json(exchange, {"status": "ok"})
 
     async def readyz(self, exchange: Exchange) -> Response:
-        """200 if every check says ok, else 503 with all of them."""
+        """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks."""
         checks = await self._operations.readiness(exchange.deadline(self._limits.request_timeout_s))
         if self._admission.draining:
             checks = {**checks, "running": "this node is shutting down"}
@@ -138,14 +140,14 @@ class AdminRoutes:
         return self._envelope.json(exchange, self._operations.hashkv())
 
     async def leader(self, exchange: Exchange) -> Response:
-        """200 with its name and address, or 503: the status tells the truth."""
+        """``GET /leader``: 200 with the leader's name and address, or 503 if none is known."""
         leader = self._operations.leader()
         if leader is None:
             raise NoLeader("This node knows of no leader: an election is running, or there is no quorum.")
         return self._envelope.json(exchange, _shown(leader))
 
     async def transfer(self, exchange: Exchange) -> Response:
-        """``POST /leader``: answers with the new leader."""
+        """``POST /leader``: transfers the leadership, and answers with the new leader."""
         body = await exchange.body()
         request = decoded(_transfer, body, '{"target": "n2"}') if body else TransferRequest()
         deadline = exchange.deadline(self._limits.admin_timeout_s)
@@ -153,7 +155,7 @@ class AdminRoutes:
         return self._envelope.json(exchange, _shown(await self._operations.transfer(request.target, deadline)))
 
     async def join(self, exchange: Exchange) -> Response:
-        """``POST /join``: from a node, not from a person."""
+        """``POST /join``: sent by a new node, not by a person."""
         example = '{"identity", "name", "rest", "raft", "version"}'
         request = decoded(_join, await exchange.body(), example)
         deadline = exchange.deadline(self._limits.admin_timeout_s)
@@ -161,12 +163,12 @@ class AdminRoutes:
         return self._envelope.json(exchange, await self._operations.join(request, deadline))
 
     async def leave(self, exchange: Exchange) -> Response:
-        """``POST /leave``: answers once the cluster has let this node go."""
+        """``POST /leave``: answers once the cluster has removed this node."""
         deadline = exchange.deadline(self._limits.admin_timeout_s)
         exchange.mutates = True
         try:
             await self._operations.leave(deadline)
-        except NotLeader:  # Redirected or forwarded, this request would make the leader leave.
+        except NotLeader:  # If it were redirected or forwarded, this request would make the leader leave.
             raise NoLeader("The leader has just changed. Nothing was done; ask this node again.") from None
         return self._envelope.json(exchange, {"left": True})
 

@@ -1,4 +1,4 @@
-"""``GET /v1/backup``: the whole state of the cluster, as one file that is sent as fast as its reader takes it."""
+"""``GET /v1/backup``: streams the whole state of the cluster as one file, as fast as the client reads it."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ from dkv.backup.take import Backup
 from dkv.errors import Busy, DkvError
 
 BACKUPS_MAX: Final = 4
-"""Under way at one node. Each may keep a checkpoint on the disk that the node would have deleted."""
+"""How many backups one node sends at once. Each may keep a checkpoint on the disk that would otherwise be deleted."""
 
 HAND_OVER_S: Final = 5.0
-"""The connection is handed over in the same pass of the loop, or never, because the client has left."""
+"""The timeout for getting the connection. It comes in the same pass of the event loop, or never if the client has
+left.
+"""
 
 _NO_LENGTH: Final = "Content-Length: 0\r\n"
 
@@ -27,23 +29,25 @@ log = logging.getLogger(__name__)
 
 
 class Download(asyncio.Protocol):
-    """The connection of one backup. The next chunk is read only when the kernel has taken the last."""
+    """The connection that carries one backup. The next chunk is read only when the kernel has taken the last."""
 
     def __init__(self, patience_s: float) -> None:
-        """A reader who takes nothing for ``patience_s`` is cut off."""
+        """A client that reads nothing for ``patience_s`` is disconnected."""
         self._patience_s = patience_s
         self._transport: asyncio.Transport | None = None
         self._writable = asyncio.Event()
 
     def begin(self, transport: asyncio.Transport) -> None:
-        """The head of the reply was sent."""
+        """Take the connection over, after the head of the reply was sent."""
         self._transport = transport
         self._writable.set()
         transport.set_protocol(self)
         transport.set_write_buffer_limits(high=0)
 
     def eof_received(self) -> bool:
-        """A reader that has closed its side still reads. One that has gone makes the next write fail."""
+        """Keep the connection: a client that has closed its side may still read. If it is gone, the next write
+        fails.
+        """
         return True
 
     def pause_writing(self) -> None:
@@ -56,7 +60,9 @@ class Download(asyncio.Protocol):
         self._writable.set()
 
     async def send(self, backup: Backup) -> None:
-        """Raises ``DkvError``, or ``OSError``, of which ``TimeoutError`` is one. The connection ends either way."""
+        """Send the backup, and close the connection in any case. Raises ``DkvError``, ``TimeoutError`` or another
+        ``OSError``.
+        """
         await asyncio.wait_for(self._writable.wait(), HAND_OVER_S)
         transport = self._transport
         assert transport is not None, "writable without a connection"
@@ -74,7 +80,7 @@ class Download(asyncio.Protocol):
 
 
 class BackupRoutes:
-    """The handler, and the backups that are under way."""
+    """The handler of ``GET /v1/backup``, which limits the number of backups in progress."""
 
     def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
         self._operations, self._envelope, self._limits = operations, envelope, limits
@@ -86,7 +92,7 @@ class BackupRoutes:
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(frozenset())
-        if exchange.method == "HEAD":  # The length is not worth a backup, and may be left out (RFC 9110 §9.3.2).
+        if exchange.method == "HEAD":  # HEAD takes no backup, and may omit the length (RFC 9110 §9.3.2).
             reply = self._envelope.reply(exchange, b"", content_type=BYTES)
             return Response(reply.status, reply.head.replace(_NO_LENGTH, ""), b"")
         if self._preparing + len(self._sending) >= BACKUPS_MAX:

@@ -1,4 +1,6 @@
-"""The JSON of commands and their replies: what msgspec checks, and what ``/openapi.json`` shows."""
+"""The JSON bodies of commands and their replies. msgspec validates them, and ``/openapi.json`` shows their
+docstrings.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +13,10 @@ from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 
 class CommandBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One command of ``POST /``. ``None`` and absent are the same. ``ttl``: seconds. ``encoding``: of ``val``, in both
-    directions. ``meta``: a get is to tell ``created`` and ``ttl``.
+    """One command of ``POST /``. A field that is null counts as absent. ``ttl`` is in seconds. ``encoding`` applies to
+    ``val`` in both request and reply. With ``meta``, a get also returns ``created`` and ``ttl``.
 
-    ``val`` is ignored by get and delete, ``level`` by set and delete: some clients always send all fields.
+    ``val`` is ignored by get and delete, and ``level`` by set and delete, because some clients always send all fields.
     """
 
     cmd: str
@@ -29,7 +31,7 @@ class CommandBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class PutBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """``PUT /v1/kv/{key}`` as an object; a bare JSON string is the value alone."""
+    """The body of ``PUT /v1/kv/{key}`` as an object. The body may also be a bare JSON string, which is the value."""
 
     val: str
     cas: int | None = None
@@ -39,13 +41,13 @@ class PutBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class DeleteBody(msgspec.Struct, gc=False):
-    """``DELETE /v1/kv/{key}`` needs no body, and whatever else is in one means nothing."""
+    """The optional body of ``DELETE /v1/kv/{key}``. Other fields are ignored."""
 
     cas: int | None = None
 
 
 class Reply(msgspec.Struct, gc=False):
-    """One command that succeeded."""
+    """The reply to one command that succeeded."""
 
     val: str | None
     revision: int
@@ -53,9 +55,10 @@ class Reply(msgspec.Struct, gc=False):
 
 
 class DetailedReply(Reply, gc=False, omit_defaults=True):
-    """With what a ``Form`` asked for: ``encoding`` and ``type`` ("text" or "bytes"); ``created`` (revision) and ``ttl``
-    (seconds that are left, null for ever). ``lost``: a transaction read the value, but its first reply did not arrive,
-    and the key has changed since."""
+    """A reply with the optional fields. ``encoding`` and ``type`` ("text" or "bytes") describe ``val``. ``created`` is
+    the revision at which the key was created, and ``ttl`` the seconds that it has left, or null. ``lost`` says that a
+    transaction read the value, but its first reply did not arrive and the key has changed since.
+    """
 
     encoding: str | msgspec.UnsetType = msgspec.UNSET
     type: str | msgspec.UnsetType = msgspec.UNSET
@@ -65,7 +68,7 @@ class DetailedReply(Reply, gc=False, omit_defaults=True):
 
 
 class FailedReply(msgspec.Struct, gc=False):
-    """One command of a batch that did not."""
+    """The reply to one command of a batch that failed."""
 
     error: str
     code: str
@@ -74,7 +77,7 @@ class FailedReply(msgspec.Struct, gc=False):
 
 
 class PlainSet(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A set with nothing optional, and within the limits whatever its characters take in UTF-8."""
+    """A set without optional fields, short enough to be within the limits even at four bytes a character."""
 
     cmd: Literal["set"]
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX // 4)]

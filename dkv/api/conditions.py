@@ -1,10 +1,12 @@
-"""HTTP's own conditions (RFC 9110 §13) on keys: a key's revision is its entity tag. Pure.
+"""HTTP conditional requests (RFC 9110 §13) on keys, with a key's revision as its entity tag. Pure.
 
-A write becomes the compare-and-set that means the same, and so is decided where the log is applied; what no single
-revision can express (a list of tags, ``If-Match: *`` for a PUT) is refused. Invariant: no condition on a write is
-ignored. Reads compare with the revision that they found. Keys have no dates, so a read ignores ``If-Modified-Since``
-and ``If-Unmodified-Since`` (§13.1.3, §13.1.4); whole values are all that is served, so ``Range`` and ``If-Range`` are
-too (§14.2).
+A conditional write becomes the equivalent compare-and-set, and so is decided when the log is applied. A condition that
+no single revision can express (a list of tags, ``If-Match: *`` for a PUT) is refused. Invariant: no condition on a
+write is ignored.
+
+A read compares the tags with the revision that it found. Keys have no dates, so a read ignores ``If-Modified-Since``
+and ``If-Unmodified-Since`` (§13.1.3, §13.1.4). Only whole values are served, so it also ignores ``Range`` and
+``If-Range`` (§14.2).
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from dkv.kv.commands import REVISION_MAX
 ANY: Final = "*"
 
 NEVER: Final = REVISION_MAX
-"""Stands for tags that no key can have: the log would have to be as long as its numbers allow."""
+"""The ``cas`` for tags that cannot match. No log ever gets as long as this revision."""
 
 _TAG: Final = r'(?:W/)?"[\x21\x23-\x7e]*"'
 _TAGS: Final = re.compile(rf"{_TAG}(?:[ \t]*,[ \t]*{_TAG})*", re.ASCII)
@@ -30,28 +32,34 @@ _REVISION: Final = re.compile(r'"([1-9]\d{0,15})"', re.ASCII)
 
 
 class ReadCondition(msgspec.Struct, frozen=True, gc=False):
-    """Both headers of a GET; an empty set: the header is not there."""
+    """The tags in the two conditional headers of a GET. An empty set means that the header is absent."""
 
     if_match: frozenset[str]
     if_none_match: frozenset[str]
 
     def fails(self, revision: int) -> bool:
-        """412: the key is not what the reader has already seen a part of."""
+        """Whether to answer 412, because ``If-Match`` does not match this revision."""
         return bool(self.if_match) and self.if_match.isdisjoint((ANY, f'"{revision}"'))
 
     def is_known(self, revision: int) -> bool:
-        """304: the reader has this value. Weak tags count here, since a proxy that compresses makes them of ours."""
+        """Whether to answer 304, because the client has this value.
+
+        Weak tags count here, since a compressing proxy turns our tags into weak ones.
+        """
         return not self.if_none_match.isdisjoint((ANY, f'"{revision}"', f'W/"{revision}"'))
 
 
 def of_read(if_match: str | None, if_none_match: str | None) -> ReadCondition:
-    """Raises ``BadRequest`` for what is no tag."""
+    """Parse the conditional headers of a read. Raises ``BadRequest`` for a malformed tag."""
     return ReadCondition(_tags("If-Match", if_match), _tags("If-None-Match", if_none_match))
 
 
 def of_write(if_match: str | None, if_none_match: str | None, *, deletes: bool) -> int | None:
-    """The ``cas`` that means the same. None for ``If-Match: *`` of a DELETE: whether something was there, its result
-    tells. Raises ``BadRequest`` for what one revision cannot express."""
+    """Translate the conditional headers of a write into a ``cas``. Raises ``BadRequest`` if one revision cannot express
+    them.
+
+    Returns None for ``If-Match: *`` on a DELETE, whose result says whether the key existed.
+    """
     if if_match is None:
         if _tags("If-None-Match", if_none_match) == {ANY}:
             return 0
@@ -85,6 +93,6 @@ def _tags(name: str, text: str | None) -> frozenset[str]:
 
 
 def _revisions(tags: Iterable[str]) -> set[int]:
-    """Weak tags are none (§13.1.1: If-Match compares strongly), nor is anything that no GET has told."""
+    """The revisions that the tags name. Weak tags (§13.1.1: If-Match compares strongly) and foreign tags name none."""
     found = (_REVISION.fullmatch(tag) for tag in tags)
     return {min(int(match[1]), NEVER) for match in found if match}

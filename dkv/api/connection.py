@@ -1,6 +1,6 @@
-"""One client connection that aiohttp serves, with our words for those who do not speak HTTP; and how many there may be.
+"""A client connection on the full path, which aiohttp serves, and the limit on the number of connections.
 
-It began in the lane (``dkv.api.lane``), which took its place.
+Every connection begins in the lane (``dkv.api.lane``), which counts it in ``Places``.
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ from typing import Any, Final, cast
 from aiohttp import web
 
 DESCRIPTORS_RESERVED: Final = 256
-"""For the log, checkpoints and links to peers: clients must not be able to take the last file descriptor. Strangers at
-the other doors may hold up to 192. Where there are few, half of them."""
+"""File descriptors that clients cannot take, kept for the log, checkpoints and links to peers. Unauthenticated
+connections to the other ports may hold up to 192 of them. If the process has few descriptors, half are reserved.
+"""
 
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
 
 
 def descriptors_for_clients() -> int:
-    """How many of this process's file descriptors they may take; 0: there is no limit."""
+    """How many of this process's file descriptors clients may take, or 0 if there is no limit."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if descriptors == resource.RLIM_INFINITY:
         return 0
@@ -28,18 +29,18 @@ def descriptors_for_clients() -> int:
 
 
 class Places:
-    """Open connections, against their limit; and those of watchers, which have one of their own."""
+    """Counts open connections against their limit, and watchers' connections against a separate one."""
 
     def __init__(self, connections_max: int, watchers_max: int = 0) -> None:
         self._descriptors = descriptors_for_clients() or connections_max + watchers_max
         self.limit = min(connections_max, self._descriptors)
         self.watchers_limit = min(watchers_max, self._descriptors * 3 // 4)
-        """Where there are few descriptors, a quarter of them is left to those who ask for something."""
+        """If descriptors are scarce, a quarter of them is left for ordinary requests."""
         self.taken = 0
         self.watching = 0
 
     def take(self) -> bool:
-        """Whether there was one; each call is followed by one ``free``, also where there was none."""
+        """Count a new connection, and return whether it is within the limit. ``free`` must be called in either case."""
         self.taken += 1
         return self.taken <= self.limit and self.taken + self.watching <= self._descriptors
 
@@ -49,14 +50,17 @@ class Places:
 
 
 def pass_eof_on(transport: asyncio.Transport) -> None:
-    """Tell the connection's new protocol that the client has closed its side. The transport says so only once."""
+    """Tell the connection's new protocol that the client has closed its side. The transport reports that only once."""
     if not transport.is_closing() and not cast(asyncio.Protocol, transport.get_protocol()).eof_received():
         transport.close()
 
 
 class Connection(web.RequestHandler):
-    """Answers garbage in our envelope instead of in plain text, and does not log a traceback for it. A client
-    that closes its side (``has_ended``) still gets its replies, where aiohttp would close at once."""
+    """aiohttp's protocol for one connection, with two changes.
+
+    A malformed request is answered with dkv's JSON error, and logs no traceback. A client that closes its side
+    (``has_ended``) still gets its replies, where aiohttp would close at once.
+    """
 
     __slots__ = ("_answered", "_on_malformed", "_places", "has_ended")
 
@@ -68,9 +72,9 @@ class Connection(web.RequestHandler):
         self.has_ended = False
 
     def eof_received(self) -> bool:  # type: ignore[override]
-        """Whether the connection stays open for replies. A body that is not whole by now never will be."""
+        """Return whether to keep the connection open for outstanding replies. An incomplete body now fails."""
         self.has_ended = True
-        if not (self._reading_paused or self._buffer_paused):  # Else the parser may still hold the rest.
+        if not (self._reading_paused or self._buffer_paused):  # Otherwise the parser may still hold the rest.
             request = self._current_request
             body = self._messages[-1][1] if self._messages else None if request is None else request.content
             if body is not None and not body.is_eof():
@@ -88,14 +92,14 @@ class Connection(web.RequestHandler):
         return sent
 
     def give_away(self) -> asyncio.Transport:
-        """The connection has another purpose from here on: aiohttp takes it for ended."""
+        """Take the transport away from aiohttp, which treats the connection as closed from here on."""
         transport, self.transport = self.transport, None
         assert transport is not None, "a connection that was lost is given to nobody"
         self.connection_lost(None)
         return transport
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """The place that the lane took is free again."""
+        """Free the connection's place, which the lane took."""
         self._places.free()
         super().connection_lost(exc)
 
@@ -106,12 +110,12 @@ class Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Called by aiohttp for bytes that are no HTTP request (400); anything else would be a bug of ours."""
+        """Called by aiohttp for bytes that are no HTTP request (400). Any other status would be a bug of ours."""
         if status != web.HTTPBadRequest.status_code:
             return super().handle_error(request, status, exc, message)
         return self._on_malformed(request, exc, message or str(exc) or "unreadable")
 
     def log_exception(self, *args: Any, **fields: Any) -> None:
-        """Bodies that turn out mis-framed after we have answered are the client's fault, and no news."""
+        """Do not log a malformed body that is noticed after the reply. That is the client's fault."""
         if not isinstance(fields.get("exc_info"), web.RequestPayloadError):
             super().log_exception(*args, **fields)

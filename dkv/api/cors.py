@@ -1,11 +1,12 @@
-"""Which web pages may use this node from a browser. The server asks before and after each request. Pure.
+"""Decides which web pages may use this node from a browser. The server calls it before and after each request. Pure.
 
-A browser hides an answer from a page of another origin unless the node says otherwise (CORS, of the Fetch standard),
-but it still sends that page's forms and simple requests. So the node itself refuses changes from such a page. A page
-whose own name was made to resolve to the node (DNS rebinding) passes for the same origin, and only ``Host`` tells.
+A browser hides a reply from a page of another origin unless the node allows it (CORS, in the Fetch standard). But the
+browser still sends that page's forms and simple requests, so the node itself refuses changes from such a page. A page
+whose own name was made to resolve to the node (DNS rebinding) counts as the same origin, and only ``Host`` gives it
+away.
 
-Invariant: a page is let in only if somebody named its origin, or said ``*``; without that no header of CORS is ever
-sent. What a browser may send and read is the same for all of them: nothing here rests on cookies, so none are allowed.
+Invariant: a page is admitted only if the operator has listed its origin or ``*``. Otherwise no CORS header is ever
+sent. All admitted pages may send and read the same headers. dkv uses no cookies, so none are allowed.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from dkv.protocol.addresses import host_in, is_name
 
 ANY: Final = "*"
 KEPT_S: Final = 600
-"""For a browser to remember what it was allowed: as long as the most patient of them let it be kept."""
+"""How long a browser may cache the answer to a preflight. Some browsers allow no more."""
 
 _METHOD: Final = "Access-Control-Request-Method"
 _SENT: Final = ", ".join(
@@ -59,19 +60,21 @@ _READ: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
     "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )
-"""What a script may look at, beside what it always may."""
+"""The reply headers that a script may read, besides those that it always may."""
 
 _SAFE: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _OWN: Final = frozenset({"same-origin", "none"})
-"""Of ``Sec-Fetch-Site``: the node's own page, or the user's own deed, such as a typed address."""
+"""The values of ``Sec-Fetch-Site`` for the node's own page, and for the user's own action, such as a typed address."""
 
 
 class Cors:
-    """The pages that one node lets in."""
+    """One node's rules for origins and host names."""
 
     def __init__(self, origins: Collection[str], hosts: Collection[str] = ()) -> None:
-        """``origins``: as of ``dkv.protocol.addresses.parse_origin``. ``hosts``: the names under which the node may be
-        asked, as of ``dkv.protocol.addresses.host_in``; none: any name."""
+        """``origins`` are parsed by ``addresses.parse_origin``, and ``hosts`` by ``addresses.host_in``.
+
+        ``hosts`` are the names by which the node may be addressed. If there are none, any name is accepted.
+        """
         self._hosts = frozenset(hosts)
         self._good_host = ""
         """The last ``Host`` that passed. Nearly all requests have the same."""
@@ -79,14 +82,14 @@ class Cors:
         self._any = ANY in self._origins
 
     def admits(self, exchange: Exchange) -> bool:
-        """Whether it comes from such a page."""
+        """Whether the request comes from a page whose origin is admitted."""
         if not self._origins:
             return False
         origin = exchange.headers.get(ORIGIN)
         return origin is not None and (self._any or origin in self._origins)
 
     def check(self, exchange: Exchange) -> None:
-        """Raises ``Forbidden`` for a foreign name in ``Host``, and for a change by a page that is not let in."""
+        """Raise ``Forbidden`` for an unknown name in ``Host``, and for a change by a page that is not admitted."""
         headers = exchange.headers
         if self._hosts and (host := headers.get(HOST, "")) != self._good_host:
             self._check_host(host)
@@ -94,7 +97,9 @@ class Cors:
             self._check_origin(exchange)
 
     def _check_host(self, header: str) -> None:
-        """An IP address passes, since nobody can make it lead elsewhere; so does no host, which no browser sends."""
+        """Refuse an unknown name. An IP address passes, since it cannot be rebound. So does an empty host, which no
+        browser sends.
+        """
         host = host_in(header)
         if host and host not in self._hosts and is_name(host):
             raise Forbidden(
@@ -104,7 +109,9 @@ class Cors:
         self._good_host = header
 
     def _check_origin(self, exchange: Exchange) -> None:
-        """Browsers send ``Sec-Fetch-Site`` only to loopback and over TLS, and ``Origin`` with every change."""
+        """Refuse a foreign page. Browsers send ``Origin`` with every change, but ``Sec-Fetch-Site`` only to loopback
+        and over TLS.
+        """
         site, origin = exchange.headers.get(FETCH_SITE), exchange.headers.get(ORIGIN, "")
         is_own = _is_of_host(origin, exchange.headers.get(HOST, "")) if site is None else site in _OWN
         if not is_own and not self.admits(exchange):
@@ -114,15 +121,15 @@ class Cors:
             )
 
     def mark(self, exchange: Exchange, response: Response) -> None:
-        """Let the page read the reply, whatever it is."""
+        """Add the headers that let an admitted page read the reply, even an error."""
         if self._origins and self.admits(exchange):
             allowed = ANY if self._any else f"{exchange.headers[ORIGIN]}\r\nVary: Origin"
             response.head += f"Access-Control-Allow-Origin: {allowed}\r\nAccess-Control-Expose-Headers: {_READ}\r\n"
 
     def permission(self, allow: str) -> str:
-        """Header lines for a browser that asks first (a preflight); ``allow``: the resource's methods.
+        """The header lines that answer a preflight. ``allow`` lists the resource's methods.
 
-        ``Private-Network``: nodes mostly have private addresses, for which some browsers want another word.
+        Nodes usually have private addresses, for which some browsers require the ``Private-Network`` header.
         """
         return (
             f"Access-Control-Allow-Methods: {allow}\r\nAccess-Control-Allow-Headers: {_SENT}\r\n"
@@ -131,11 +138,11 @@ class Cors:
 
 
 def _is_of_host(origin: str, host: str) -> bool:
-    """The scheme does not count, for a proxy may have ended TLS."""
+    """Whether ``origin`` names this ``Host``. The scheme is ignored, since a proxy may have terminated TLS."""
     scheme, _, authority = origin.lower().partition("://")
     return bool(authority) and host.lower() in (authority, f"{authority}:{443 if scheme == 'https' else 80}")
 
 
 def asks_first(exchange: Exchange) -> bool:
-    """Whether this is a browser's question before the request itself."""
+    """Whether the request is a browser's preflight."""
     return exchange.method == "OPTIONS" and ORIGIN in exchange.headers and _METHOD in exchange.headers

@@ -1,6 +1,6 @@
-"""``/openapi.json`` and ``/docs``, the page that reads it. Neither asks anything of any other server.
+"""Serves ``/openapi.json``, and the page ``/docs`` that displays it. The page loads nothing from other servers.
 
-Both are made at the first request: a node that starts has better things to do.
+Both are built at their first request, so that they do not slow down the node's start.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _INLINE: Final = re.compile(r"<(style|script)>(.*?)</\1>", re.DOTALL)
 
 
 class DocsRoutes:
-    """The handlers. ``others``: the resources beside these two."""
+    """The handlers of these two routes. ``others`` are all other resources, which the document describes too."""
 
     def __init__(self, envelope: Envelope, others: Sequence[Resource]) -> None:
         self._envelope = envelope
@@ -56,7 +56,7 @@ class DocsRoutes:
 
 
 def policy(page: str) -> str:
-    """Only the page's own style and script, and requests to the node that it came from; in nobody's frame."""
+    """The page's Content-Security-Policy: only its own style and script, requests only to its node, and no framing."""
     hashes = {
         kind: f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'" for kind, text in _INLINE.findall(page)
     }

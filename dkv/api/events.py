@@ -1,4 +1,4 @@
-"""Server-Sent Events: how changes, places and the end of a watch are written, and who reads them as a browser does."""
+"""The format of a watch: changes, positions and the end of the stream as Server-Sent Events."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
 from dkv.watch.merge import Offsets, Told
 
 CHUNK_BYTES: Final = 64 * 1024
-"""Of events in one write; one event may be larger."""
+"""The size of the events in one write. A single event may be larger."""
 
 RETRY_MS: Final = 500
-"""When a browser is to come back after its connection ended; by itself it would wait for seconds."""
+"""How soon a browser reconnects after its connection has ended. By default it would wait for seconds."""
 
 
 class Event(msgspec.Struct, gc=False, omit_defaults=True):
-    """``kind``: set, delete, expire, or delete_prefix, whose ``key`` is the prefix. ``val`` is there for a set;
-    ``encoding`` and ``type`` mark a value that is bytes, as in ``replies``. ``revision``: of the entry that did it."""
+    """One change. ``kind`` is set, delete, expire, or delete_prefix, whose ``key`` is the prefix. ``revision`` is that
+    of the entry that made the change. Only a set has ``val``. ``encoding`` and ``type`` mark a value that is bytes.
+    """
 
     kind: str
     key: str
@@ -36,7 +37,7 @@ class Event(msgspec.Struct, gc=False, omit_defaults=True):
 
 
 class End(msgspec.Struct, gc=False):
-    """Why the stream ends here, in the words of every refusal."""
+    """Why the stream ends, in the same fields as any other error."""
 
     error: str
     code: str
@@ -48,8 +49,10 @@ _ENDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
 
 
 class EventStream:
-    """``dkv.watch.watchers.Wording`` in the format of HTML's ``EventSource``. An id without data is a place to go on
-    from, and no event."""
+    """Implements ``dkv.watch.watchers.Wording`` in the format of HTML's ``EventSource``.
+
+    An id without data is not an event. It only gives the client a position from which to resume.
+    """
 
     def __init__(self, token: Callable[[Offsets], str]) -> None:
         self._token = token
@@ -82,18 +85,20 @@ class EventStream:
 
 
 def end_event(why: DkvError, *, retryable: bool = True) -> bytes:
-    """The last event of a stream."""
+    """Encode the last event of a stream."""
     return b"event: end\ndata: %s\n\n" % _encode(End(why.message, why.code, retryable))
 
 
 def is_event_source(exchange: Exchange) -> bool:
-    """Whether this is a watch of a browser's ``EventSource``, or of a library that behaves like one."""
+    """Whether the request is a watch by a browser's ``EventSource``, or by a library that behaves like one."""
     is_watch = exchange.method == "GET" and exchange.meter.template == WATCH_TARGET
     return is_watch and EVENTS in exchange.headers.get(ACCEPT, "").lower()
 
 
 def put_off(why: DkvError) -> bytes:
-    """A whole stream that only says to come back. An ``EventSource`` gives up for good at any status but 200."""
+    """A whole stream that only tells the client to reconnect. An ``EventSource`` gives up for good at any status but
+    200.
+    """
     return b"retry: %d\n%s" % (max(RETRY_MS, round((why.retry_after_s or 0.0) * 1000)), end_event(why))
 
 

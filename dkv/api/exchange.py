@@ -1,4 +1,4 @@
-"""One request on its way through the edge: its parts, read when (and only if) somebody needs them."""
+"""An ``Exchange`` is one HTTP request as the handlers see it. Its parts are parsed only when they are needed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, marks, pipelining
 from dkv.runtime.counters import RouteMeter
 
-# istr: header lookups that need not fold their case again.
+# With istr, header lookups need not fold the name's case again.
 ACCEPT: Final = istr("Accept")
 TIMEOUT: Final = istr("X-DKV-Timeout")
 MIN_INDEX: Final = istr("X-DKV-Min-Index")
@@ -44,23 +44,28 @@ _CONTENT_RANGE: Final = istr("Content-Range")
 _EXPECT: Final = istr("Expect")
 
 SMALL_BODY_BYTES: Final = 64 * 1024
-"""Bodies up to here are not counted against ``in_flight_body_bytes_max``: 1024 of them are 64 MiB."""
+"""Bodies up to this size are not counted against ``in_flight_body_bytes_max``: 1024 of them are 64 MiB."""
 
 _UTF_8: Final = frozenset({"", "utf-8", "utf8"})
 _OTHER_THAN_ASCII: Final = ("utf-16", "utf16", "utf-32", "utf32", "utf-7", "utf7", "ucs-", "iso-10646")
-"""How charsets begin in which the bytes of ASCII mean something else, so that text in them can pass for UTF-8."""
+"""The prefixes of charsets in which ASCII bytes mean something else, so that such text could be mistaken for UTF-8."""
 
 _NO_PARAMETERS: Final[Parameters] = {}
 
 
 class Exchange:
-    """``target``: path and query as they came (ASCII: the parser refuses all else). ``headers``: by the names above.
-    ``argument``: what a prefix route left of the path, still encoded. ``meter``: counts it, once its route is known.
-    ``content``: the body, once it has arrived.
-    ``mutates``: set before anything is done that may take effect; until then, every failure is ``not_applied``.
-    ``scheme``: how the client reached this node, so how it is sent to another one.
-    ``waited_s``: for another client, which says nothing of how fast this node is. ``may_wait_s``: at most.
-    ``grant``: what its token allows.
+    """One request, on either path.
+
+    - ``target``: the path and query as received. They are ASCII, since the parser refuses anything else.
+    - ``headers``: looked up by the names above.
+    - ``argument``: the rest of the path after a route's prefix, still percent-encoded.
+    - ``meter``: counts the request, once its route is known.
+    - ``content``: the body, once it has arrived.
+    - ``mutates``: set before anything is done that may take effect. Until then every failure is ``not_applied``.
+    - ``scheme``: how the client reached this node, which a redirect repeats.
+    - ``waited_s``: the time spent waiting for another client's lock, which does not count as this node's latency.
+    - ``may_wait_s``: the limit for that wait.
+    - ``grant``: what the request's token allows.
     """
 
     __slots__ = (
@@ -103,42 +108,45 @@ class Exchange:
         self.grant = auth.NOBODY
 
     def header(self, name: str) -> str | None:
-        """As it came."""
+        """A header's value as received, or None."""
         return self.headers.get(name)
 
     def parse_parameters(self, allowed: frozenset[str]) -> None:
-        """Fill ``parameters`` from the query. Raises ``BadRequest`` for any that is not in ``allowed``."""
+        """Fill ``parameters`` from the query. Raises ``BadRequest`` for a parameter that is not in ``allowed``."""
         if self.query:
             self.parameters = parse_query(self.query, allowed)
 
     def name_cas(self, revision: int) -> None:
-        """Say in the query as well what a header of HTTP asks for: whoever gets this request next, by a redirect or
-        forwarded, may run a version that knows ``cas`` only and would ignore the header."""
+        """Add a conditional header's meaning to the query as ``cas``.
+
+        The request may be redirected or forwarded to an older version, which knows only ``cas`` and would ignore the
+        header.
+        """
         self.parameters = {**self.parameters, "cas": str(revision)}
         self.target += f"{'&' if '?' in self.target else '?'}cas={revision}"
 
     def flag(self, name: str) -> bool:
-        """``?name``; absent: false. Raises ``BadRequest``."""
+        """The boolean parameter ``?name``, which is false if absent. Raises ``BadRequest``."""
         text = self.parameters.get(name)
         return text is not None and parse_flag(name, text)
 
     def integer(self, name: str) -> int | None:
-        """``?name=5``; absent: None. Raises ``BadRequest``."""
+        """The integer parameter ``?name=5``, or None if absent. Raises ``BadRequest``."""
         text = self.parameters.get(name)
         return None if text is None else parse_integer(name, text)
 
     def deadline(self, default_s: float) -> float:
-        """When whoever serves this must have answered, in the clock's time. Raises ``BadRequest``."""
+        """The monotonic time by which the request must be answered. Raises ``BadRequest``."""
         text = self.headers.get(TIMEOUT)
         return self.started + (default_s if text is None else parse_timeout(text))
 
     def min_index(self) -> int:
-        """``X-DKV-Min-Index``. Raises ``BadRequest``."""
+        """The value of ``X-DKV-Min-Index``, or 0. Raises ``BadRequest``."""
         text = self.headers.get(MIN_INDEX)
         return 0 if text is None else parse_integer("X-DKV-Min-Index", text)
 
     def client(self) -> str:
-        """The host that it came from, for the log."""
+        """The client's address, for the log."""
         return ""
 
     def reached_at(self) -> str:
@@ -146,29 +154,36 @@ class Exchange:
         return self.headers.get(HOST, "")
 
     async def body(self, check: Callable[[], None] | None = None) -> bytes:
-        """The whole body. Raises ``BadRequest``, ``TooLarge``, ``SlowRequest`` or ``Busy``, and what ``check`` raises:
-        it is called for a client that waits to be asked for its body, and perhaps can send it only once."""
+        """Read the whole body. Raises ``BadRequest``, ``TooLarge``, ``SlowRequest`` or ``Busy``.
+
+        ``check`` may refuse the request before a client that waits for "100 Continue" sends its body, which it may be
+        able to send only once.
+        """
         assert self.content is not None, "a request without a stream has its body from the beginning"
         return self.content
 
     @property
     def loses_token(self) -> bool:
-        """Whether a redirect would end in a 401: curl, requests and most others drop their token on the way."""
+        """Whether a redirect would end in a 401, because curl, requests and most other clients drop their token on the
+        way.
+        """
         return self.grant is not auth.ANYBODY and KEEPS_TOKEN not in self.headers
 
     @property
     def is_read(self) -> bool:
-        """Whether nothing of its body is left on the connection."""
+        """Whether the whole body has arrived, so that none of it is left on the connection."""
         return True
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client may have gone. Until a reply is sent, one that has only closed its side looks the same."""
+        """Whether the client may have gone. Until a reply is sent, a client that has only closed its side looks the
+        same.
+        """
         return False
 
 
 class StreamedExchange(Exchange):
-    """One that aiohttp parsed: its body may still be on its way."""
+    """A request on the full path, parsed by aiohttp. Its body may still be arriving."""
 
     __slots__ = ("_admission", "_limits", "request")
 
@@ -182,7 +197,7 @@ class StreamedExchange(Exchange):
         meter: RouteMeter,
     ) -> None:
         raw = request.raw_path
-        # Absolute form (RFC 9112 §3.2.2) is for proxies; the part after the host is what counts.
+        # The absolute form (RFC 9112 §3.2.2) is for proxies. Only the part after the host counts.
         target = raw if raw.startswith("/") else str(request.rel_url)
         super().__init__(request.method, target, _combined(request.headers), request_id, started, meter)
         self.request = request
@@ -203,7 +218,7 @@ class StreamedExchange(Exchange):
         return self.request.remote or ""
 
     def reached_at(self) -> str:
-        """The Host header; without one, the address of this end of the connection."""
+        """The Host header or, without one, the local address of the connection."""
         named = self.headers.get(HOST, "")
         if named:
             return named
@@ -216,7 +231,7 @@ class StreamedExchange(Exchange):
             charset = self._check_kind()
             stream = self.request.content
             if stream.is_eof() and stream.total_bytes <= SMALL_BODY_BYTES:
-                content = stream.read_nowait()  # it came with its header: no need to wait, or for a timer
+                content = stream.read_nowait()  # It came with the head, so no timer is needed.
             else:
                 content = await self._arriving_body(check)
             if charset and not content.isascii():
@@ -225,8 +240,10 @@ class StreamedExchange(Exchange):
         return self.content
 
     def _check_kind(self) -> str:
-        """Refuse what its head says to be something else than a whole body as it is. Returns the charset, if it is
-        another than UTF-8: most agree with it in what is ASCII, and many clients name one without a thought."""
+        """Refuse a body that is compressed, partial or multipart. Return its charset if that is not UTF-8.
+
+        Such a charset is not refused yet: most agree with UTF-8 on ASCII, and many clients name one by default.
+        """
         headers = self.headers
         if _CONTENT_ENCODING in headers and headers[_CONTENT_ENCODING].lower() != "identity":
             raise BadRequest("The body is compressed (Content-Encoding); send it as it is. Nothing was done.")
@@ -244,7 +261,7 @@ class StreamedExchange(Exchange):
                 "(curl --data-binary)."
             )
         charset = (self.request.charset or "").lower()
-        if charset in _UTF_8 or self.request.content_type.endswith("json"):  # JSON is UTF-8 whatever is said (RFC 8259)
+        if charset in _UTF_8 or self.request.content_type.endswith("json"):  # JSON is always UTF-8 (RFC 8259).
             return ""
         if charset.startswith(_OTHER_THAN_ASCII):
             raise _other_charset(charset)
@@ -281,8 +298,10 @@ class StreamedExchange(Exchange):
             self.reserved_bytes = size_bytes
 
     def _is_held_back(self) -> bool:
-        """Whether the client waits for "100 Continue" before it sends its body, as curl does for a second. HTTP/1.0 has
-        no such thing (RFC 9110 §10.1.1)."""
+        """Whether the client waits for "100 Continue" before it sends its body, as curl does for a second.
+
+        HTTP/1.0 has no such mechanism (RFC 9110 §10.1.1).
+        """
         if self.request.version < HttpVersion11 or self.request.content.is_eof():
             return False
         return self.headers.get(_EXPECT, "").lower() == "100-continue"
@@ -294,7 +313,7 @@ class StreamedExchange(Exchange):
 
 
 def scheme_of(transport: asyncio.BaseTransport | None) -> str:
-    """By the connection itself, whatever a request on it claims."""
+    """The scheme of the connection itself, whatever a request on it claims."""
     return "http" if transport is None or transport.get_extra_info("sslcontext") is None else "https"
 
 
@@ -306,7 +325,7 @@ def _other_charset(charset: str) -> BadRequest:
 
 
 def _combined(headers: CIMultiDictProxy[str]) -> Mapping[str, str]:
-    """Lines of one name are one value, with commas between (RFC 9110 §5.2): who sends two may mean either."""
-    if len(set(headers)) == len(headers):  # the parser writes names that it knows in one way
+    """Join repeated headers with commas (RFC 9110 §5.2). Picking one would be a guess at what the client meant."""
+    if len(set(headers)) == len(headers):  # The parser spells each known name in one way.
         return headers
     return CIMultiDict({name.lower(): ", ".join(headers.getall(name)) for name in headers})

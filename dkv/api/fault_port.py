@@ -1,8 +1,10 @@
-"""The fault port: tests tell a node what to suffer. It exists only with ``--fault-port`` and only on 127.0.0.1.
+"""The fault port, through which tests inject faults into a node. It exists only with ``--fault-port``, on 127.0.0.1.
 
-``GET /faults`` → all that is in force; ``PUT /faults/{links,clock,disk,points}`` replaces one part; ``DELETE /faults``
-heals all. Each answers with what is in force then. It has a listener and a server of its own and asks nothing of the
-node, so it answers while the node recovers, joins, stalls or has no leader; only a blocked event loop silences it.
+``GET /faults`` shows the active faults, ``PUT /faults/{links,clock,disk,points}`` replaces one part of them, and
+``DELETE /faults`` heals all. Each answers with the faults that are active afterwards.
+
+The port has its own listener and server, and needs nothing from the node. So it answers while the node recovers, joins,
+stalls or has no leader. Only a blocked event loop silences it.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ from dkv.faults.state import Faults
 HOST: Final = "127.0.0.1"
 
 BODY_BYTES_MAX: Final = 256 * 1024
-"""Rules for a thousand peers."""
+"""Enough for the rules of a thousand peers."""
 
 SHUTDOWN_S: Final = 0.2
-"""For a last answer to leave."""
+"""How long a shutdown waits for a last answer to be sent."""
 
 _LOCAL: Final = frozenset({HOST, "localhost"})
 _PREFIX: Final = "/faults/"
@@ -31,14 +33,14 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class FaultPort:
-    """``await start(port)``, ``await stop()``."""
+    """The HTTP server of the fault port."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
         self._runner = web.ServerRunner(web.Server(self._handle, access_log=None), shutdown_timeout=SHUTDOWN_S)
 
     async def start(self, port: int) -> int:
-        """Listen; returns the port (a free one for 0). Raises ``StartupError``."""
+        """Listen on ``port``, or on a free one for 0, and return the port. Raises ``StartupError``."""
         await self._runner.setup()
         site = web.TCPSite(self._runner, HOST, port)
         try:

@@ -1,9 +1,11 @@
-"""A request that is proxied once to the node that can serve it: a write to the leader (``?forward=1``,
-``--on-follower forward``, or a token), or a page of a scan to the node that holds its state.
+"""Proxies a request once to the node that can serve it.
 
-Invariant: a request is sent at most once, at most one hop, within its deadline. Refused before it was sent:
-``not_applied``; cut or late after: ``unknown``. aiohttp would by itself send a PUT again when a kept connection was
-cut; a middleware turns that cut into an error of ours before it can.
+A write goes to the leader (with ``?forward=1``, ``--on-follower forward``, or a token), and a page of a held scan to
+the node that keeps its state.
+
+Invariant: a request is sent at most once, over at most one hop, and within its deadline. If it fails before it is sent,
+its outcome is ``not_applied``, and afterwards ``unknown``. aiohttp would resend a PUT when a kept-alive connection is
+cut, so a middleware turns that cut into an error of ours first.
 """
 
 from __future__ import annotations
@@ -36,20 +38,23 @@ from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, Outcome, Time
 from dkv.runtime.clock import Clock
 
 CONNECTIONS_MAX: Final = 256
-"""To the leader; requests beyond wait for one, within their deadline."""
+"""The connections to the leader. Further requests wait for one, within their deadline."""
 
 WAITING_MAX: Final = 256
-"""Requests that wait at the leader for a lock. They have connections of their own, or its holder could not give it
-back."""
+"""How many forwarded requests may wait at the leader for a lock. They get extra connections, or they could keep the
+holder from releasing the lock.
+"""
 
 IDLE_S: Final = 15.0
-"""A kept connection is dropped long before the leader would (75 s), so that none is used while it is being closed."""
+"""An idle connection is dropped long before the leader would drop it (75 s), so that none is used while it closes."""
 
 REPLY_MARGIN_S: Final = 0.05
-"""The leader is given this much less time, so that its own, better, error arrives before ours."""
+"""The leader is given this much less time, so that its more exact error arrives before our timeout."""
 
 LOOK_S: Final = 0.2
-"""How often a node looks whether the client still waits for its lock. The leader sees only this node's connection."""
+"""How often this node checks that the client is still waiting for its lock. The leader sees only this node's
+connection.
+"""
 
 _PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MARK, MIN_INDEX)
 _PASSED_BACK: Final = (
@@ -74,7 +79,7 @@ class _CutAfterSending(Exception):
 
 
 class Forwarder:
-    """One pool of connections, made on first use; ``close`` it."""
+    """Forwards requests over one pool of connections, which is made on first use. The owner must call ``close``."""
 
     def __init__(self, clock: Clock, egress: Egress) -> None:
         self._clock, self._egress = clock, egress
@@ -82,7 +87,9 @@ class Forwarder:
         self._waiting = 0
 
     async def forward(self, exchange: Exchange, leader: LeaderHint, node: str, deadline: float) -> Response:
-        """The leader's reply, as it is. Raises ``Busy``, ``NoLeader``, ``LeadershipLost`` or ``Timeout``."""
+        """Forward the request, and return the reply. Raises ``Busy``, ``NoLeader``, ``LeadershipLost`` or
+        ``Timeout``.
+        """
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN:
             raise Timeout(
@@ -151,14 +158,17 @@ class Forwarder:
             lines = []
         lines.append("Cache-Control: no-store")
         lines += [f"{name}: {answer.headers[name]}" for name in _PASSED_BACK if name in answer.headers]
-        if location := answer.headers.get("Location"):  # The client goes on as it came, with TLS or without.
+        if location := answer.headers.get("Location"):  # The redirect keeps the client's own scheme.
             lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
         head = "".join(f"{line}\r\n" for line in lines)
         return Response(answer.status, head, content)
 
 
 async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, Response]) -> Response:
-    """Raises ``ConnectionError`` once the client has gone. The end of the connection then tells the leader."""
+    """Await ``proxied``, or raise ``ConnectionError`` once the client has gone.
+
+    Cancelling ``proxied`` closes its connection, which tells the leader.
+    """
     task = asyncio.create_task(proxied)
     try:
         while not (await asyncio.wait([task], timeout=LOOK_S))[0]:
@@ -172,10 +182,10 @@ async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, R
 def _session(egress: Egress) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         connector=egress.connector(limit=CONNECTIONS_MAX + WAITING_MAX, keepalive_timeout=IDLE_S),
-        timeout=aiohttp.ClientTimeout(total=None),  # each request has its own, from its deadline
+        timeout=aiohttp.ClientTimeout(total=None),  # Each request has its own, from its deadline.
         middlewares=(_send_once,),
         auto_decompress=False,
-        max_field_size=2 * URL_BYTES_MAX,  # a leader that leads no more answers with a Location as long as the URL
+        max_field_size=2 * URL_BYTES_MAX,  # A deposed leader's Location is as long as the URL.
         cookie_jar=aiohttp.DummyCookieJar(),
         trust_env=False,
     )
@@ -185,6 +195,6 @@ async def _send_once(request: aiohttp.ClientRequest, handler: aiohttp.ClientHand
     try:
         return await handler(request)
     except aiohttp.ClientConnectorError:
-        raise  # nothing was sent
+        raise  # Nothing was sent.
     except aiohttp.ClientError as error:
         raise _CutAfterSending(type(error).__name__) from None

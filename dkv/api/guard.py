@@ -1,11 +1,14 @@
-"""Which requests are let in: by their connection, their cluster and their token.
+"""Access control: admits or refuses a request by its connection, its cluster and its token.
 
-A node asks for tokens if it has root tokens, or if the cluster's state holds any token. So a node that was started
-without ``--token-file`` by mistake is no way around them.
+A node requires tokens if it has root tokens, or if the cluster's state holds any token. So a node that was started
+without ``--token-file`` by mistake does not bypass them.
 
-A node's state may be behind. So a token that it does not know is refused only after a linearizable read, an admin's
-is believed only after one, and a read is checked again when its answer is there: nothing that was written after a token
-was revoked is shown to that token.
+A node's state may be stale, so:
+
+- An unknown token is refused only after a linearizable read.
+- An admin's token is accepted for an admin route only after such a read.
+- A read's token is checked again when the answer is ready. So nothing that was written after a token's revocation is
+  shown to that token.
 """
 
 from __future__ import annotations
@@ -28,16 +31,20 @@ from dkv.runtime.metrics import Metrics
 from dkv.store.store import Store
 
 HEADERS_KEPT_MAX: Final = 16_384
-"""Headers of valid tokens whose hash need not be computed again: more than there can be tokens."""
+"""The size of the cache of valid ``Authorization`` headers, which saves hashing. It is more than there can be
+tokens.
+"""
 
 MARK_AHEAD_MS_MAX: Final = 365 * 86_400_000
-"""How far a request's mark may be ahead of this node's. The log's clock rests while no node runs, so an honest mark can
-be ahead by a long pause. The nodes follow such a mark, and without a limit one request could use up all numbers."""
+"""How far a request's mark may be ahead of this node's. The log's clock stands still while no node runs, so an honest
+mark can be ahead by a long pause. The nodes follow such a mark, so without a limit one request could use up all
+numbers.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """A node's own settings. ``root_tokens`` returns another object whenever they have changed."""
+    """A node's own settings for access. ``root_tokens`` returns a new object whenever the tokens have changed."""
 
     root_tokens: Callable[[], Sequence[str]] = tuple
     allows_anonymous: bool = False
@@ -46,7 +53,7 @@ class Policy:
 
 
 class UnknownToken(Unauthorized):
-    """This node's state does not have the token; a newer one may."""
+    """The token is not in this node's state, but a newer state may have it."""
 
 
 _decode: Final = msgspec.json.Decoder(TokenRow).decode
@@ -56,12 +63,12 @@ _GET: Final = Op.GET
 
 
 def token_rows(system: Mapping[str, Row]) -> dict[str, TokenRow]:
-    """By their names."""
+    """The tokens among the system rows, by name."""
     return {key[len(ROW_PREFIX) :]: _decode(row.value) for key, row in system.items() if key.startswith(ROW_PREFIX)}
 
 
 def check_commands(grant: Grant, commands: Iterable[Command]) -> None:
-    """Raises ``Forbidden`` unless all of them are allowed."""
+    """Raise ``Forbidden`` unless the grant allows all of the commands."""
     for command in commands:
         if not command.key.startswith(grant.writable):
             if command.op is _GET:
@@ -71,13 +78,13 @@ def check_commands(grant: Grant, commands: Iterable[Command]) -> None:
 
 
 def _marked(command: Command, name: str, mark: int) -> Command:
-    """``name``: of the token whose id it is, or empty."""
+    """The command with ``mark`` added to its id, and the token's ``name`` too unless that is empty."""
     op, key, value, cas, ttl_ms, id = _fields(command)
     return Command(op, key, value, cas, ttl_ms, MarkedId((name, id) if name else id, mark)) if id else command
 
 
 class Guard:
-    """One node's."""
+    """Checks one node's requests against the tokens, and scopes their idempotency ids."""
 
     def __init__(self, store: Store, policy: Policy, metrics: Metrics, *, has_tls: bool) -> None:
         self._store, self._policy, self._metrics, self._has_tls = store, policy, metrics, has_tls
@@ -87,10 +94,10 @@ class Guard:
         self._by_header: dict[str, Grant] = {}
         self._scopes_ids = self._takes_marks = False
         self._last_mark = ("0", marks.EARLIEST)
-        """The last header that was accepted, and its value. Most requests of a tenth of a second have the same."""
+        """The last accepted mark header, and its value. Most requests within a tenth of a second have the same."""
 
     def grants(self) -> Mapping[str, Grant]:
-        """By their tokens' hashes; another object whenever they may have changed."""
+        """The grants by the hashes of their tokens. A new object is returned whenever they may have changed."""
         system, roots = self._store.keys.system(), self._policy.root_tokens()
         if system is not self._system or roots is not self._roots:
             self._by_hash = {row.sha256: Grant(name, row.rights) for name, row in token_rows(system).items()}
@@ -101,7 +108,7 @@ class Guard:
         return self._by_hash
 
     def grant_of(self, header: str) -> Grant:
-        """By this node's state as it is. Raises ``Unauthorized``."""
+        """The grant of an ``Authorization`` header, by this node's current state. Raises ``Unauthorized``."""
         if not self.grants():
             return ANYBODY
         return self._by_header.get(header) or self._look_up(header)
@@ -143,7 +150,10 @@ class Guard:
             self._metrics.anonymous_requests += 1
 
     async def admit(self, exchange: Exchange, need: Need, timeout_s: float) -> None:
-        """As ``identify``, for any route. Raises ``Forbidden`` too, and the errors of a read."""
+        """Check the request against a route's ``need``, reading linearizably first where a stale state could mislead.
+
+        Raises the errors of ``identify`` and of a read, and ``Forbidden``.
+        """
         if need is Need.ADMIN_TO_CHANGE:
             need = Need.TOKEN if exchange.method in ("GET", "HEAD") else Need.ADMIN
         if need is Need.NOTHING or (need is Need.PROBE and not self._policy.guards_probes):
@@ -161,9 +171,11 @@ class Guard:
             raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is none. Nothing was done.")
 
     def scoped(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
-        """The commands as they go into the log: their idempotency ids have the name of the request's token, so that
-        no token meets another's ids. All root tokens have one name. They also get the request's mark. Raises
-        ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``."""
+        """Return the commands as they go into the log, with the token's name and the request's mark added to their ids.
+
+        The name keeps the idempotency ids of different tokens apart. All root tokens share one name. Raises
+        ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+        """
         name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
         header = exchange.headers.get(MARK)
         if header is not None and any([each.id for each in commands]):  # noqa: C419 - faster for a single command
@@ -204,7 +216,7 @@ class Guard:
         return mark
 
     def check_read(self, exchange: Exchange, keys: Iterable[str]) -> None:
-        """By the token's rights at this moment. Raises ``Unauthorized`` or ``Forbidden``."""
+        """Check a read against the token's current rights. Raises ``Unauthorized`` or ``Forbidden``."""
         grant = self.grant_of(exchange.headers.get(AUTHORIZATION, ""))
         if not grant.is_admin:
             grant.check_read(keys)

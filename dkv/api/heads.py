@@ -1,9 +1,11 @@
-"""Heads of hot requests: bytes → ``Head``, or None for whatever is not plainly one of them. The door to httptools.
+"""Parses the heads of hot requests with httptools. Any other head yields None.
 
-A request is hot if its method and path are those of a key or a command, it says how long its body is, and no header in
-it changes how it must be read. Clients that keep a connection send the same bytes again and again, so heads without
-anything unique in them are kept, parsed. Invariant: None costs a client speed and nothing else; what is refused here is
-read again by the full parser, which says what is wrong with it.
+A request is hot if its method and path are those of a key or a command, it states its body's length, and none of its
+headers changes how it must be read. Clients that keep a connection send the same bytes again and again, so parsed heads
+are cached unless they contain something unique.
+
+Invariant: None only costs speed. The full parser reads such a request again, and says what is wrong with it, if
+anything.
 """
 
 from __future__ import annotations
@@ -38,14 +40,16 @@ from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WATCH, WA
 from dkv.protocol import pipelining
 
 HEAD_BYTES_MAX: Final = 4096
-"""Longer ones are rare: they carry a long key that is not ASCII, or something that is not for us."""
+"""Longer heads are rare: they carry a long key that is not ASCII, or headers that are not meant for dkv."""
 
 KEPT_HEADS_MAX: Final = 1024
 KEPT_HEAD_BYTES_MAX: Final = 512
-"""Half a megabyte of heads at most, and each with a parsed twin of about the same size."""
+"""The cache holds at most half a megabyte of heads, and about as much again in parsed form."""
 
 ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False}
-"""These stay in the lane too, and get a task with their route's handler. The value says whether they take a body."""
+"""These requests stay in the lane too, but run their route's handler in a task. The value says whether they take a
+body.
+"""
 
 _VALUED: Final = {
     bytes(name.lower(), "ascii"): name
@@ -69,9 +73,9 @@ _VALUED: Final = {
         TIMEOUT,
     )
 }
-"""What a handler may look at."""
+"""The headers that a handler may read."""
 _UNIQUE: Final = frozenset({IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, MIN_INDEX, REQUEST_ID})
-"""Another value with each request: not worth keeping."""
+"""Headers whose value differs in each request, so that caching the head is pointless."""
 _OTHER: Final = frozenset(
     {
         b"transfer-encoding",
@@ -84,13 +88,13 @@ _OTHER: Final = frozenset(
         b"upgrade",
     }
 )
-"""Whoever sends one of these wants more than the lane can do."""
+"""A request with one of these headers needs the full path."""
 _CONDITIONS: Final = frozenset({IF_MATCH, IF_NONE_MATCH})
-"""On keys; commands have their own."""
+"""The lane accepts these headers only on a key's resource. Commands have ``cas`` instead."""
 _ODD_TYPE: Final = re.compile(rb"multipart/|charset(?!=utf-8\Z)", re.IGNORECASE)
-"""A body that may not be the text that it looks like."""
+"""A content type whose body may not be plain UTF-8."""
 HOST_BYTES: Final = f"{string.ascii_letters}{string.digits}-._~!$&'()*+,;=%:[]".encode()
-"""What can name a host, its port included (RFC 3986 §3.2.2); a request without an authority leaves it empty."""
+"""The bytes allowed in a host and its port (RFC 3986 §3.2.2). A request without an authority has an empty host."""
 _CONNECTION: Final = frozenset({b"keep-alive", b"close"})
 _VERSIONS: Final = {"1.0": 0, "1.1": 1}
 _GRAPHIC: Final = bytes(range(0x21, 0x7F))
@@ -98,9 +102,12 @@ _TEXT: Final = _GRAPHIC + b" "
 
 
 class Head:
-    """``argument``: of the path of a key, still encoded; ``headers``: those that a handler may look at;
-    ``is_command``: ``POST /``, else a key's resource; ``method``: None for one of ``ROUTED``.
-    ``asks_for_pipelining`` and ``shared_group`` (0: none): see ``dkv.protocol.pipelining``."""
+    """The parsed head of a hot request.
+
+    ``headers`` has only those that a handler may read. ``argument`` is the key in the path, still percent-encoded.
+    ``is_command`` says that the request is ``POST /``. ``method`` is None for one of ``ROUTED``. For
+    ``asks_for_pipelining`` and ``shared_group`` (0: none) see ``dkv.protocol.pipelining``.
+    """
 
     __slots__ = (
         "argument",
@@ -143,13 +150,13 @@ class Head:
 
 
 class Heads:
-    """The parser, and the heads it has seen."""
+    """Parses heads, with a cache."""
 
     def __init__(self) -> None:
         self._kept: dict[bytes, Head | None] = {}
 
     def read(self, raw: bytes) -> Head | None:
-        """``raw`` ends with the empty line."""
+        """Parse ``raw``, which ends with the empty line. Returns None if the request is not hot."""
         head = self._kept.get(raw)
         if head is not None or raw in self._kept:
             return head
@@ -162,7 +169,7 @@ class Heads:
 
 
 class _Listener:
-    """Collects what the parser calls out; ``plain`` ends as soon as something is not."""
+    """The callbacks of httptools. ``plain`` becomes false as soon as something needs the full path."""
 
     def __init__(self) -> None:
         self.target = b""
@@ -204,7 +211,7 @@ class _Listener:
     def on_headers_complete(self) -> None:
         assert self.parser is not None, "only the parser calls this"
         self.complete = True
-        self.keep_alive = self.parser.should_keep_alive()  # at the message's end it has forgotten
+        self.keep_alive = self.parser.should_keep_alive()  # The parser forgets this at the message's end.
 
 
 def _parse(raw: bytes) -> Head | None:
@@ -215,7 +222,7 @@ def _parse(raw: bytes) -> Head | None:
     except (httptools.HttpParserError, httptools.HttpParserUpgrade):
         return None
     finally:
-        listener.parser = None  # each holds the other, and nobody should need the collector for a head
+        listener.parser = None  # Break the reference cycle, so that a head needs no garbage collector.
     minor_version = _VERSIONS.get(parser.get_http_version())
     if not (listener.plain and listener.complete) or minor_version is None:
         return None
@@ -228,7 +235,7 @@ def _parse(raw: bytes) -> Head | None:
     if takes_body is None or (content_length and not takes_body):
         return None
     if listener.hosts != 1 and (listener.hosts or minor_version):
-        return None  # HTTP/1.1 names its host, once (RFC 9112 §3.2)
+        return None  # HTTP/1.1 requires exactly one Host (RFC 9112 §3.2).
     if (method is COMMAND or method is None) and not _CONDITIONS.isdisjoint(listener.headers):
         return None
     return Head(

@@ -1,8 +1,8 @@
-"""The hot requests, from a parsed head to a reply, without a task: each is the ticket that the store calls back.
+"""Serves hot requests, from a parsed head to a reply, without a task: each request is the ticket that the store calls.
 
-It asks the same plans, the same routes and the same handling as the full path does, so that only the framing differs.
-Transactions and pages have a task, and still save what aiohttp costs. Which requests of a connection
-may be in flight together, ``dkv.api.pipeline`` decides.
+The lane uses the same plans, routes and handling as the full path, so only the framing differs. Transactions and pages
+of scans do get a task, but still save the cost of aiohttp. ``dkv.api.pipeline`` decides which requests of a connection
+may be in flight together.
 """
 
 from __future__ import annotations
@@ -28,8 +28,9 @@ from dkv.runtime.metrics import Metrics
 from dkv.store.store import Store
 
 UNSENT_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Of a connection's replies, beyond which a read of its pipeline is taken back and not answered: more than a full
-pipeline of reads from the log comes to."""
+"""If a connection has more unsent replies than this, a pipelined read is taken back instead of answered. The replies to
+a full pipeline of reads through the log come to less.
+"""
 
 _PUT_OFF: Final = "This read was put off, because the replies before it on its connection had not been read. Ask again."
 _LINEARIZABLE: Final = Level.LINEARIZABLE
@@ -37,7 +38,10 @@ _STRONG: Final = Level.STRONG
 
 
 class Asker(Protocol):
-    """The connection that a hot request came by. ``ended`` or ``hand_over`` is called, perhaps at once."""
+    """The connection on which a hot request came.
+
+    For each request ``ended`` or ``hand_over`` is called, perhaps before ``serve`` returns.
+    """
 
     scheme: str
 
@@ -46,17 +50,19 @@ class Asker(Protocol):
     def unsent_bytes(self) -> int: ...
 
     def ended(self) -> None:
-        """A request of its pipeline has its reply, or was taken back."""
+        """Called when a request of the pipeline has its reply, or was taken back."""
         ...
 
     def hand_over(self, request: Pipelined) -> None:
-        """The request was not carried out and needs more than the lane can do: let the full path have it."""
+        """Pass a request to the full path. It has had no effect, and needs more than the lane can do."""
         ...
 
 
 class HotExchange(Pipelined):
-    """An exchange that is its own ticket. ``content`` is there from the beginning. ``is_behind``: it was admitted
-    behind another request of its connection."""
+    """A hot request, which is its own ticket. Its ``content`` is complete from the start.
+
+    ``is_behind`` says that it was admitted while an earlier request of its connection was in flight.
+    """
 
     __slots__ = ("_hot", "asker", "is_behind", "pipeline", "plan")
 
@@ -84,7 +90,7 @@ class HotExchange(Pipelined):
 
 
 class HotRoutes:
-    """Serves what ``heads`` lets through."""
+    """Serves the requests whose heads ``dkv.api.heads`` accepts."""
 
     def __init__(
         self,
@@ -111,23 +117,23 @@ class HotRoutes:
         self._watch_meter = metrics.route(WATCH_TARGET)
 
     def meter_of(self, head: Head) -> RouteMeter:
-        """The very one of the full path."""
+        """The meter of the request's route, which the full path shares."""
         if head.is_command:
             return self._command_meter
         return self._watch_meter if head.method is WATCH else self._key_meter
 
     def exchange(self, head: Head, raw: bytes, asker: Asker, pipeline: Pipeline) -> HotExchange:
-        """``raw``: the whole request."""
+        """Make the exchange for a request. ``raw`` has its head and body."""
         request_id = self._handling.request_id(head.headers.get(REQUEST_ID))
         return HotExchange(self, asker, pipeline, head, raw, request_id, self._clock.now())
 
     def serve_again(self, exchange: HotExchange) -> bool:
-        """As ``serve``, for one that has waited. Its time begins now, as if it had been left unread."""
+        """Like ``serve``, for a request that has waited. Its clock starts now, as if it had only just been read."""
         exchange.started = self._clock.now()
         return self.serve(exchange)
 
     def serve(self, exchange: HotExchange) -> bool:
-        """Whether it was begun; if not, it has to wait for requests before it. Never raises."""
+        """Begin a request, or return False if it has to wait for earlier ones. Never raises."""
         pipeline = exchange.pipeline
         if pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
             return True
@@ -138,6 +144,7 @@ class HotRoutes:
         return True
 
     def _begin_in_queue(self, exchange: HotExchange) -> bool:
+        """Try to begin the request in a group's queue, where it may overlap with others of its connection."""
         head, pipeline, admission = exchange.head, exchange.pipeline, self._handling.admission
         if head.method is None or head.method is WATCH or not head.keep_alive:
             return False
@@ -156,7 +163,7 @@ class HotRoutes:
                 exchange.is_behind = True
             else:
                 return False
-        except Exception:  # It is raised again, and told, when the request is served alone.
+        except Exception:  # The error is raised again, and reported, when the request is served alone.
             return False
         pipeline.begin(exchange, way, queue.group)
         try:
@@ -187,7 +194,9 @@ class HotRoutes:
             self.refuse(exchange, error)
 
     def _plan(self, exchange: HotExchange, method: Method) -> Plan | WatchPlan:
-        """Made once, though the request may wait. Its token may be revoked meanwhile."""
+        """The request's plan, which is made only once. The token is checked on each call, since it may have been
+        revoked.
+        """
         plan = exchange.plan
         if plan is not None:
             exchange.grant = self._guard.grant_of(exchange.headers.get(AUTHORIZATION, ""))
@@ -207,12 +216,12 @@ class HotRoutes:
         self._reply(exchange, response)
 
     def close(self) -> None:
-        """The node stops, and has waited long enough for what is in flight."""
+        """Cancel the running tasks. The node is stopping, and has waited long enough for them."""
         for task in self._tasks.values():
             task.cancel()
 
     def answer(self, exchange: HotExchange, outcome: Any) -> None:
-        """The store has spoken."""
+        """Turn the store's result into a reply, or take a pipelined read back if it cannot be answered now."""
         way, plan = exchange.way, exchange.plan
         assert plan is not None, "the store was asked without a plan"
         if (way is ROUND_READ and not exchange.pipeline.is_first(exchange)) or (
@@ -233,7 +242,7 @@ class HotRoutes:
             self._reply(exchange, response)
 
     def refuse(self, exchange: HotExchange, error: Exception) -> None:
-        """The store, or its answer, failed."""
+        """Handle an error of the store or of ``answer``: reply with it, retry the request alone, or hand it over."""
         self._leave(exchange)
         if isinstance(error, DkvError):
             if _may_succeed_alone(error) and exchange.head.shared_group and exchange.refusal is None:
@@ -248,7 +257,7 @@ class HotRoutes:
         self._reply(exchange, self._handling.explain(exchange, error))
 
     def response_to(self, request: Pipelined) -> Response:
-        """To one that its pipeline gives as answered."""
+        """The response to a request that ``Pipeline.next_answered`` returned."""
         if request.response is not None:
             return request.response
         assert request.refusal is not None, "a request is given as answered while it runs"
@@ -265,11 +274,11 @@ class HotRoutes:
         exchange.asker.ended()
 
     def _forwards(self, exchange: HotExchange, error: DkvError) -> bool:
-        if isinstance(error, Compacted | UnknownToken):  # another node may know more
+        if isinstance(error, Compacted | UnknownToken):  # Another node may know more.
             return True
         try:
             return self._handling.forwards(exchange, error, self._store.keys.view().node)
-        except DkvError:  # an unreadable flag: the full path says so
+        except DkvError:  # The flag is malformed, which the full path will report.
             return True
 
     def _reply(self, exchange: HotExchange, response: Response) -> None:
@@ -287,7 +296,9 @@ def _way_of(plan: Plan, pipeline: Pipeline) -> Way:
 
 
 def _may_succeed_alone(error: DkvError) -> bool:
-    """Alone, a request follows its slot, waits for its keys or for a leader, or is forwarded."""
+    """Whether serving the request alone may help. It can then follow its slot, wait for keys or a leader, or be
+    forwarded.
+    """
     return isinstance(error, SlotMoved | NotLeader | LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
 
 

@@ -1,4 +1,6 @@
-"""HTTPS and plain HTTP on one port. Whether a plain request is served is for ``guard`` to say, in HTTP's words."""
+"""Serves HTTPS and plain HTTP on one port. ``guard`` decides whether a plain request is allowed, and refuses it in
+HTTP.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +15,14 @@ from dkv.runtime.tls import Pacer, TlsLayer
 
 
 class Https:
-    """What the connections of one node share."""
+    """The TLS state that one node's client connections share."""
 
     def __init__(self, certificates: Certificates, clock: Clock) -> None:
         self._certificates, self._clock = certificates, clock
         self._pacer, self._reminders, self._complaints = Pacer(), Reminders(), Complaints()
 
     def wrap(self, protocol: asyncio.Protocol) -> asyncio.Protocol:
-        """For a new connection, with the newest certificate."""
+        """Wrap a new connection's protocol in TLS, with the newest certificate."""
         context = self._certificates.contexts.serving
         return TlsLayer(protocol, context, on_refusal=self._refused, takes_plain=True, pacer=self._pacer)
 

@@ -1,6 +1,7 @@
-"""Keys and values over HTTP: plans carried out in the ``Store``, and what came of them as replies.
+"""The routes for keys and values: ``POST /`` and ``/v1/kv/{key}``.
 
-What is asked: ``plans``. What the bodies of replies look like: ``replies``.
+``plans`` parses a request into a plan, this module carries the plan out in the ``Store``, and ``replies`` makes the
+body of the reply.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _STRONG: Final = Level.STRONG
 
 
 class KeyValueRoutes:
-    """The handlers, over one ``Store``."""
+    """The handlers of these routes, for both the full path and the lane."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
         self._store, self._guard = store, guard
@@ -54,7 +55,7 @@ class KeyValueRoutes:
         self.command = self._handler(COMMAND)
 
     def resource(self) -> Resource:
-        """``POST /`` (``command``) is apart: its path has a GET as well."""
+        """The resource ``/v1/kv/{key}``. The server adds ``command`` to ``/``, which also has a GET."""
         handlers = {name: self._handler(method) for name, method in BY_KEY.items()}
         return Resource(f"{KEY_PREFIX}{{key}}", handlers, is_conditional=True, need=Need.TOKEN)
 
@@ -69,12 +70,14 @@ class KeyValueRoutes:
         return handle
 
     def _foresee(self, exchange: Exchange, method: Method) -> None:
-        """Refuse, before the body is asked for, what would be refused whatever it is: a client that reads it from a
-        pipe can send it once, and should send it to the leader."""
+        """Before asking for the body, refuse a request that would be refused with any body.
+
+        A client that reads its body from a pipe can send it only once, and should send it to the leader.
+        """
         exchange.deadline(self._timeout_s)
         if method.empty_body is not None:
             method.plan(exchange, method.empty_body)
-        # A command may be a read, which any node serves; but a body without a length may come only once.
+        # A command may be a read, which any node serves. But a body without a length may be one that cannot be resent.
         if method.empty_body is not None or TRANSFER_ENCODING in exchange.headers:
             self._store.keys.check_leader()
 
@@ -93,7 +96,9 @@ class KeyValueRoutes:
         return self.respond(exchange, plan, reply)
 
     def begin(self, exchange: Exchange, plan: Plan, ticket: Ticket) -> None:
-        """The same without a coroutine: the ticket hears of what ``respond`` makes a reply of, perhaps at once."""
+        """Carry out a plan without a coroutine. The ticket gets the outcome for ``respond``, perhaps before this
+        returns.
+        """
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
             if plan.is_atomic:
@@ -106,7 +111,9 @@ class KeyValueRoutes:
         )
 
     def queue_of(self, plan: Plan, way: Way, group: int) -> Queue | None:
-        """Where a request of a pipeline can be served this way at once, if that is at ``group`` (0: at any)."""
+        """The queue that can serve a pipelined request in this ``way`` at once, or None. ``group`` 0 allows any
+        group.
+        """
         keys = self._store.keys
         if isinstance(plan, WritePlan):  # The replies to gets in batches could be of any size.
             has_gets = plan.is_batch and any(command.op is _GET for command in plan.commands)
@@ -114,7 +121,7 @@ class KeyValueRoutes:
         if plan.forms is not None and any(form.meta for form in plan.forms):
             return None
         level, is_sharded = plan.level, (plan.min_index > 0 or plan.level is _WEAK) and keys.view().shards > 0
-        if is_sharded and (level is _WEAK or level is _NONE):  # Several groups serve these at another level.
+        if is_sharded and (level is _WEAK or level is _NONE):  # A sharded cluster serves these at another level.
             return None
         if way is LOG_READ or level is _WEAK or level is _STRONG:
             queue = keys.write_queue([Command(_GET, key) for key in plan.keys], group)
@@ -125,7 +132,7 @@ class KeyValueRoutes:
         return None if way is LOG_READ and queue.value_length(plan.keys[0]) > LOGGED_VALUE_BYTES_MAX else queue
 
     def begin_in(self, queue: Queue, exchange: Exchange, plan: Plan, way: Way, ticket: Ticket) -> None:
-        """As ``begin``, in what ``queue_of`` has just returned."""
+        """Like ``begin``, in the queue that ``queue_of`` has just returned."""
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
             queue.take_write(self._allowed(exchange, plan), ticket, deadline)
@@ -135,14 +142,14 @@ class KeyValueRoutes:
             queue.begin_read(plan.keys, plan.level, ticket, deadline=deadline, freshness_s=plan.freshness_s)
 
     def _allowed(self, exchange: Exchange, plan: WritePlan) -> Sequence[Command]:
-        """The commands as they go into the log. Raises ``Forbidden``."""
+        """Check the token's rights, and return the commands as they go into the log. Raises ``Forbidden``."""
         if not exchange.grant.is_admin:
             check_commands(exchange.grant, plan.commands)
         exchange.mutates = True
         return self._guard.scoped(exchange, plan.commands)
 
     def respond(self, exchange: Exchange, plan: Plan, outcome: Any) -> Response:
-        """``outcome``: the store's results or its ``ReadReply``. Raises the error of a command that failed."""
+        """Make the reply from the store's results or its ``ReadReply``. Raises the error of a command that failed."""
         if isinstance(plan, WritePlan):
             return self._written(exchange, plan, outcome)
         return self._values(exchange, plan, outcome)
@@ -154,7 +161,7 @@ class KeyValueRoutes:
             return self._envelope.reply(exchange, encode(rows))
         (command,), (result,) = plan.commands, results
         tag = ""
-        if exchange.argument:  # a key's own resource, not "/"
+        if exchange.argument:  # The request is for /v1/kv/{key}, not for "/".
             if plan.condition and fails(plan.condition, command, result):
                 raise precondition_failed(command.key, plan.condition, result.revision)
             if command.op is _SET:

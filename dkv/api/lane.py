@@ -1,8 +1,10 @@
-"""The fast lane: a connection whose requests are served without aiohttp, as long as they are hot.
+"""The fast lane, which serves a connection without aiohttp for as long as its requests are hot (``heads``).
 
 Requests are begun as far as the connection's ``Pipeline`` allows, and the rest waits in the buffer. At the first
-request that is not hot the connection becomes aiohttp's, with every byte that was not answered yet. Invariant: a byte
-is served by one of the two, never by both: a request is handed over whole, before anything was done for it.
+request that is not hot, the connection is handed to aiohttp with all bytes that are not answered yet.
+
+Invariant: each byte is served by the lane or by aiohttp, never by both. A request is handed over whole, before it has
+had any effect.
 """
 
 from __future__ import annotations
@@ -24,19 +26,21 @@ from dkv.protocol import pipelining
 from dkv.runtime.tls import HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
-"""A larger one is not hot: it must be counted, and timed while it arrives."""
+"""A request with a larger body is not hot: the body must be counted against a limit, and timed while it arrives."""
 
 BUFFER_BYTES_MAX: Final = HEAD_BYTES_MAX + BODY_BYTES_MAX
-"""What a client may send ahead of its replies before it is no longer read."""
+"""How much a client may send ahead of its replies before reading is paused."""
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
-"""What may wait for a client to read before nothing more is served to it."""
+"""How much of the replies a client may leave unread before no further request of it is served."""
 
 PATIENCE_S: Final = 1.0
-"""For the rest of a request that came in part. After that it is aiohttp's, whose time limits are the node's."""
+"""How long the lane waits for the rest of a partial request. Then it hands over to aiohttp, where the node's timeouts
+apply.
+"""
 
 SWEEP_S: Final = 0.5
-"""How often idle and stuck connections are looked at: a timer for each would cost more than its request."""
+"""How often connections are checked for being idle or stuck. A timer for each would cost more than its request."""
 
 _END: Final = b"\r\n\r\n"
 _ANNOUNCEMENT: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: {pipelining.ANNOUNCEMENT}\r\n"
@@ -54,32 +58,37 @@ class Lanes:
         full: Callable[[], web.RequestHandler],
         turn_away: Callable[[], bytes],
     ) -> None:
-        """``full`` makes aiohttp's protocol for a connection that is handed over; without ``hot`` all of them are.
-        ``turn_away`` has the reply for a client that finds no place."""
+        """``full`` makes aiohttp's protocol for a connection that is handed over. Without ``hot``, all are handed over.
+
+        ``turn_away`` makes the reply for a client beyond the limit of connections.
+        """
         self.hot, self.places, self.limits, self.full, self.turn_away = hot, places, limits, full, turn_away
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.now = 0.0
-        """Of the last sweep: good enough for time limits of seconds."""
+        """The time of the last sweep, which is exact enough for timeouts of seconds."""
         self._loop = loop
         self._due: list[Lane] = []
         self._every_s = min(SWEEP_S, limits.keepalive_timeout_s / 2, limits.write_timeout_s / 2)
         self._timer: asyncio.TimerHandle | None = None
 
     def lane(self) -> Lane:
-        """The protocol of a new connection."""
+        """Make the protocol for a new connection."""
         return Lane(self)
 
     def begin(self, lane: Lane) -> None:
-        """It is looked after from now on."""
+        """Include a connection in the sweeps."""
         self.open.add(lane)
         if self._timer is None:
             self.now = self._loop.time()
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
     def send_soon(self, lane: Lane) -> None:
-        """Replies of one pass of the loop leave together. Going back and forth between the interpreter and the kernel
-        empties the processor's caches each time, and wakes a client for each reply."""
+        """Send this connection's replies together with all others of this pass of the event loop.
+
+        Each switch between the interpreter and the kernel empties the processor's caches, and a write for each reply
+        would wake the client each time.
+        """
         if not self._due:
             self._loop.call_soon(self.flush)
         self._due.append(lane)
@@ -98,7 +107,7 @@ class Lanes:
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
     def close(self) -> None:
-        """The node stops: nobody is waited for any more."""
+        """Close all connections, without waiting for requests in flight."""
         self.flush()
         if self._timer is not None:
             self._timer.cancel()
@@ -110,7 +119,7 @@ class Lanes:
 
 
 class Lane(asyncio.Protocol):
-    """One connection, and the ``hot.Asker`` of its requests. The buffer has been parsed up to ``_at``."""
+    """One connection in the lane, and the ``hot.Asker`` of its requests. The buffer has been parsed up to ``_at``."""
 
     __slots__ = (
         "_at",
@@ -148,14 +157,16 @@ class Lane(asyncio.Protocol):
         return self._replies_bytes + (self._transport.get_write_buffer_size() if self._unread else 0)
 
     def client(self) -> str:
-        """The host at the other end."""
+        """The client's address."""
         return str((self._transport.get_extra_info("peername") or ("",))[0])
 
     # ---- what the transport calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Beyond the limit a client is answered before it has asked, so that it knows that nothing was done."""
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's has its methods, not its type
+        """Count the connection. Beyond the limit the client is refused before it sends, so it knows that nothing was
+        done.
+        """
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         if not self._lanes.places.take():
             self._transport.write(self._lanes.turn_away())
             self._transport.close()
@@ -165,13 +176,13 @@ class Lane(asyncio.Protocol):
         self._since = self._lanes.now
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """A request that is being served goes on; its reply will find nobody."""
+        """Free the connection's place. A request in flight goes on, and its reply is dropped."""
         self._lanes.places.free()
         self._lanes.open.discard(self)
         self._end()
 
     def data_received(self, data: bytes) -> None:
-        if not self.scheme:  # Only now is a handshake over, if there was one.
+        if not self.scheme:  # Only now is a TLS handshake over, if there was one.
             self.scheme = scheme_of(self._transport)
         self._buffer, self._at = self._buffer[self._at :] + data if self._buffer else data, 0
         if not self._pipeline.is_empty:
@@ -181,7 +192,10 @@ class Lane(asyncio.Protocol):
         self._go_on()
 
     def eof_received(self) -> bool:
-        """A client that has said all may still read (RFC 9112 §9.6), so ``send`` closes after the last reply."""
+        """Keep the connection, since a client that has closed its side may still read (RFC 9112 §9.6).
+
+        ``send`` closes it after the last reply.
+        """
         self._has_ended = True
         self.send()
         return True
@@ -199,7 +213,7 @@ class Lane(asyncio.Protocol):
     # ---- requests
 
     def _go_on(self) -> None:
-        """Begin what has come, as far as the pipeline takes it."""
+        """Begin the buffered requests, as many as the pipeline accepts."""
         assert not self._is_serving, "a reply that came at once began another loop"
         self._is_serving = True
         while self._pipeline.has_room and not self._unread and not self._is_over and self._begin_next():
@@ -215,7 +229,7 @@ class Lane(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _begin_next(self) -> bool:
-        """Whether a whole request was there, was hot, and need not wait."""
+        """Begin the next request, and return True, if it is complete, is hot, and need not wait."""
         hot, pipeline = self._lanes.hot, self._pipeline
         if hot is None:
             return self._leave_lane()
@@ -248,7 +262,9 @@ class Lane(asyncio.Protocol):
         return False
 
     def _leave_lane(self) -> bool:
-        """Once all before it are answered. False, since nothing was begun."""
+        """Hand the connection to aiohttp once all earlier requests are answered. Returns False, since nothing was
+        begun.
+        """
         if self._pipeline.is_empty:
             self._become_full(b"")
         return False
@@ -301,7 +317,7 @@ class Lane(asyncio.Protocol):
         if self._has_more:
             self._go_on()
         if self._has_ended and self._pipeline.is_empty and not (self._is_due or self._unread or self._is_over):
-            self.close()  # What is left in the buffer is a part of a request.
+            self.close()  # The buffer holds at most a partial request.
 
     def _write(self) -> None:
         replies, self._replies, self._replies_bytes = self._replies, [], 0
@@ -311,7 +327,7 @@ class Lane(asyncio.Protocol):
     # ---- the end of the lane
 
     def _end(self) -> None:
-        """Nothing more is begun or written here."""
+        """Stop beginning requests and writing replies in the lane."""
         self._is_over, self._buffer, self._at = True, b"", 0
         self._pipeline.waiting.clear()
 
@@ -324,7 +340,7 @@ class Lane(asyncio.Protocol):
             self._transport.close()
 
     def _give_away(self, response: StreamedResponse) -> None:
-        """The connection has another purpose from here on, and other limits."""
+        """Give the connection to a streamed response, which has limits of its own."""
         self._lanes.open.discard(self)
         self._lanes.places.free()
         if self._is_ahead:
@@ -334,7 +350,7 @@ class Lane(asyncio.Protocol):
             pass_eof_on(self._transport)
 
     def hand_over(self, request: Pipelined) -> None:
-        """The only request that was begun, and the connection with it."""
+        """Hand the connection to aiohttp, beginning with ``request``, which is the only one in flight."""
         self._pipeline.forget(request)
         if not self._transport.is_closing():
             self._become_full(request.raw)
@@ -347,7 +363,7 @@ class Lane(asyncio.Protocol):
         full = self._lanes.full()
         self._transport.set_protocol(full)
         full.connection_made(self._transport)
-        if self._unread:  # The transport says next that it may write again.
+        if self._unread:  # The transport will call resume_writing next.
             full.pause_writing()
         if self._is_ahead:
             self._read_on()
@@ -363,7 +379,7 @@ class Lane(asyncio.Protocol):
     # ---- time
 
     def look(self, now: float) -> None:
-        """End what has been idle or stuck for too long."""
+        """Close or hand over the connection if it has been idle or stuck for too long."""
         waited_s, limits = now - self._since, self._lanes.limits
         if self._unread:
             if waited_s > limits.write_timeout_s:
@@ -377,7 +393,7 @@ class Lane(asyncio.Protocol):
             self._transport.close()
 
     def close(self) -> None:
-        """What was answered leaves; what was not is lost."""
+        """Send the replies that are ready, and close. Unanswered requests get no reply."""
         self._write()
         self._end()
         self._transport.close()

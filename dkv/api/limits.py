@@ -1,4 +1,4 @@
-"""Every bound of the HTTP edge, with its reason."""
+"""The limits of the HTTP server with their reasons, and ``Admission``, which enforces those on requests in flight."""
 
 from __future__ import annotations
 
@@ -10,17 +10,21 @@ from typing import Final
 from dkv.errors import Busy, ShuttingDown
 
 BATCH_COMMANDS_MAX: Final = 1024
-"""Commands in one array: one entry of the log, applied in one turn without a pause."""
+"""The commands of one batch, which become one log entry and are applied without a pause."""
 
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.01, 60.0
-"""What ``X-DKV-Timeout`` may ask for: less than 10 ms never succeeds, more than a minute only holds memory."""
+"""The range of ``X-DKV-Timeout``: less than 10 ms never succeeds, and more than a minute only holds memory."""
 
 REPLY_VALUE_BYTES_MAX = 32 * 1024 * 1024
-"""Of all values in one reply: 1024 gets of 1 MiB each would be a gigabyte, and would stop the loop for seconds."""
+"""The limit for all values in one reply. 1024 gets of 1 MiB each would be a gigabyte, and stall the loop for
+seconds.
+"""
 
 URL_BYTES_MAX: Final = 16 * 1024
-"""A key of 4 KiB takes three characters a byte when it is percent-encoded; the rest is for the query. Another number
-than that for header fields, by which the parser's one error tells the two apart."""
+"""A key of 4 KiB takes three characters a byte when it is percent-encoded, and the rest is for the query. The number
+must differ from the limit for header fields: the parser raises the same error for both, and only the number tells them
+apart.
+"""
 
 REQUEST_ID_CHARS_MAX: Final = 128
 """A longer ``X-Request-Id`` is replaced by ours."""
@@ -28,46 +32,48 @@ REQUEST_ID_CHARS_MAX: Final = 128
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What an operator (or a test) may change. Seconds and bytes."""
+    """The limits that an operator or a test may change."""
 
     body_bytes_max: int = 12 * 1024 * 1024
-    """What one entry holds, 2 MiB, may be six times as much in JSON escapes (``\\u0001``)."""
+    """One entry holds 2 MiB, which may be six times as much in JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
-    """Requests that wait here at once; more are told to come back (429) before they cost memory."""
+    """Requests in flight at once. Further ones are refused with 429 before they cost memory."""
     pipelined_max: int = 2048
-    """Beside those, requests that are served while an earlier one of their connection is in flight. More wait unread.
-    Both limits together are less than what a group's store takes."""
+    """Additional requests that are served while an earlier one of their connection is in flight. Further ones wait
+    unread. This and ``in_flight_max`` together are less than what a group's store accepts.
+    """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
-    """Of all bodies held at once, else ``in_flight_max`` large ones would be 12 GiB."""
+    """All bodies held at once. Without it, ``in_flight_max`` large ones would take 12 GiB."""
     connections_max: int = 10_000
-    """Open at once, most of them idle: about 20 KB each. Fewer where the process may have fewer descriptors."""
+    """Open connections, mostly idle, at about 20 KB each. Fewer are allowed if the process has fewer descriptors."""
     watchers_max: int = 10_000
-    """Beside those. An idle one takes less than 10 KB; a thousand changes a second for all of them would take more than
-    a node has."""
+    """Watchers, in addition to those connections. An idle one takes less than 10 KB. A thousand changes a second for
+    all of them would be more than a node can send.
+    """
     body_timeout_s: float = 10.0
-    """For a whole body to arrive: a slow sender must not keep a place."""
+    """The time for a whole body to arrive, so that a slow sender cannot keep a place."""
     write_timeout_s: float = 30.0
-    """For a client to take its reply: one that never reads must not keep a connection."""
+    """The time for a client to read its reply, so that one that never reads cannot keep a connection."""
     keepalive_timeout_s: float = 75.0
-    """For the next request (or a whole header) to arrive. Longer than clients keep idle connections (aiohttp: 15 s),
-    so that it is they who close, and no request meets a closed connection."""
+    """The time for the next request's head to arrive. It is longer than clients keep idle connections (aiohttp: 15 s),
+    so that the client closes first, and no request meets a closed connection.
+    """
     request_timeout_s: float = 5.0
-    """A request that names no ``X-DKV-Timeout``."""
+    """The timeout of a request without ``X-DKV-Timeout``."""
     admin_timeout_s: float = 30.0
     """The same for join, leave, remove and transfer, which wait for a node to catch up."""
     drain_timeout_s: float = 5.0
-    """For requests in flight when the node stops."""
+    """How long a stopping node waits for requests in flight."""
     slow_request_s: float = 1.0
-    """A slower one is logged."""
-
-
-# Who may come in: counts what is in flight, so that too much is refused early and cheaply. Pure.
-#
-# Invariant: each ``enter`` that returned is paired with one ``leave``; what is refused here was certainly not applied.
+    """A slower request is logged."""
 
 
 class Admission:
-    """Requests and body bytes in flight, against their limits."""
+    """Counts requests and body bytes in flight, so that overload is refused early and cheaply. Pure.
+
+    Invariant: each ``enter`` that returned is paired with one ``leave``. A request that is refused here was certainly
+    not applied.
+    """
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -77,7 +83,7 @@ class Admission:
         self.draining = False
 
     def enter(self) -> None:
-        """Take a place. Raises ``ShuttingDown`` or ``Busy``, and then takes none."""
+        """Count a new request, or raise ``ShuttingDown`` or ``Busy`` without counting it."""
         if self.draining:
             raise ShuttingDown(
                 "This node is shutting down and takes no new requests. Nothing was done; ask another node.",
@@ -92,7 +98,9 @@ class Admission:
         self.in_flight += 1
 
     def enter_pipelined(self) -> bool:
-        """Whether there was a place behind another request. If so, ``leave_pipelined`` goes with the ``leave``."""
+        """Count a pipelined request, and return whether there was room. If so, call both ``leave_pipelined`` and
+        ``leave``.
+        """
         if self.draining or self._pipelined >= self._limits.pipelined_max:
             return False
         self._pipelined += 1
@@ -103,7 +111,7 @@ class Admission:
         self._pipelined -= 1
 
     def reserve(self, size_bytes: int) -> None:
-        """Room for a body, beyond what small ones take anyway. Raises ``Busy``."""
+        """Reserve room for a large body. Raises ``Busy``."""
         if self.body_bytes + size_bytes > self._limits.in_flight_body_bytes_max:
             raise Busy(
                 f"The request bodies that this node holds come to {self.body_bytes} bytes already. "
@@ -114,7 +122,7 @@ class Admission:
 
     @contextmanager
     def aside(self) -> Iterator[None]:
-        """For a request that waits for another client: it takes no place meanwhile, and has a limit of its own."""
+        """Do not count a request while it waits for another client's lock. Such waits have a limit of their own."""
         self.in_flight -= 1
         try:
             yield
@@ -122,7 +130,7 @@ class Admission:
             self.in_flight += 1
 
     def leave(self, reserved_bytes: int) -> None:
-        """Give the place back, and what was reserved."""
+        """Stop counting a request, and release the bytes reserved for it."""
         self.in_flight -= 1
         self.body_bytes -= reserved_bytes
         assert self.in_flight >= 0, "a request left that had never entered: an error path leaves twice"

@@ -1,11 +1,12 @@
-"""``/v1/locks/{lock}``: take a lock, wait for it, renew it, give it back; and see who has it.
+"""The routes ``/v1/locks``: take a lock, wait for it, renew it, release it, and see its holder.
 
-A lock is somebody's by an ``id`` of their choice, for ``ttl`` seconds at a time. ``PUT`` asks for it, for ``wait``
-seconds if need be; 409 ``LOCKED`` says who has it. With the ``token`` of the grant it only renews. ``DELETE`` gives the
-lock back, or the place in its queue. ``POST /v1/unlock/{lock}`` is for admins: it revokes somebody else's lock.
+A client holds a lock under an ``id`` of its choice, for ``ttl`` seconds at a time. ``PUT`` asks for the lock, waiting
+up to ``wait`` seconds, and 409 ``LOCKED`` names the holder. With the grant's ``token``, ``PUT`` only renews. ``DELETE``
+releases the lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets an admin revoke another client's lock.
 
-Invariant: a reply says how long the lock is still the client's (``ttl``), and how long this node had the request
-(``waited``). So a client that counts both from when it sent the request never believes in a lock that is not its own.
+Invariant: a reply says how much longer the client holds the lock (``ttl``), and how long this node had the request
+(``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds the
+lock.
 """
 
 from __future__ import annotations
@@ -42,16 +43,16 @@ DELETE_PARAMETERS: Final = frozenset({"id", "forward"})
 UNLOCK_PARAMETERS: Final = frozenset({"token", "now", "forward"})
 
 PAGE_LOCKS_MAX: Final = 1000
-"""Of one reply: some 100 KB."""
+"""The locks in one reply, which take some 100 KB."""
 
 REPLY_MARGIN_S: Final = 0.05
-"""So much earlier than a client gives up it is told that it has to ask again."""
+"""A wait ends this much before the client's timeout, so that the client is told to ask again."""
 
 _logger = logging.getLogger("dkv.api")
 
 
 class Holder(msgspec.Struct, gc=False, omit_defaults=True):
-    """``ttl``: seconds that are left, if it is not renewed. ``revoked``: it cannot be renewed any more."""
+    """The holder of a lock. ``ttl`` is the seconds left unless it is renewed. If ``revoked``, it cannot be renewed."""
 
     label: str
     token: int
@@ -60,7 +61,7 @@ class Holder(msgspec.Struct, gc=False, omit_defaults=True):
 
 
 class LockReply(msgspec.Struct, gc=False):
-    """``holder`` null: it is free. ``waiting``: how many wait for it."""
+    """A lock. ``holder`` is null if it is free, and ``waiting`` is the number of waiters."""
 
     name: str
     holder: Holder | None
@@ -68,20 +69,22 @@ class LockReply(msgspec.Struct, gc=False):
 
 
 class LocksReply(msgspec.Struct, gc=False):
-    """In the order of their names."""
+    """The locks that are held, in the order of their names."""
 
     locks: list[LockReply]
 
 
 class FreedReply(msgspec.Struct, gc=False):
-    """``found``: whether the lock was whose who gave it back."""
+    """The reply to a release. ``found`` says whether the client held the lock."""
 
     name: str
     found: bool
 
 
 class RevokedReply(msgspec.Struct, gc=False):
-    """``token``: of the grant that was revoked, null if the lock was free. ``ttl``: seconds until it passes on."""
+    """The reply to a revocation. ``token`` is that of the revoked grant, or null if the lock was free. ``ttl`` is the
+    seconds until the lock passes on.
+    """
 
     name: str
     token: int | None
@@ -89,7 +92,7 @@ class RevokedReply(msgspec.Struct, gc=False):
 
 
 class HeldReply(msgspec.Struct, gc=False):
-    """The lock is whose who asked. ``ttl`` and ``waited``: see the module."""
+    """The client holds the lock, for ``ttl`` + ``waited`` seconds from when it sent the request."""
 
     name: str
     token: int
@@ -98,7 +101,7 @@ class HeldReply(msgspec.Struct, gc=False):
 
 
 class LockRoutes:
-    """The handlers, over one ``Store``."""
+    """The handlers of the routes for locks."""
 
     def __init__(
         self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, admission: Admission, clock: Clock
@@ -115,7 +118,7 @@ class LockRoutes:
         ]
 
     def drain(self) -> None:
-        """The node stops: whoever waits for a lock asks the next leader."""
+        """Send all waiting requests to another node, because this one is stopping."""
 
         def why() -> DkvError:
             text = "This node is shutting down. Your place in the lock's queue is kept; ask another node at once."
@@ -123,10 +126,10 @@ class LockRoutes:
 
         try:
             self._store.keys.locks().send_away(why)
-        except DkvError:  # the store was never opened, so nobody waits
+        except DkvError:  # The store was never opened, so no request waits.
             return
 
-    # Looking
+    # Reading
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(GET_PARAMETERS)
@@ -143,7 +146,7 @@ class LockRoutes:
         return self._envelope.reply(exchange, body, index=looked.index, level=looked.level)
 
     async def _list(self, exchange: Exchange) -> Response:
-        """``?prefix=&after=&limit=``: those that are held, in the order of their names."""
+        """``GET /v1/locks?prefix=&after=&limit=``: the locks that are held, in the order of their names."""
         exchange.parse_parameters(LIST_PARAMETERS)
         prefix, after = exchange.parameters.get("prefix", ""), exchange.parameters.get("after", "")
         limit = exchange.integer("limit")
@@ -170,10 +173,10 @@ class LockRoutes:
     def _left_s(self, lock: Lock) -> float:
         return max(0, lock.holder.until_ms - self._store.keys.time_ms()) / 1000
 
-    # Asking
+    # Writing
 
     async def _put(self, exchange: Exchange) -> Response:
-        """``?id=&ttl=&wait=&label=``, or with ``token`` a renewal."""
+        """``PUT /v1/locks/{lock}?id=&ttl=&wait=&label=`` asks for a lock. With ``token`` it renews one."""
         exchange.parse_parameters(PUT_PARAMETERS)
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
@@ -197,19 +200,20 @@ class LockRoutes:
         await self._write(exchange, command, deadline)
         lock = await self._awaited(exchange, name, id, until)
         if exchange.waited_s and exchange.is_abandoned:
-            if not self._store.keys.locks().is_awaited(name, id):  # The waiter has died, so the next one need not wait.
+            if not self._store.keys.locks().is_awaited(name, id):  # The waiter has died, so pass the lock on now.
                 await self._write(exchange, locks.unlock(name, id), self._clock.now() + self._timeout_s)
                 raise Locked(
                     f"Lock {shown(name)} was passed on, because this client had closed its side of the connection "
                     "while it waited. Keep the connection open until the answer."
                 )
         elif lock.holder.until_ms - self._store.keys.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
-            claim = locks.renew_lock(name, id, ttl_ms, lock.token)  # It was passed on, and the client is still there.
+            # The lock was passed on, so claim it for the client.
+            claim = locks.renew_lock(name, id, ttl_ms, lock.token)
             return await self._renew(exchange, claim, self._clock.now() + self._timeout_s)
         return self._held(exchange, name, lock)
 
     async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
-        """The lock, once it is that of ``id``. Raises ``Locked``."""
+        """Return the lock once ``id`` holds it. Raises ``Locked``, or ``LockLost`` if the grant was revoked."""
         lock_waiters = self._store.keys.locks()
         lock, now = lock_waiters.get(name), self._clock.now()
         if not _is_of(lock, id) and until > now and _place(lock, id):
@@ -234,7 +238,9 @@ class LockRoutes:
         return self._held(exchange, command.key, lock)
 
     async def _delete(self, exchange: Exchange) -> Response:
-        """``?id=``. What was not there is no error, so that it can be repeated."""
+        """``DELETE /v1/locks/{lock}?id=``. Releasing a lock that is not held is no error, so that it can be
+        repeated.
+        """
         exchange.parse_parameters(DELETE_PARAMETERS)
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
@@ -244,7 +250,7 @@ class LockRoutes:
         return self._envelope.reply(exchange, encode(FreedReply(name, result.found)))
 
     async def _revoke(self, exchange: Exchange) -> Response:
-        """``?token=&now``. A lock that is free is no error."""
+        """``POST /v1/unlock/{lock}?token=&now``. Revoking a free lock is no error."""
         exchange.parse_parameters(UNLOCK_PARAMETERS)
         name, token, at_once = parse_key(exchange.argument), exchange.integer("token"), exchange.flag("now")
         command = locks.revoke_lock(name, token, at_once=at_once, command_id=exchange.header(IDEMPOTENCY_KEY) or "")
@@ -273,11 +279,11 @@ class LockRoutes:
         return result
 
     def _held(self, exchange: Exchange, name: str, lock: Lock) -> Response:
-        waited_s = int((self._clock.now() - exchange.started) * 1000) / 1000  # rather too little: the client adds it
+        waited_s = int((self._clock.now() - exchange.started) * 1000) / 1000  # Rounded down, since the client adds it.
         return self._envelope.reply(exchange, encode(HeldReply(name, lock.token, self._left_s(lock), waited_s)))
 
     def _locked(self, name: str, lock: Lock | None, id: str) -> Locked:
-        """Why ``id`` does not have it."""
+        """Make the error that says why ``id`` does not hold the lock."""
         if lock is None:
             return Locked(f"Lock {shown(name)} was yours for a moment, and its time is over. Ask again.")
         holder = self._holder(lock)
@@ -306,7 +312,7 @@ def _is_of(lock: Lock | None, id: str) -> bool:
 
 
 def _place(lock: Lock | None, id: str) -> int:
-    """In the queue, from 1 on; 0: not in it."""
+    """The position of ``id`` in the lock's queue, counted from 1, or 0 if it is not waiting."""
     claims = () if lock is None else lock.waiting
     return next((place for place, claim in enumerate(claims, 1) if claim.id == id), 0)
 

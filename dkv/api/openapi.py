@@ -1,8 +1,8 @@
-"""``/openapi.json``: the API as OpenAPI 3.1 has it, made from the routes themselves. Pure.
+"""Builds ``/openapi.json``, the API's description in OpenAPI 3.1, from the routes themselves. Pure.
 
-The paths and methods are those that the server serves. What each may be asked and answers stands in
-``dkv.api.openapi_operations``; a route that has no line there is listed all the same, and a test asks for the line. The
-schemas are msgspec's, of the types that the handlers read and write.
+The paths and methods are those that the server serves. ``dkv.api.openapi_operations`` has an entry with the parameters
+and replies of each. A route without an entry is still listed, but fails a test. msgspec derives the schemas from the
+types that the handlers read and write.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Json = dict[str, Any]
 
 
 class Refusal(msgspec.Struct):
-    """The body of every status but 2xx and 304. ``outcome`` tells whether the request may have taken effect."""
+    """The body of every status except 2xx and 304. ``outcome`` says whether the request may have taken effect."""
 
     error: str
     code: str
@@ -45,13 +45,14 @@ class Refusal(msgspec.Struct):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """One method of one route, for people and generators of clients.
+    """The documentation of one method of one route, for people and for generators of clients.
 
-    ``id``: what a generated client calls it. ``parameters``: names in the query, of which some are ``required``;
-    ``headers``: in the head. Both tables are below.
-    ``body`` and ``answer``: types whose schemas are told; ``answer`` None: as the examples are. ``sent`` and
-    ``answered``: examples by name. ``errors``: beside those that any request may meet. ``other_types``: in which else
-    the body may be sent, or the answer be asked for.
+    - ``id``: the method's name in a generated client.
+    - ``parameters`` and ``headers``: names from ``PARAMETERS`` and ``HEADERS`` below. Some parameters are ``required``.
+    - ``body`` and ``answer``: the types of request and reply. Without ``answer``, the schema follows from the examples.
+    - ``sent`` and ``answered``: examples of request and reply, by name.
+    - ``sent_types``: the content types of the body besides JSON. ``answer_types``: all content types of the reply.
+    - ``errors``: the possible errors, besides those of access control.
     """
 
     id: str
@@ -168,7 +169,7 @@ ABOUT: Final = (
 
 
 def document(resources: Iterable[Resource], operations: Mapping[str, Operation], version: str) -> Json:
-    """``operations``: by method and path template, as ``GET /v1/kv/{key}``."""
+    """Build the document. The keys of ``operations`` are method and path template, as in ``GET /v1/kv/{key}``."""
     served = {(each.template, method): each.need for each in resources for method in each.methods}
     known = {place: operations.get(f"{place[1]} {place[0]}") or _unknown(*place) for place in served}
     types = {id(kind): kind for each in known.values() for kind in (each.body, each.answer) if kind is not None}
@@ -240,7 +241,7 @@ _PATHS: Final = {
 
 
 def _raw(kind: str) -> Json:
-    """Content that is no JSON. Generators tell bytes from text by ``format``."""
+    """The schema of content that is not JSON. Generators tell bytes from text by ``format``."""
     return {"schema": {"type": "string", "format": "binary"} if kind == BYTES else {"type": "string"}}
 
 
@@ -250,7 +251,7 @@ def _parameter(name: str, place: str, schema: Json, description: str, *, require
 
 
 def _refusals(errors: Iterable[type[DkvError]]) -> Json:
-    """By status; several codes may share one."""
+    """The error responses by status. Several codes may share a status."""
     by_status = groupby(sorted(errors, key=lambda error: (error.status, error.code)), lambda error: error.status)
     content = {JSON: {"schema": {"$ref": f"{_SCHEMAS}Refusal"}}}
     return {
@@ -263,7 +264,7 @@ def _refusals(errors: Iterable[type[DkvError]]) -> Json:
 
 
 def _sentence(kind: type) -> str:
-    """What its docstring begins with."""
+    """The first paragraph of the class's docstring, as Markdown."""
     return " ".join((kind.__doc__ or "").partition("\n\n")[0].split()).replace("``", "`")
 
 
@@ -272,7 +273,7 @@ def _examples(values: Mapping[str, Any]) -> Json:
 
 
 def _readable(schema: Json) -> Json:
-    """Descriptions are docstrings, whose marks for code are doubled."""
+    """Convert a schema's description, which comes from a docstring, to Markdown."""
     if "description" in schema:
         return {**schema, "description": " ".join(schema["description"].split()).replace("``", "`")}
     return schema
@@ -282,7 +283,7 @@ _TYPES: Final = {bool: "boolean", int: "integer", float: "number", str: "string"
 
 
 def _like(examples: Sequence[Any]) -> Json:
-    """The schema of answers that are made by hand: fields with the types that they have in the examples."""
+    """Infer a schema from the first example, for replies that have no type."""
     if not examples:
         return {}
     value = examples[0]
@@ -294,5 +295,5 @@ def _like(examples: Sequence[Any]) -> Json:
 
 
 def _field_like(example: Any) -> Json:
-    """An object within an answer is null where there is none, such as a leader during an election."""
+    """Infer a field's schema. An object may also be null, as the leader is during an election."""
     return {"anyOf": [_like([example]), {"type": "null"}]} if isinstance(example, dict) else _like([example])

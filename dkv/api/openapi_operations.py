@@ -1,4 +1,4 @@
-"""What ``/openapi.json`` says of each route: a new one gets a line here."""
+"""What ``/openapi.json`` says about each route. A new route needs an entry here."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ from dkv.slots import SLOTS
 
 
 class TransactionReply(msgspec.Struct):
-    """``txn.TxnReply`` in one type: ``succeeded`` says that all comparisons held, so that ``then`` ran."""
+    """The reply to a transaction. ``succeeded`` says that all comparisons held, so that ``then`` ran."""
 
     succeeded: bool
     replies: list[DetailedReply]
@@ -58,7 +58,7 @@ ANY: Final = (BadRequest, Busy, InternalError, NotReady, ShuttingDown)
 READ: Final = (*ANY, NoLeader, NotLeader, SlotMoved, Timeout)
 WRITE: Final = (*READ, TooLarge, IdReused, MarkExpired, LeadershipLost, NoSpace)
 CHANGE: Final = (*READ, MembershipRefused, LeadershipLost, NoSpace)
-"""Of the cluster."""
+"""The errors of a change to the cluster itself, such as its members."""
 
 READS: Final = ("X-DKV-Min-Index", "X-DKV-Timeout")
 WRITES: Final = ("Idempotency-Key", "X-DKV-Mark", "X-DKV-Timeout")

@@ -14,36 +14,38 @@ from dkv.placement.orders import MoveOrder, SettingsOrder
 
 
 class Operations(Protocol):
-    """The node and its cluster, for people and their tools."""
+    """What the routes for operators need from the node."""
 
     def status(self) -> dict[str, Any]: ...
     def nodes(self) -> dict[str, Any]: ...
     def leader(self) -> LeaderHint | None: ...
     def hashkv(self) -> dict[str, Any]:
-        """At least ``index`` and ``digest``: equal index must mean equal digest on all nodes."""
+        """The state's ``index`` and ``digest``. At the same index, all nodes must have the same digest."""
         ...
 
     async def readiness(self, deadline: float) -> dict[str, str]:
-        """Name of a check → "ok", or the reason why not."""
+        """Run the checks of readiness, and return for each name "ok" or the reason why not."""
         ...
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint: ...
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer: ...
     async def leave(self, deadline: float) -> None:
-        """This node leaves the cluster."""
+        """Remove this node from the cluster."""
         ...
 
     async def remove(self, name: str, deadline: float) -> None: ...
     async def shards(self, *, figures: bool) -> dict[str, Any]: ...
 
     async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
-        """Change the number of groups or replicas, or move something by hand."""
+        """Change the settings of sharding, or carry out an operator's move."""
         ...
 
     async def backup(self, deadline: float) -> Backup:
-        """The whole state of the cluster, as of now or later. Writing it down may take beyond ``deadline``."""
+        """Begin a backup of the cluster's state as of now or later. Writing a checkpoint for it may outlast
+        ``deadline``.
+        """
         ...
 
     async def find_history(self, index: int, deadline: float) -> LeaderHint | None:
-        """Another node that still knows what came behind the entry at ``index``."""
+        """Find another node whose history has the changes after the entry at ``index``."""
         ...

@@ -1,7 +1,7 @@
-"""Query strings and header values → typed values, or a ``BadRequest`` that says what is wrong. Pure.
+"""Parses query strings and header values. A ``BadRequest`` says what is wrong with them. Pure.
 
-An unknown, doubled or unreadable parameter is an error, never a silent default: a misspelt ``level`` must not turn
-into another promise.
+An unknown, repeated or malformed parameter is an error, and never falls back to a default: a misspelt ``level`` must
+not silently change the read's guarantee.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from dkv.protocol.levels import BY_STRENGTH, Level
 Parameters = dict[str, str]
 
 PARAMETERS_MAX: Final = 16
-"""More than any resource knows."""
+"""More than any resource accepts."""
 
 LIFETIME_S_MAX: Final = TTL_MS_MAX // 1000
 LIFETIME: Final = f"more than 0 and at most {LIFETIME_S_MAX} seconds (100 years)"
 REVISIONS: Final = f"a whole number from 0 to {REVISION_MAX}"
 _TIMEOUTS: Final = f"from {TIMEOUT_S_MIN} to {TIMEOUT_S_MAX:g} seconds"
 _AGES: Final = f"from 0 to {LIFETIME_S_MAX} seconds"
-"""The ranges, in the words of every message about them."""
+"""The allowed ranges, as error messages word them."""
 
 _LEVELS: Final = {level.value: level for level in Level}
 _LEVEL_NAMES: Final = ", ".join(level.value for level in reversed(BY_STRENGTH))
@@ -56,7 +56,7 @@ def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
 
 
 def parse_key(raw: str) -> str:
-    """The part of a path after ``/v1/kv/``, percent-encoded, slashes allowed. Raises ``BadRequest``."""
+    """Percent-decode the key in a path, which may contain slashes. Raises ``BadRequest``."""
     if "%" not in raw:
         return raw
     broken = _NO_ESCAPE.search(raw)
@@ -72,7 +72,7 @@ def parse_key(raw: str) -> str:
 
 
 def parse_level(text: str) -> Level:
-    """``linearizable``, … Raises ``BadRequest``."""
+    """Parse the name of a read level. Raises ``BadRequest``."""
     level = _LEVELS.get(text)
     if level is None:
         raise BadRequest(f"Unknown level {text[:100]!r}; the levels are: {_LEVEL_NAMES}.")
@@ -80,7 +80,7 @@ def parse_level(text: str) -> Level:
 
 
 def parse_flag(name: str, text: str) -> bool:
-    """``?raw``, ``raw=1``, ``raw=true`` and their opposites. Raises ``BadRequest``."""
+    """Parse a boolean: ``?raw``, ``raw=1`` and ``raw=true``, or ``raw=0`` and ``raw=false``. Raises ``BadRequest``."""
     flag = _FLAGS.get(text)
     if flag is None:
         raise BadRequest(f"{name} is {text[:100]!r}; use 1 or 0.")
@@ -88,15 +88,17 @@ def parse_flag(name: str, text: str) -> bool:
 
 
 def parse_integer(name: str, text: str) -> int:
-    """A revision or an index, 0 … 2^63-1. Raises ``BadRequest``."""
+    """Parse a revision or an index, from 0 to ``REVISION_MAX``. Raises ``BadRequest``."""
     if not (text.isascii() and text.isdecimal() and len(text) <= 19 and int(text) <= REVISION_MAX):
         raise BadRequest(f"{name} is {text[:100]!r}; it must be {REVISIONS}.")
     return int(text)
 
 
 def parse_duration(name: str, text: str, wanted: str = "a time") -> float:
-    """``500ms``, ``2s``, ``1m``, ``0.5`` → seconds; a bare number is seconds. Raises ``BadRequest``, which says that
-    ``wanted`` is the range; whether the number lies in it is the caller's to see."""
+    """Parse ``500ms``, ``2s``, ``1m`` or a bare number of seconds, and return seconds. Raises ``BadRequest``.
+
+    ``wanted`` describes the allowed range in the error message. The caller has to check that range.
+    """
     match = _DURATION.fullmatch(text)
     if match is None:
         raise BadRequest(f"{name} is {text[:100]!r}; it must be {wanted}, written as 500ms, 2s, 1.5m or 2.5.")
@@ -104,7 +106,7 @@ def parse_duration(name: str, text: str, wanted: str = "a time") -> float:
 
 
 def parse_timeout(text: str) -> float:
-    """``X-DKV-Timeout`` → seconds. Raises ``BadRequest``."""
+    """Parse ``X-DKV-Timeout`` into seconds. Raises ``BadRequest``."""
     timeout_s = parse_duration("X-DKV-Timeout", text, _TIMEOUTS)
     if not TIMEOUT_S_MIN <= timeout_s <= TIMEOUT_S_MAX:
         raise BadRequest(f"X-DKV-Timeout is {text!r}; it must be {_TIMEOUTS}.")
@@ -112,7 +114,7 @@ def parse_timeout(text: str) -> float:
 
 
 def parse_freshness(text: str) -> float:
-    """``?freshness=500ms`` → seconds. Raises ``BadRequest``."""
+    """Parse the parameter ``freshness`` into seconds. Raises ``BadRequest``."""
     freshness_s = parse_duration("freshness", text, _AGES)
     if freshness_s > LIFETIME_S_MAX:
         raise BadRequest(f"freshness is {text!r}; it must be {_AGES}.")
@@ -120,7 +122,7 @@ def parse_freshness(text: str) -> float:
 
 
 def to_ttl_ms(ttl_s: float) -> int:
-    """A time to live in seconds → whole milliseconds, never rounded down to "for ever". Raises ``BadRequest``."""
+    """Convert a time to live to whole milliseconds, but never to 0, which means "for ever". Raises ``BadRequest``."""
     if not 0.0 < ttl_s <= LIFETIME_S_MAX:
         raise BadRequest(f"ttl is {ttl_s:.12g}; it must be {LIFETIME}.")
     return max(1, round(ttl_s * 1000))

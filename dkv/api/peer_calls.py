@@ -1,7 +1,10 @@
-"""A node's own requests to another node's REST API: to join, and to be let go.
+"""A node's own HTTP requests to other nodes.
 
-Invariant: an answer that is no success comes back as the error that it names; what may have been read and was not
-answered is ``unknown``.
+``PeerCalls`` calls another node's API, to join or to leave. ``Egress`` says how any such request leaves this node, also
+a forwarded or relayed one.
+
+Invariant: an error reply is raised as the error that it names. A request that may have been read, and was not answered,
+has the outcome ``unknown``.
 """
 
 from __future__ import annotations
@@ -21,15 +24,15 @@ from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome, Ti
 from dkv.runtime.certificates import Certificates, explain
 from dkv.runtime.clock import Clock
 
-# How this node's own requests to other nodes leave it: from which address, and whether they get through.
-
 
 @dataclass(frozen=True, slots=True)
 class Egress:
-    """``source``: the address to dial from, None for whichever the kernel takes.
+    """How this node's requests to other nodes are sent.
 
-    ``passage(rest)`` returns once the node at that REST address can be reached; None: nothing is in the way.
-    ``certificates``: this cluster speaks TLS. ``root_tokens``: the first says who this node is.
+    - ``source``: the local address to connect from, or None for the kernel's choice.
+    - ``passage``: for injected faults. ``passage(rest)`` returns once the node at that REST address can be reached.
+    - ``certificates``: set if the cluster uses TLS.
+    - ``root_tokens``: returns the root tokens, the first of which authenticates this node.
     """
 
     source: tuple[str, int] | None = None
@@ -38,18 +41,18 @@ class Egress:
     root_tokens: Callable[[], Sequence[str]] = tuple
 
     async def through(self, rest: str) -> None:
-        """Before a request and before its answer: a way that is cut is waited for, within the request's deadline."""
+        """Wait while an injected fault cuts the way to ``rest``. Called before a request and before its answer."""
         if self.passage is not None:
             await self.passage(rest)
 
     def connector(self, **options: Any) -> aiohttp.TCPConnector:
-        """Names are looked up for each connection, since a node may come back at another address."""
+        """Make a connector without a DNS cache, since a node may come back at another address."""
         return aiohttp.TCPConnector(local_addr=self.source, use_dns_cache=False, **options)
 
     async def request(
         self, session: aiohttp.ClientSession, method: str, rest: str, target: str, body: bytes, headers: dict[Any, str]
     ) -> aiohttp.ClientResponse:
-        """By TLS where this node has a certificate. ``target`` is encoded already."""
+        """Send a request, over TLS if this node has a certificate. ``target`` is already percent-encoded."""
 
         def send(scheme: str, **tls: Any) -> Awaitable[aiohttp.ClientResponse]:
             url, data = URL(f"{scheme}://{rest}{target}", encoded=True), io.BytesIO(body) if body else None
@@ -66,16 +69,16 @@ class Egress:
 
 
 def why_unreachable(error: aiohttp.ClientConnectorError) -> str:
-    """As a clause."""
+    """Why the connection failed, as a clause for a message."""
     return explain(getattr(error, "certificate_error", None) or error.os_error)
 
 
 CALL_S_MIN = 0.05
-"""Less than this is not worth a connection."""
+"""The shortest timeout of a call. Less is not worth a connection."""
 
 
 class _Refusal(msgspec.Struct):
-    """What every reply but a success says."""
+    """The body of an error reply."""
 
     error: str
     code: str
@@ -84,14 +87,16 @@ class _Refusal(msgspec.Struct):
 
 
 class PeerCalls:
-    """One connection pool, made on first use; ``close`` it."""
+    """Calls other nodes over one pool of connections, which is made on first use. The owner must call ``close``."""
 
     def __init__(self, clock: Clock, egress: Egress) -> None:
         self._clock, self._egress = clock, egress
         self._session: aiohttp.ClientSession | None = None
 
     async def call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
-        """``body`` and the reply are JSON; ``rest`` is ``host:port``. Raises ``DkvError``."""
+        """Send ``body`` as JSON to the node at ``rest`` (``host:port``), and return the decoded reply. Raises
+        ``DkvError``.
+        """
         remaining_s = max(CALL_S_MIN, deadline - self._clock.now())
         if self._session is None:
             self._session = aiohttp.ClientSession(

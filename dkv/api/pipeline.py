@@ -1,12 +1,15 @@
-"""A ``Pipeline`` decides which requests of one connection may be in flight together, and gives their replies back in
-order. The lane has one for each connection. Pure.
+"""HTTP pipelining: decides which requests of one connection may be in flight together, and orders their replies.
 
-Invariant: the effect is that of serving the requests one by one (RFC 9112 §9.3.2). Requests overlap only where one
-queue keeps their order: writes in a group's log, or linearizable reads in its read rounds. A get behind a write goes
-into the log too, where it sees the sets before it and none after it. All else waits until the pipeline is empty.
+The lane has one ``Pipeline`` for each connection. Pure.
 
-A request that its queue refuses (its slot moves, its leader is deposed) is *taken back*. It is served again, alone,
-unless a later one has been served meanwhile. Then its refusal stands, since it would take effect out of its order.
+Invariant: the effect is the same as serving the requests one by one (RFC 9112 §9.3.2). So requests overlap only where
+one queue keeps their order: writes in a group's log, or linearizable reads in its read rounds. A get after a write goes
+through the log too, where it sees the sets before it and none after it. Everything else waits until the pipeline is
+empty.
+
+A request that its queue refuses, because its slot moves or its leader is deposed, is *taken back* and served again
+alone. But if a later request has been served meanwhile, the refusal stands, since the request would take effect out of
+order.
 """
 
 from __future__ import annotations
@@ -23,15 +26,18 @@ from dkv.protocol.pipelining import REQUESTS_MAX
 from dkv.runtime.counters import RouteMeter
 
 BYTES_MAX: Final = 1024 * 1024
-"""Of the requests in flight on one connection, and so of the replies to its sets, which repeat their values."""
+"""The limit for the requests in flight on one connection. It also bounds the replies to sets, which repeat the
+values.
+"""
 
 LOGGED_VALUE_BYTES_MAX: Final = 1024
-"""A get goes into the log only where it is likely to find no more than this: every replica reads its value, and its
-reply cannot be put off."""
+"""A get goes through the log only if its value is likely to be no larger than this. Every replica reads the value, and
+the reply cannot be postponed.
+"""
 
 
 class Way(Enum):
-    """How a request is served."""
+    """How a request is served: by itself, as a write, as a get through the log, or by a round of ReadIndex."""
 
     ALONE = auto()
     WRITE = auto()
@@ -46,7 +52,9 @@ ROUND_READ: Final = Way.ROUND_READ
 
 
 class Pipelined(Exchange):
-    """A request in a pipeline. ``raw``: its bytes as they came. ``refusal``: why it was taken back, if it ever was."""
+    """A request in a pipeline. ``raw`` has its bytes as received, and ``refusal`` says why it was taken back, if it
+    was.
+    """
 
     __slots__ = ("head", "raw", "refusal", "response", "way")
 
@@ -59,8 +67,12 @@ class Pipelined(Exchange):
 
 
 class Pipeline:
-    """``waiting``: read and not begun, in order. ``group``: in whose queue the begun ones are, 0 if there are none.
-    ``is_used``: the client has sent a request before the reply to the last one, so it may do that again."""
+    """The requests of one connection that are in flight or waiting.
+
+    - ``waiting``: the requests that are read but not begun, in order.
+    - ``group``: the group whose queue has the begun requests, or 0.
+    - ``is_used``: the client has sent a request without waiting for the previous reply, so it may do that again.
+    """
 
     __slots__ = ("_begun", "_bytes", "_is_open", "_large", "_running", "_writes", "group", "is_used", "waiting")
 
@@ -74,7 +86,7 @@ class Pipeline:
 
     @property
     def is_empty(self) -> bool:
-        """All that was begun has been answered."""
+        """Whether every begun request has been answered."""
         return not self._begun
 
     @property
@@ -82,11 +94,15 @@ class Pipeline:
         return self._is_open and len(self._begun) < REQUESTS_MAX and self._bytes < BYTES_MAX
 
     def way_of_write(self) -> Way:
-        """``ALONE`` behind reads of a round, which read the state when their round has ended."""
+        """How the next write is served. It must wait for reads of a round, which read the state only when the round
+        ends.
+        """
         return ALONE if self._begun and self._begun[-1].way is ROUND_READ else WRITE
 
     def way_of_read(self, *, is_linearizable: bool, is_strong: bool, has_one_key: bool) -> Way:
-        """Other levels answer at once, from whatever state there is."""
+        """How the next read is served. Weaker levels answer at once from the current state, so they cannot join a
+        round.
+        """
         if self._begun and self._begun[-1].way is not ROUND_READ:
             is_behind_write = self._writes > 0 or is_strong
             return LOG_READ if is_behind_write and has_one_key and not self._large else ALONE
@@ -104,7 +120,7 @@ class Pipeline:
             self._count_write(request, 1)
 
     def is_first(self, request: Pipelined) -> bool:
-        """Whether all before it have been answered. A read of a round counts only then."""
+        """Whether all earlier requests have been answered. Only then may a round's read be answered."""
         return self._begun[0] is request
 
     def end(self, request: Pipelined, response: Response) -> None:
@@ -113,18 +129,21 @@ class Pipeline:
         self._stop(request)
 
     def take_back(self, request: Pipelined, refusal: DkvError) -> None:
-        """The request had no effect. Nothing more begins until it has been answered, or waits again."""
+        """Take back a request that had no effect. No other begins until it has been answered, or is waiting again."""
         request.refusal, self._is_open = refusal, False
         self._stop(request)
 
     def forget(self, request: Pipelined) -> None:
-        """Somebody else answers this request, which ran alone."""
+        """Drop a request that ran alone, because the full path will answer it."""
         assert request.way is ALONE, f"a request is handed over from the midst of a pipeline, as {request.way}"
         self._stop(request)
         self._leave(self._begun.pop())
 
     def next_answered(self) -> Pipelined | None:
-        """The next to be replied to: with its ``response``, or with its ``refusal`` if it has none."""
+        """The next request to reply to, with its ``response`` or else its ``refusal``. None if it is not ready.
+
+        Once nothing is running, the requests that were taken back at the pipeline's end return to ``waiting``.
+        """
         begun = self._begun
         if begun and begun[0].response is None:
             if self._running:
@@ -140,7 +159,7 @@ class Pipeline:
 
     def _count_write(self, request: Pipelined, change: int) -> None:
         self._writes += change
-        if request.head.content_length > 2 * LOGGED_VALUE_BYTES_MAX:  # The rest of a body is its key and its id.
+        if request.head.content_length > 2 * LOGGED_VALUE_BYTES_MAX:  # Twice, to allow for key and id.
             self._large += change
 
     def _leave(self, request: Pipelined) -> Pipelined:

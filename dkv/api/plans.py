@@ -1,7 +1,12 @@
-"""Requests for keys and values → what the store is asked: one table for whatever parsed them. Pure.
+"""Parses and validates requests for keys into *plans*, which say what to ask of the store. Pure.
 
-Invariant: a plan is checked to its last field, so that carrying it out can only fail in the store. All that it changes
-is the exchange's target, where that must say a condition in words that every version knows (``Exchange.name_cas``).
+The lane and the full path both use it. The first half of the file turns JSON bodies into commands, and the second turns
+whole requests into plans.
+
+Invariant: a plan is validated to its last field, so carrying it out can fail only in the store. The state machine never
+meets an empty key, a value beyond its limit or a number that its log cannot hold. Anything invalid raises
+``BadRequest`` or ``TooLarge``, with a sentence that names the field. The only side effect is ``Exchange.name_cas``,
+which adds a conditional header's meaning to the request's target.
 """
 
 from __future__ import annotations
@@ -38,14 +43,7 @@ from dkv.kv.commands import (
 )
 from dkv.protocol.levels import Level, strongest
 
-# Bodies → commands: the JSON that users send, checked to the last field. Pure.
-#
-# Whatever passes here can be proposed: the state machine never meets an empty key, a value beyond its limit or a
-# number that its log cannot hold. Whatever does not is a ``BadRequest`` or ``TooLarge`` with a sentence that names
-# the field.
-
-
-# Each look at a member through its class costs as much as a field of the command that is being made.
+# Looking up an enum member through its class costs as much as setting a field of the command.
 _SET: Final = Op.SET
 _GET: Final = Op.GET
 _DELETE: Final = Op.DELETE
@@ -65,10 +63,10 @@ _FIELDS: Final = {
     "meta": "true or false",
     "id": f"text in double quotes, of at most {ID_LENGTH_MAX} characters",
 }
-"""Field → what it must be, for who sent another type or a number that is none."""
+"""Field → what it must be, for the message about a wrong type or an invalid number."""
 
 _NO_NUMBER: Final = re.compile(rb'"(cas|ttl)"\s*:\s*[-+]?(nan|inf)', re.IGNORECASE)
-"""Python's own ``json`` writes these, and no other reads them."""
+"""Python's ``json`` writes NaN and Infinity, which are not valid JSON."""
 
 _AT_FIELD: Final = re.compile(r"\.([a-z]+)`$")
 
@@ -85,7 +83,7 @@ _MISTAKES: Final = (
     (re.compile(rb"[\w.%+-]+="), "it is a form (name=value), not JSON"),
     (re.compile(rb"--"), "it is a form of several parts, not JSON"),
 )
-"""How a body begins that people send instead of JSON → what happened to it."""
+"""Common mistakes, each with how such a body begins and what to tell the user."""
 
 _command_bodies: Final[msgspec.json.Decoder[CommandBody | list[CommandBody]]] = msgspec.json.Decoder(
     CommandBody | list[CommandBody]
@@ -96,7 +94,7 @@ _delete_body: Final = msgspec.json.Decoder(DeleteBody)
 
 
 def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
-    """The body of ``POST /``: one command, or an array of 1 to 1024. Raises ``BadRequest``."""
+    """Parse the body of ``POST /``: one command, or an array of 1 to 1024. Raises ``BadRequest``."""
     try:
         commands = _command_bodies.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
@@ -107,16 +105,18 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
         count, values = len(commands), sum(command.val is not None for command in commands)
         if not 1 <= count <= BATCH_COMMANDS_MAX:
             raise BadRequest(f"The array has {count} commands; it must have 1 to {BATCH_COMMANDS_MAX}.")
-    if body.count(b":") == 2 * count + values:  # Each field has a colon, so there is no field beside these.
+    if body.count(b":") == 2 * count + values:  # Each field has a colon, so no field can be repeated.
         return commands
     if body.count(b'"val"') > values or body.count(b'"key"') > count or body.count(b'"cmd"') > count:
-        _refuse_duplicates(body)  # perhaps: a value may look like a name
+        _refuse_duplicates(body)  # The count is only a hint: a value may look like a name.
     return commands
 
 
 def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
-    """The usual batch, which the decoder checks by itself. None for any other, whether it is right or wrong.
-    ``key`` is the request's idempotency key."""
+    """The fast path for a batch of plain sets, which the decoder validates by itself.
+
+    Returns None for any other body, valid or not. ``key`` is the request's idempotency key.
+    """
     if len(body) > BATCH_BYTES_MAX // 2 or (key and not _is_short_ascii(f"{key}/{BATCH_COMMANDS_MAX}")):
         return None
     try:
@@ -136,12 +136,12 @@ def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
 
 
 def _escaped_quotes(body: bytes) -> int:
-    """A backslash that is escaped itself escapes nothing."""
+    """Count the escaped quotes. A backslash that is itself escaped escapes nothing."""
     return body.replace(b"\\\\", b"").count(b'\\"') if b"\\" in body else 0
 
 
 def parse_put(body: bytes) -> PutBody:
-    """The body of ``PUT /v1/kv/{key}``: ``{"val": …}`` or a JSON string. Raises ``BadRequest``."""
+    """Parse the body of ``PUT /v1/kv/{key}``: ``{"val": …}`` or a JSON string. Raises ``BadRequest``."""
     try:
         put = _put_body.decode(body)
     except ValueError as error:
@@ -157,7 +157,7 @@ def parse_put(body: bytes) -> PutBody:
 
 
 def parse_delete(body: bytes) -> int | None:
-    """``cas`` in the body of ``DELETE /v1/kv/{key}``, where who knows PUT may send it. Raises ``BadRequest``."""
+    """Read ``cas`` from the body of a DELETE, where a user who knows PUT may send it. Raises ``BadRequest``."""
     if b'"cas"' not in body:
         return None
     try:
@@ -167,7 +167,7 @@ def parse_delete(body: bytes) -> int | None:
 
 
 def raw_value(body: bytes) -> Value:
-    """The body of ``PUT /v1/kv/{key}?raw``: text if it is UTF-8, else bytes."""
+    """The value in the body of ``PUT /v1/kv/{key}?raw``: text if it is UTF-8, and otherwise bytes."""
     try:
         return body.decode("utf-8")
     except UnicodeDecodeError:
@@ -175,14 +175,14 @@ def raw_value(body: bytes) -> Value:
 
 
 def parse_form(encoding: str | None, meta: bool = False) -> Form:
-    """Raises ``BadRequest``."""
+    """Make the ``Form`` for a request's ``encoding`` and ``meta``. Raises ``BadRequest``."""
     if encoding not in (None, BASE64):
         raise BadRequest(f"Unknown encoding {encoding[:100]!r}; the only one is {BASE64}. Without it a value is text.")
     return Form(encoding or "", meta)
 
 
 def parse_value(text: str | None, form: Form) -> Value | None:
-    """A ``val`` of JSON, in whichever encoding. Raises ``BadRequest``."""
+    """Decode a ``val`` according to the form's encoding. Raises ``BadRequest``."""
     if text is None or not form.encoding:
         return text
     try:
@@ -192,7 +192,7 @@ def parse_value(text: str | None, form: Form) -> Value | None:
 
 
 def why_no_json(error: ValueError, body: bytes) -> str:
-    """Why a body is not the JSON that was expected; for mistakes that many make, what was mistaken."""
+    """Explain why a body is not the expected JSON, naming the mistake if it is a common one."""
     if isinstance(error, msgspec.ValidationError):
         field = _AT_FIELD.search(str(error))
         wanted = _FIELDS.get(field[1]) if field else None
@@ -208,7 +208,7 @@ def why_no_json(error: ValueError, body: bytes) -> str:
 
 
 def _refuse_duplicates(body: bytes) -> None:
-    """JSON leaves open which of two equal names counts; two readers that disagree lose somebody's value."""
+    """Raise ``BadRequest`` for a repeated field. JSON leaves open which one counts, so a value could be lost."""
 
     def check(pairs: list[tuple[str, object]]) -> dict[str, object]:
         names = dict(pairs)
@@ -225,14 +225,14 @@ def _is_short_ascii(command_id: str) -> bool:
 
 
 def _is_surely_valid(key: str, value: Value) -> bool:
-    """Nearly all are, which is seen here without a call of ``validate``, which is not compiled."""
+    """A quick check that nearly all commands pass. It saves the call of ``validate``, which is not compiled."""
     if not 0 < len(key) <= KEY_BYTES_MAX or key.startswith(SYSTEM_PREFIX) or len(value) > VALUE_BYTES_MAX:
         return False
     return key.isascii() and value.isascii()
 
 
 def get_command(key: str) -> Command:
-    """Raises ``BadRequest`` or ``TooLarge``."""
+    """Make a validated get. Raises ``BadRequest`` or ``TooLarge``."""
     command = Command(_GET, key)
     if not _is_surely_valid(key, ""):
         validate(command)
@@ -242,7 +242,10 @@ def get_command(key: str) -> Command:
 def set_command(
     key: str, value: Value | None, cas: int | None = None, ttl_s: float | None = None, command_id: str = ""
 ) -> Command:
-    """Raises ``BadRequest`` or ``TooLarge``. ``cas`` None: whatever is there; 0: only if nothing is."""
+    """Make a validated set. Raises ``BadRequest`` or ``TooLarge``.
+
+    A ``cas`` of None means no condition, and 0 "only if absent".
+    """
     if value is None:
         raise BadRequest(f"A set needs val, a string. Example: {EXAMPLE}")
     ttl_ms = 0 if ttl_s is None else to_ttl_ms(ttl_s)
@@ -253,14 +256,14 @@ def set_command(
 
 
 def delete_command(key: str, cas: int | None = None, command_id: str = "") -> Command:
-    """Raises ``BadRequest`` or ``TooLarge``."""
+    """Make a validated delete. Raises ``BadRequest`` or ``TooLarge``."""
     command = Command(_DELETE, key, "", ANY_REVISION if cas is None else _revision(cas), 0, command_id)
     validate(command)
     return command
 
 
 def renew_command(key: str, ttl_s: float | None, cas: int | None = None, command_id: str = "") -> Command:
-    """Raises ``BadRequest`` or ``TooLarge``."""
+    """Make a validated renewal. Raises ``BadRequest`` or ``TooLarge``."""
     if ttl_s is None:
         raise BadRequest("A renewal needs ttl: how long the key is to live from now on. Nothing was changed.")
     cas = ANY_REVISION if cas is None else _revision(cas)
@@ -270,7 +273,7 @@ def renew_command(key: str, ttl_s: float | None, cas: int | None = None, command
 
 
 def to_command(body: CommandBody, default_id: str = "") -> Command:
-    """One command, as it goes through the log. ``default_id``: for a mutation that names no ``id`` itself."""
+    """Turn a JSON command into a validated ``Command``. ``default_id`` is for a write that has no ``id`` of its own."""
     op = OPS.get(body.cmd)
     if op is None:
         raise BadRequest(f"Unknown cmd {body.cmd[:100]!r}; the commands are: set, get, delete (or del), renew.")
@@ -292,7 +295,7 @@ def _refuse_misplaced(name: str, value: object, cmd: str) -> None:
 
 
 def one_id(in_body: str | None, in_header: str) -> str:
-    """The idempotency id, from wherever it came; "" for none. Raises ``BadRequest`` if there are two."""
+    """The idempotency id from the body or the header, or "". Raises ``BadRequest`` if the two differ."""
     if in_body and in_header and in_body != in_header:
         raise BadRequest(
             f"The Idempotency-Key header ({in_header[:100]!r}) and id ({in_body[:100]!r}) differ; send one of them."
@@ -314,9 +317,11 @@ WATCH_TARGET: Final = "/v1/watch"
 
 
 class WritePlan:
-    """In order, through the log, as one entry. ``is_batch``: the reply is an array. ``condition``: the header of HTTP
-    that the only command must satisfy, or is refused by; "" for none. Unless it ``is_atomic``, each group's commands
-    may be an entry by themselves."""
+    """Commands to apply in order, as one log entry.
+
+    ``is_batch`` says that the reply is an array. ``condition`` is the conditional header of a single command, for its
+    refusal, or "". Unless ``is_atomic``, each group's commands may be a separate entry.
+    """
 
     __slots__ = ("commands", "condition", "forms", "is_atomic", "is_batch")
 
@@ -336,7 +341,7 @@ class WritePlan:
 
 
 class ReadPlan:
-    """All keys as of one state. ``is_raw``: the reply is the value itself."""
+    """Keys to read from one state. With ``is_raw`` the reply's body is the value itself."""
 
     __slots__ = ("condition", "forms", "freshness_s", "is_batch", "is_raw", "keys", "level", "min_index")
 
@@ -362,7 +367,7 @@ class ReadPlan:
 
 
 class WatchPlan(msgspec.Struct, frozen=True, gc=False):
-    """Changes of the keys that begin with ``prefix``, behind ``token``; "": from now on."""
+    """A watch of the keys with ``prefix``, beginning after ``token``, or now if that is ""."""
 
     prefix: str
     token: str
@@ -373,8 +378,11 @@ Plan = WritePlan | ReadPlan
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """What one method of one resource may be asked. ``plan`` raises ``BadRequest`` or ``TooLarge``. ``empty_body``: the
-    least that it takes, with which everything but the body can be checked; None where the body says what is asked."""
+    """How one HTTP method of one resource is parsed. ``plan`` raises ``BadRequest`` or ``TooLarge``.
+
+    ``empty_body`` is a minimal valid body, with which the rest of a request can be checked before its real body
+    arrives. It is None where the body says what is asked.
+    """
 
     parameters: frozenset[str]
     takes_body: bool
@@ -402,14 +410,14 @@ def _command(exchange: Exchange, body: bytes) -> Plan:
 
 
 def _forms(bodies: list[CommandBody]) -> Sequence[Form] | None:
-    """None: all are plain, which nearly always is so."""
+    """The form of each reply, or None if all are plain, as they nearly always are."""
     if not any(body.encoding is not None or body.meta for body in bodies):
         return None
     return [parse_form(body.encoding, body.meta) for body in bodies]
 
 
 def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_atomic: bool) -> Plan:
-    """With a mutation in it: all in order through the log. Gets alone: one read of one state."""
+    """Plan a batch. With any write in it, all commands go through the log in order. Gets alone are one read."""
     key = exchange.header(IDEMPOTENCY_KEY)
     commands = [to_command(body, f"{key}/{place}" if key else "") for place, body in enumerate(bodies)]
     level = strongest([_level(exchange, named) for named in dict.fromkeys([body.level for body in bodies])])
@@ -418,7 +426,7 @@ def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_at
         return _read(exchange, [command.key for command in commands], level, is_batch=True, forms=forms)
     if forms is not None and any(body.meta for body in bodies):
         raise BadRequest("meta goes with a get, alone or in a batch of gets; this batch also changes keys.")
-    if body_bytes > BATCH_BYTES_MAX // 2:  # What an entry adds to the commands, ids included, is less than half of it.
+    if body_bytes > BATCH_BYTES_MAX // 2:  # An entry adds less than half of its limit, ids included.
         validate_request(commands)
     return WritePlan(commands, True, "", forms, is_atomic)
 
@@ -468,7 +476,7 @@ def _delete(exchange: Exchange, body: bytes) -> Plan:
 
 
 def _patch(exchange: Exchange, body: bytes) -> Plan:
-    """``PATCH /v1/kv/{key}?ttl=&cas=``: another time to live, and nothing else."""
+    """``PATCH /v1/kv/{key}?ttl=&cas=``: gives the key a new time to live, and changes nothing else."""
     if body:
         raise BadRequest(
             "A renewal has no body: it gives the key another time to live, as ?ttl=SECONDS, and nothing else."
@@ -483,7 +491,7 @@ def _patch(exchange: Exchange, body: bytes) -> Plan:
 
 
 def _conditional(exchange: Exchange, cas: int | None, *, deletes: bool) -> tuple[int | None, str]:
-    """``cas``, or what a header of HTTP says instead; and that header, for the refusal."""
+    """Combine ``cas`` with the conditional headers. Returns the ``cas`` to use, and the header's text for a refusal."""
     if_match, if_none_match = exchange.headers.get(IF_MATCH), exchange.headers.get(IF_NONE_MATCH)
     condition = "If-None-Match: *" if if_match is None else f"If-Match: {if_match[:100]}"
     in_header = conditions.of_write(if_match, if_none_match, deletes=deletes)
@@ -495,8 +503,11 @@ def _conditional(exchange: Exchange, cas: int | None, *, deletes: bool) -> tuple
 
 
 def plan_watch(exchange: Exchange, body: bytes = b"") -> WatchPlan:
-    """``GET /v1/watch?prefix=&from=``. A client that comes back sends the address that it began with, and where it
-    stands as ``Last-Event-ID``: the latter counts."""
+    """``GET /v1/watch?prefix=&from=``.
+
+    A client that reconnects sends its original URL, and its position as ``Last-Event-ID``. So that header overrides
+    ``from``.
+    """
     prefix = exchange.parameters.get("prefix", "")
     if prefix:
         get_command(prefix)
@@ -531,7 +542,7 @@ def _read(
 
 
 def _level(exchange: Exchange, in_body: str | None) -> Level:
-    """The body's, else the query's, else linearizable."""
+    """The read level from the body, or else from the query, or else linearizable."""
     text = exchange.parameters.get("level") if in_body is None else in_body
     return Level.LINEARIZABLE if text is None else parse_level(text)
 

@@ -1,7 +1,7 @@
-"""A watch that this node reads at another node, for a client that cannot follow a redirect there.
+"""Relays a watch from another node, for a client that cannot follow a redirect there.
 
-A browser follows a redirect with ``Origin: null``, which no node admits, and most other clients drop their token on
-the way. A relay lasts only until the client has come to where this node's own history begins.
+A browser follows a redirect with ``Origin: null``, which no node admits, and most other clients drop their token on the
+way. A relay lasts only until the client has reached the beginning of this node's own history.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from dkv.api.peer_calls import Egress
 from dkv.errors import LeaderHint, NotReady
 
 RELAYS_MAX: Final = 128
-"""At one node and one time. Each takes a task and a second connection, mostly for a few seconds."""
+"""Concurrent relays at one node. Each takes a task and a second connection, usually for a few seconds."""
 
 SILENCE_S: Final = 20.0
-"""For the other node's next word. Nodes of earlier versions send a heartbeat only every 15 s."""
+"""How long the other node may be silent. Earlier versions send a heartbeat only every 15 s."""
 
 _BLOCK_END: Final = b"\n\n"
 _LAST_EVENT: Final = b"event: end\n"
-"""The other node's is not passed on, since it would speak of the wrong node."""
+"""The other node's end event is not passed on, since it would describe the wrong node."""
 _ID: Final = b"id: "
 
 
 class Relay:
-    """One request to ``source``, made by the node named ``me`` with the rights of ``exchange``."""
+    """One watch at the node ``source``, made by the node ``me`` with the token of ``exchange``."""
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
         self._egress, self._source, self._target = egress, source, target
@@ -37,7 +37,7 @@ class Relay:
         self._headers[FORWARDED_BY] = me
 
     async def blocks(self) -> AsyncGenerator[bytes]:
-        """The other node's stream in pieces of whole events. It never just ends: it raises ``NotReady``."""
+        """Yield the other node's stream in pieces of whole events. Raises ``NotReady`` when the stream ends."""
         timeout = aiohttp.ClientTimeout(total=None, sock_read=SILENCE_S)
         try:
             async with aiohttp.ClientSession(connector=self._egress.connector(), timeout=timeout) as session:
@@ -60,6 +60,6 @@ class Relay:
 
 
 def last_id(blocks: bytes) -> str:
-    """The newest token in whole events; "" if they have none. No line of data holds a line break."""
+    """The last id in these whole events, or "". Data cannot be mistaken for an id, since it has no line breaks."""
     ids = [line for line in blocks.split(b"\n") if line.startswith(_ID)]
     return ids[-1].removeprefix(_ID).decode("ascii", "replace") if ids else ""

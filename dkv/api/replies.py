@@ -1,21 +1,23 @@
-"""Results → JSON bodies: what ``POST /``, its REST twin and transactions answer. Pure.
+"""Turns results into the JSON bodies of ``POST /``, ``/v1/kv/{key}`` and transactions. Pure.
 
-* set: ``{"val": the value that was set, "revision": its revision, "found": whether the key had a value before}``.
-* get: ``{"val", "revision", "found": true}``; a missing key is an error (404 ``KEY_NOT_FOUND``).
-* renew: ``{"val": null, "revision": its revision, which stays, "found": true}``; a missing key as for a get.
-* delete: ``{"val": null, "revision", "found": whether there was something to delete}``. Deleting what is not there is
-  no error, so that it can be repeated; ask with ``cas`` to know what was deleted.
-* batch: the array of these, in order. A get or renewal of a missing key is in it
-  ``{"val": null, "revision": 0, "found": false}``: ``null`` is not ``""``, and one missing key of fifty is not a failed
-  request. Status 200 means that *all* commands succeeded. Else the status is that of the first that failed (400, 409,
-  422), ``failed`` is its place, ``replies`` has one element a command, the failed ones with ``error``, ``code``,
-  ``outcome``; the ``outcome`` at the top is ``not_applied`` only if not one mutation of the batch took effect. With
-  ``atomic=false`` a command may also have the error of its group, and then its ``outcome`` may be ``unknown``.
+- set: ``{"val": the value that was set, "revision": its revision, "found": whether the key had a value before}``.
+- get: ``{"val", "revision", "found": true}``. A missing key is an error (404 ``KEY_NOT_FOUND``).
+- renew: ``{"val": null, "revision": the unchanged revision, "found": true}``. A missing key is an error too.
+- delete: ``{"val": null, "revision", "found": whether there was something to delete}``. A missing key is no error, so
+  that a delete can be repeated. With ``cas`` a client knows what it deleted.
 
-JSON has no bytes. For the commands and routes that the first release had, a value that is bytes comes as base64 to who
-asks for ``encoding=base64``; who does not is refused, lest a client of that release take the base64 for the value. Text
-comes as base64 as well then, and ``type`` says which of both it is. All later routes (``MARKED``) give text as it is,
-and bytes as base64 with those same two fields.
+A batch gets an array of these, in order. In a batch, a get or renewal of a missing key is ``{"val": null, "revision":
+0, "found": false}``, because one missing key of fifty is not a failed request.
+
+Status 200 means that *all* commands succeeded. Otherwise the status is that of the first failure (400, 409, 422), and
+``failed`` is its position. ``replies`` then has an element for each command, with ``error``, ``code`` and ``outcome``
+for the failed ones. The top-level ``outcome`` is ``not_applied`` only if no write of the batch took effect. With
+``atomic=false`` a command may also have its group's error, whose ``outcome`` may be ``unknown``.
+
+JSON has no bytes. The commands and routes of the first release return bytes as base64 only with ``encoding=base64``,
+and otherwise refuse, so that a client of that release cannot take the base64 for the value. With that parameter text is
+base64 too, and ``type`` says which of the two it is. All later routes (``MARKED``) return text as it is, and bytes as
+base64 with the same two fields.
 """
 
 from __future__ import annotations
@@ -45,8 +47,11 @@ BASE64: Final = "base64"
 
 
 class Form(msgspec.Struct, frozen=True, gc=False):
-    """How a client wants its reply. ``encoding``: "base64" for all values, "bytes" for those alone that are no text, or
-    "" for none. ``meta``: with ``created`` and ``ttl``."""
+    """How a client wants values in its reply.
+
+    ``encoding`` is "base64" to encode all values, "bytes" to encode only bytes, or "" for no encoding. ``meta`` adds
+    ``created`` and ``ttl``.
+    """
 
     encoding: str = ""
     meta: bool = False
@@ -65,7 +70,7 @@ _NEEDS_KEY: Final = frozenset({Op.GET, Op.RENEW})
 
 
 def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -> Reply:
-    """Raises ``BadRequest`` for bytes where JSON was asked for as it is."""
+    """Make the reply for a value in this form. Raises ``BadRequest`` for bytes if the form has no encoding."""
     if value is not None and (form.encoding == BASE64 or (form.encoding and isinstance(value, bytes))):
         data = value if isinstance(value, bytes) else value.encode()
         kind = "bytes" if isinstance(value, bytes) else "text"
@@ -76,8 +81,10 @@ def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -
 
 
 def not_text() -> BadRequest:
-    """The value is there, and JSON has no form for it. Not to be repeated as it is: the released client then raises
-    this sentence at once."""
+    """Make the error for a value that is bytes, when no encoding was asked for.
+
+    It is not retryable, so that the released client raises this message at once.
+    """
     error = BadRequest(
         "The value is bytes, which JSON cannot carry as they are. Ask with encoding=base64, or with ?raw."
     )
@@ -86,12 +93,12 @@ def not_text() -> BadRequest:
 
 
 def key_not_found(key: str) -> KeyNotFound:
-    """For a get, by whatever level."""
+    """Make the error for a missing key."""
     return KeyNotFound(f"Key {shown(key)} has no value.")
 
 
 def error_of(command: Command, result: Result) -> DkvError | None:
-    """What went wrong, if something did. A missing key fails a GET or RENEW only."""
+    """The error that a result stands for, or None. A missing key is an error only for a GET or a RENEW."""
     if result.code is _OK:
         return None
     if result.code is Code.NOT_FOUND:
@@ -107,7 +114,7 @@ def error_of(command: Command, result: Result) -> DkvError | None:
 
 
 def check_id(command: Command, result: Result) -> None:
-    """Raises ``IdReused`` or ``MarkExpired`` if the table of ids has kept the command from running."""
+    """Raise ``IdReused`` or ``MarkExpired`` if the idempotency table has kept the command from running."""
     if result.code is Code.ID_REUSED or result.code is Code.MARK_EXPIRED:
         raise _refusal_of_id(command, result)
 
@@ -128,24 +135,24 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
 
 
 def precondition_failed(key: str, condition: str, revision: int) -> PreconditionFailed:
-    """``condition``: the header, as it came; ``revision``: the key's, 0 for none."""
+    """Make the 412 error. ``condition`` is the header as received, and ``revision`` the key's, or 0."""
     failed = PreconditionFailed(f"Key {shown(key)} {present(revision)}, which fails {condition}. Nothing was changed.")
     failed.details["revision"] = revision
     return failed
 
 
 def fails(condition: str, command: Command, result: Result) -> bool:
-    """Whether a write's condition of HTTP was not so. That of ``If-Match: *`` is not, where a delete found nothing."""
+    """Whether a write's conditional header failed. ``If-Match: *`` fails if a delete found nothing."""
     return result.code is Code.CAS_MISMATCH or (result.code is Code.NOT_FOUND and condition.startswith("If-Match"))
 
 
 def reply_of(command: Command, result: Result, form: Form = PLAIN) -> Reply:
-    """One command's success."""
+    """The reply to one command that succeeded."""
     if command.op is _SET:
         value = command.value
-        if form is PLAIN and isinstance(value, str):  # nearly every reply is this one
+        if form is PLAIN and isinstance(value, str):  # Nearly every reply is this one.
             return Reply(value, result.revision, result.found)
-        if isinstance(command.value, bytes) and not form.encoding:  # it came raw
+        if isinstance(command.value, bytes) and not form.encoding:  # The value was sent with ?raw.
             form = Form(BASE64)
         return reply(command.value, result.revision, result.found, form)
     if command.op is _GET and result.found:
@@ -156,7 +163,7 @@ def reply_of(command: Command, result: Result, form: Form = PLAIN) -> Reply:
 
 
 def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> Reply:
-    """One get. ``now_ms``: the time by which keys expire, for a form with ``meta``."""
+    """The reply to one get. ``now_ms``, on the clock by which keys expire, is needed for a form with ``meta``."""
     if row is None:
         return Reply(None, 0, False)
     if form is PLAIN and not isinstance(row.value, bytes):
@@ -171,7 +178,7 @@ def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> Reply:
 
 
 class BatchFailure(DkvError):
-    """Some command of a batch failed: the error of the first one, with what became of the others."""
+    """A command of a batch has failed. This has the first failure's code, and the results of all commands."""
 
     def __init__(self, first: DkvError, failed: int, replies: list[Reply | FailedReply], applied: int) -> None:
         doubtful = sum(isinstance(each, FailedReply) and each.outcome == Outcome.UNKNOWN for each in replies)
@@ -195,8 +202,10 @@ class BatchFailure(DkvError):
 def batch_replies(
     commands: Sequence[Command], results: Sequence[Result | DkvError], forms: Sequence[Form] | None = None
 ) -> list[Reply]:
-    """All replies of a batch that went through the log. Raises ``BatchFailure`` if one command failed. ``forms``: one
-    a command, None if all are plain."""
+    """The replies to a batch that went through the log. Raises ``BatchFailure`` if a command failed.
+
+    ``forms`` has a form for each command, or is None if all are plain.
+    """
     assert len(commands) == len(results), f"{len(results)} results for {len(commands)} commands"
     if forms is None and (plain := _plain_replies(list(commands), list(results))) is not None:
         return plain
@@ -215,7 +224,10 @@ def _revision_in(result: Result | DkvError) -> int:
 
 
 def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[Reply] | None:
-    """None if a command failed, or has read bytes. The sets of an entry share their result, which is read once."""
+    """The fast path of ``batch_replies``. Returns None if a command failed or has read bytes.
+
+    The sets of an entry share one result object, whose fields are read only once.
+    """
     replies = []
     last: object = None
     revision: Any = 0
@@ -235,7 +247,7 @@ def _plain_replies(commands: list[Command], results: list[Result | DkvError]) ->
 
 
 def read_replies(rows: Sequence[Row | None], forms: Sequence[Form] | None = None, now_ms: int = 0) -> list[Reply]:
-    """The same for a batch of gets, which read one state."""
+    """The replies to a batch of gets, which read one state. Raises ``BatchFailure``."""
     if forms is None and not any(row is not None and isinstance(row.value, bytes) for row in rows):
         return [row_reply(row) for row in rows]
     replies = [_read(row, form, now_ms) for row, form in zip(rows, forms or (PLAIN,) * len(rows), strict=True)]
@@ -280,7 +292,9 @@ def _failure(replies: Sequence[Reply | DkvError], revisions: Sequence[int], appl
 
 
 def check_reply_size(replies: Sequence[Reply], *, applied: bool) -> None:
-    """Raises ``TooLarge`` rather than build a reply that stops the loop. ``applied``: the batch had mutations."""
+    """Raise ``TooLarge`` rather than build a reply that would stall the loop. ``applied`` says that there were
+    writes.
+    """
     size = sum(len(reply.val or "") for reply in replies)
     if size > REPLY_VALUE_BYTES_MAX:
         done = "Its mutations took effect, only the reply is refused" if applied else "Nothing was changed"
@@ -292,10 +306,10 @@ def check_reply_size(replies: Sequence[Reply], *, applied: bool) -> None:
 
 
 def present(revision: int) -> str:
-    """Of a key, 0 for one without a value."""
+    """Describe a key's state for a message. ``revision`` is 0 for a key without a value."""
     return f"is at revision {revision}" if revision else "has no value"
 
 
 def shown(key: str) -> str:
-    """A key in an error message: quoted, and never a whole 4 KiB."""
+    """Quote a key for an error message, shortened if it is long."""
     return repr(key) if len(key) <= 64 else f"{key[:64]!r}…"

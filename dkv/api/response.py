@@ -1,5 +1,7 @@
-"""A reply: a head composed as one string, and a body. Half of what aiohttp's own ``Response`` costs goes into its
-headers (measured with wrk, a fixed reply: 10.6k requests/s against 20k on the same core).
+"""An HTTP response whose head is composed as one string.
+
+Half of the cost of aiohttp's own ``Response`` goes into its headers. Measured with wrk and a fixed reply, it served
+10.6k requests a second, against 20k on the same core.
 """
 
 from __future__ import annotations
@@ -19,8 +21,11 @@ BYTES: Final = "application/octet-stream"
 
 
 class Response:
-    """``head``: header lines, each with its CRLF; whoever makes it vouches that no value in it holds CR or LF.
-    ``closes``: the connection ends after this reply."""
+    """A status, header lines and a body.
+
+    Each line of ``head`` ends with CRLF, and the caller must make sure that no value contains CR or LF. ``closes`` ends
+    the connection after this reply.
+    """
 
     __slots__ = ("body", "closes", "head", "status")
 
@@ -31,7 +36,9 @@ class Response:
         self.closes = closes
 
     def encode(self, *, keep_alive: bool, minor_version: int = 1, without_body: bool = False) -> bytes:
-        """As it is sent; ``keep_alive`` and ``minor_version`` are the request's. HTTP/1.0 must be told to go on."""
+        """The bytes to send. ``keep_alive`` and ``minor_version`` are the request's: HTTP/1.0 needs an explicit
+        keep-alive.
+        """
         connection = ""
         if self.closes or not keep_alive:
             self.closes = True
@@ -44,7 +51,7 @@ class Response:
 
 
 class StreamedResponse(Response):
-    """A head; afterwards the connection belongs to ``begin``."""
+    """A response of which only the head is sent here. Then ``begin`` takes the connection over."""
 
     __slots__ = ("begin",)
 

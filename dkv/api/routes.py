@@ -1,6 +1,7 @@
-"""Which handler serves (method, path): exact paths, and two that end in a name. Pure but for what handlers do.
+"""The routing table, which maps a method and a path to a handler. Pure.
 
-The handler of GET serves HEAD too: a reply to HEAD is sent without its body.
+A path is either exact, or a prefix followed by a name. The handler of GET serves HEAD too, and its reply is then sent
+without the body.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ from dkv.runtime.metrics import Metrics
 Handler = Callable[[Exchange], Awaitable[Response]]
 
 UNMATCHED: Final = "unmatched"
-"""The route label of whatever has no route: paths that strangers try must not become labels."""
+"""The metrics' label for requests without a route. Arbitrary paths must not become labels."""
 
 
 class Need(Enum):
-    """What a route asks of a request before its handler runs. Handlers of keys check the prefixes themselves."""
+    """The authorization that a route requires. The handlers of keys check a token's prefixes themselves."""
 
     NOTHING = auto()
     PROBE = auto()
-    """Nothing, not even TLS, unless the node was told to ask probes for a token."""
+    """None, not even TLS, unless the node is configured to require a token for probes."""
     TOKEN = auto()
     ADMIN_TO_CHANGE = auto()
     """Any token for GET and HEAD, an admin's for the other methods."""
@@ -38,9 +39,9 @@ class Need(Enum):
 class Resource:
     """One path template with its methods.
 
-    ``always``: its GET is served even when the node is overloaded or shutting down, for those who want to know why.
-    ``is_conditional``: its handlers heed ``If-Match`` and ``If-None-Match``.
-    ``need``: a resource that says nothing is for admins, so that none is open by oversight.
+    - ``always``: its GET is served even when the node is overloaded or shutting down, so that operators can see why.
+    - ``is_conditional``: its handlers honour ``If-Match`` and ``If-None-Match``.
+    - ``need``: the default is for admins only, so that no resource is left open by oversight.
     """
 
     template: str
@@ -52,7 +53,7 @@ class Resource:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A resource with what a request needs of it. ``allow``: the header of that name."""
+    """A resource, prepared for serving. ``allow`` is the value of its ``Allow`` header."""
 
     template: str
     handlers: Mapping[str, Handler]
@@ -64,7 +65,7 @@ class Route:
 
 
 class Routes:
-    """The table."""
+    """Finds the route of a request."""
 
     def __init__(self, resources: list[Resource], metrics: Metrics) -> None:
         self._exact: dict[str, Route] = {}
@@ -84,7 +85,7 @@ class Routes:
                 self._exact[template] = route
 
     def find(self, exchange: Exchange) -> Route:
-        """The route of ``exchange.target``; sets its ``argument`` and ``query``. Raises ``RouteNotFound``."""
+        """Find the route of ``exchange.target``, and set its ``argument`` and ``query``. Raises ``RouteNotFound``."""
         route = self._exact.get(exchange.target)
         if route is not None:
             return route

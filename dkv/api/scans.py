@@ -1,4 +1,4 @@
-"""``/v1/kv``: GET tells keys in order, page by page; DELETE takes away all that begin with a prefix."""
+"""The routes of ``/v1/kv``: GET lists keys in order, page by page, and DELETE deletes all keys with a prefix."""
 
 from __future__ import annotations
 
@@ -33,8 +33,9 @@ DELETE_PARAMETERS: Final = frozenset({"prefix", "forward"})
 
 
 class Item(msgspec.Struct, gc=False):
-    """``val`` is left out where only keys were asked for, ``ttl`` (seconds that are left) where a key stays.
-    ``encoding`` and ``type`` mark a value that is bytes, as in ``replies``."""
+    """One key of a page. ``val`` is left out if only keys were asked for. ``ttl`` is the seconds left, if the key
+    expires. ``encoding`` and ``type`` mark a value that is bytes.
+    """
 
     key: str
     val: str | msgspec.UnsetType = msgspec.UNSET
@@ -45,7 +46,9 @@ class Item(msgspec.Struct, gc=False):
 
 
 class PageBody(msgspec.Struct, gc=False):
-    """``next``: ask again with it as ``token``; null: that was the last page. ``token``: where a watch goes on."""
+    """One page of a scan. Send ``next`` as ``token`` to get the next page; it is null on the last one. ``token`` is
+    where a watch can begin.
+    """
 
     items: list[Item]
     next: str | None
@@ -53,7 +56,7 @@ class PageBody(msgspec.Struct, gc=False):
 
 
 class DeletedBody(msgspec.Struct, gc=False):
-    """How many keys there were, and the index of their deletion; 0 if there were none."""
+    """The number of deleted keys, and the revision of their deletion, which is 0 if there were none."""
 
     deleted: int
     revision: int
@@ -63,7 +66,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class ScanRoutes:
-    """The handlers, over one ``Store``."""
+    """The handlers of ``/v1/kv``."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
         self._store, self._guard = store, guard
@@ -76,7 +79,7 @@ class ScanRoutes:
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         scan = plan_scan(exchange)
-        if scan.held and scan.token is None:  # No state is held for somebody who may not read it.
+        if scan.held and scan.token is None:  # Keep no state for a client that may not read it.
             self._guard.check_read(exchange, (scan.prefix or "",))
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
@@ -89,7 +92,7 @@ class ScanRoutes:
         deadline = exchange.deadline(self._timeout_s)
         command = plan_deletion(exchange)
         exchange.grant.check_write(command.key)
-        await exchange.body(self._store.keys.check_leader)  # whatever is in it means nothing
+        await exchange.body(self._store.keys.check_leader)  # The body is read and ignored.
         exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         check_id(command, result)
@@ -102,7 +105,7 @@ class ScanRoutes:
 
 
 def plan_deletion(exchange: Exchange) -> Command:
-    """Raises ``BadRequest`` or ``TooLarge``."""
+    """Make the command for ``DELETE /v1/kv?prefix=``. Raises ``BadRequest`` or ``TooLarge``."""
     prefix = exchange.parameters.get("prefix")
     if not prefix:
         raise BadRequest(
@@ -115,7 +118,7 @@ def plan_deletion(exchange: Exchange) -> Command:
 
 
 def plan_scan(exchange: Exchange) -> Scan:
-    """Raises ``BadRequest``."""
+    """Parse the parameters of ``GET /v1/kv``. Raises ``BadRequest``."""
     parameters = exchange.parameters
     limit = exchange.integer("limit")
     if limit is not None and not 1 <= limit <= PAGE_KEYS_MAX:
@@ -145,7 +148,7 @@ def plan_scan(exchange: Exchange) -> Scan:
 
 
 def _item(key: str, row: Row, time_ms: int, *, keys_only: bool) -> Item:
-    # It is there, by the clock that the log has; a time to live of 0 would say that it is not.
+    # The key has not expired by the log's clock, so its time to live must not be shown as 0.
     ttl = max(1, row.expires_ms - time_ms) / 1000 if row.expires_ms else msgspec.UNSET
     if isinstance(row.value, bytes):
         return Item(key, b64encode(row.value).decode(), row.revision, ttl, BASE64, "bytes")

@@ -1,7 +1,9 @@
-"""The HTTP server: every connection begins in the fast lane (``dkv.api.lane``) and is aiohttp's from its first request
-on that is not hot, served by one handler per request on aiohttp's low-level ``web.Server``.
+"""The HTTP server.
 
-Start: ``await start(host, port)``. Stop: ``drain()`` (new requests are refused), then ``await stop()``.
+Every connection begins in the fast lane (``dkv.api.lane``). From its first request that is not hot, it takes the full
+path: aiohttp's low-level ``web.Server``, which calls one handler for each request.
+
+To start, ``await start(host, port)``. To stop, call ``drain()``, which refuses new requests, and then ``await stop()``.
 """
 
 from __future__ import annotations
@@ -74,16 +76,15 @@ from dkv.store.contract import HeldElsewhere
 from dkv.store.store import Store
 from dkv.watch.feed import Feed
 
-# A reply on its way through aiohttp: the methods that its server calls on every response (``prepare``, ``write_eof``,
-# ``keep_alive``). It bounds how long a client may take to read.
-
-
 UNREAD_BYTES_MAX: Final = 64 * 1024
-"""What may wait in the transport's buffer before we wait for the client: aiohttp's own number."""
+"""How much may wait in the transport's buffer before the server waits for the client. It is aiohttp's own number."""
 
 
 class Sending(web.StreamResponse):
-    """One response, sent whole in ``prepare``."""
+    """Adapts our ``Response`` to aiohttp, which calls ``prepare``, ``write_eof`` and ``keep_alive``.
+
+    ``prepare`` sends the whole response, and limits how long the client may take to read it.
+    """
 
     def __init__(self, response: Response, write_timeout_s: float) -> None:
         super().__init__(status=response.status)
@@ -96,7 +97,7 @@ class Sending(web.StreamResponse):
         return not self._response.closes
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        """Send all of it. Raises ``ConnectionResetError`` if the client is gone, or does not read."""
+        """Send the whole response. Raises ``ConnectionResetError`` if the client is gone, or does not read."""
         transport = request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the client closed its connection before the reply")
@@ -129,24 +130,27 @@ class Sending(web.StreamResponse):
 
 
 LINGERING_S: Final = 2.0
-"""How long what is left of a refused body is read and dropped, so that the client gets to see the refusal."""
+"""How long the rest of a refused body is read and dropped, so that the client gets to see the refusal."""
 
 BACKLOG: Final = 1024
 """Connections that wait to be accepted: as many as may have a request in flight."""
 
 CROWD_LOGGED_S: Final = 10.0
-"""Between two lines about clients that found no place; the metric has each of them."""
+"""The interval between two log lines about refused connections. The metric counts each of them."""
 
 SHUTDOWN_S: Final = 0.5
-"""For the last replies to leave; aiohttp waits twice this for a connection that is stuck."""
+"""How long the last replies may take to be sent. aiohttp waits twice this for a connection that is stuck."""
 
 _LOOKING: Final = frozenset({"GET", "HEAD"})
 _logger = logging.getLogger("dkv.api")
 
 
 class ApiServer:
-    """A node's HTTP edge. ``on_fatal`` is told of a broken invariant and ends the process. ``fast_lane`` False: aiohttp
-    serves everything, which is what tests compare the lane with."""
+    """A node's HTTP server, with all its routes.
+
+    ``on_fatal`` is called with a broken invariant, and ends the process. Without ``fast_lane`` aiohttp serves
+    everything, which tests use to compare the two paths.
+    """
 
     def __init__(
         self,
@@ -216,10 +220,10 @@ class ApiServer:
         served += TokenRoutes(self._store, self._guard, self._envelope, self._limits).resources()
         return [*served, *DocsRoutes(self._envelope, served).resources()]
 
-    # Life
+    # Start and stop
 
     async def start(self, host: str, port: int) -> int:
-        """Listen; returns the port (a free one if ``port`` is 0). Raises ``StartupError`` if that is not possible."""
+        """Listen on ``port``, or on a free one for 0, and return the port. Raises ``StartupError``."""
         loop = asyncio.get_running_loop()
         places = self._watches.streams.places = Places(self._limits.connections_max, self._limits.watchers_max)
         if places.limit < min(self._limits.connections_max, self._limits.in_flight_max):
@@ -260,20 +264,20 @@ class ApiServer:
         return bound
 
     def serve_watches(self, feed: Feed) -> None:
-        """From now on changes can be watched."""
+        """Begin to serve watches from this feed."""
         self._watches.feed = feed
 
     def drain(self) -> None:
-        """From now on refuse what is new (503, ``/readyz`` too); what is in flight goes on."""
+        """Refuse new requests with 503 from now on, also ``/readyz``. Requests in flight go on."""
         self._admission.draining = True
         self._locks.drain()
         self._watches.streams.drain()
 
     async def stop(self) -> None:
-        """Wait for what is in flight (bounded), then close everything."""
+        """Wait for the requests in flight, up to ``drain_timeout_s``, and then close everything."""
         self.drain()
         if self._admission.in_flight:
-            with suppress(TimeoutError):  # those that are left are cut off: their clients do not know the outcome
+            with suppress(TimeoutError):  # Remaining requests are cut off, with an unknown outcome.
                 async with asyncio.timeout(self._limits.drain_timeout_s):
                     await self._handling.drained.wait()
         if self._listener is not None:
@@ -293,7 +297,7 @@ class ApiServer:
         try:
             _check_framing(request)
             response = await self._serve(exchange)
-        except Exception as error:  # the border: a bug becomes a 500 with its traceback in the log
+        except Exception as error:  # A bug becomes a 500, with its traceback in the log.
             response = self._handling.explain(exchange, error)
         return Sending(self._handling.finish(exchange, response), self._limits.write_timeout_s)
 
@@ -337,13 +341,13 @@ class ApiServer:
             timeout_s = self._limits.request_timeout_s if route.need is Need.TOKEN else self._limits.admin_timeout_s
             deadline = exchange.deadline(timeout_s + exchange.may_wait_s)
             return await self._forwarder.forward(exchange, error.leader, node, deadline)
-        except HeldElsewhere as error:  # A balancer hands each page of a scan to another node.
+        except HeldElsewhere as error:  # A load balancer may send each page of a scan to another node.
             if FORWARDED_BY in exchange.headers or ("forward" in exchange.parameters and not exchange.flag("forward")):
                 raise
             deadline = exchange.deadline(self._limits.request_timeout_s)
             return await self._forwarder.forward(exchange, error.holder, self._store.keys.view().node, deadline)
 
-    # What is not quite a request
+    # Refused connections and malformed requests
 
     def _turn_away(self) -> bytes:
         self._metrics.refused_connections += 1
@@ -382,7 +386,7 @@ class ApiServer:
 
 
 def _check_framing(request: web.BaseRequest) -> None:
-    """What aiohttp lets pass and would read as something else (RFC 9112 §3.2, §6.1)."""
+    """Refuse a ``Host`` or ``Transfer-Encoding`` that aiohttp would accept and misread (RFC 9112 §3.2, §6.1)."""
     host = request.headers.get(HOST, "")
     if host.encode("utf-8", "surrogateescape").translate(None, HOST_BYTES):
         raise BadRequest(f"The Host header is {host[:100]!r}, which names no host. Nothing was done.")
@@ -399,7 +403,7 @@ def _check_framing(request: web.BaseRequest) -> None:
 
 
 def _check_conditions(exchange: Exchange, route: Route) -> None:
-    """No change may ignore a condition that its sender relies on. Reads may: they answer with what there is."""
+    """Refuse a write with a condition that its route would ignore. Reads may ignore one, since they change nothing."""
     if IF_UNMODIFIED_SINCE in exchange.headers:
         raise BadRequest(
             "If-Unmodified-Since is not possible here, since nothing has a date. Nothing was done; for keys there is "

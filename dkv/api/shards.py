@@ -1,4 +1,4 @@
-"""``/v1/shards``: where slots and replicas are, how many there should be, and moves by hand."""
+"""The routes ``/v1/shards``: show where slots and replicas are, set their numbers, and move them by hand."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _move: Final = msgspec.json.Decoder(MoveOrder)
 
 
 class ShardRoutes:
-    """The handlers, over one ``Operations``."""
+    """The handlers of these routes, which call the node's ``Operations``."""
 
     def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
         self._operations, self._envelope, self._timeout_s = operations, envelope, limits.admin_timeout_s

@@ -1,4 +1,4 @@
-"""``/v1/tokens``: admins make, list, change and revoke the tokens that ``guard`` asks for."""
+"""The routes ``/v1/tokens``, by which admins create, list, change and revoke the tokens that ``guard`` checks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PATH: Final = "/v1/tokens"
 
 TOKENS_MAX: Final = 10_000
 BODY_BYTES_MAX: Final = 16 * 1024
-"""Every node reads all tokens again when one changes, and answers nobody meanwhile."""
+"""Both limits are low because every node decodes all tokens again when one changes, and serves nothing meanwhile."""
 
 _logger = logging.getLogger("dkv.api")
 
@@ -35,13 +35,17 @@ R = TypeVar("R", bound=Rights)
 
 
 class NewToken(Rights, frozen=True):
-    """With ``sha256`` the client has drawn the token itself, and can send the request again if no reply comes."""
+    """The rights of a new token. With ``sha256`` the client has generated the token itself, and so can repeat the
+    request if no reply comes.
+    """
 
     sha256: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$", max_length=64)] | None = None
 
 
 class TokenReply(msgspec.Struct, omit_defaults=True):
-    """``fingerprint``: how the token's SHA-256 begins. ``token`` is told once, when the node has drawn it."""
+    """A token and its rights. ``fingerprint`` is the beginning of its SHA-256. ``token`` is returned only once, when
+    the node has generated it.
+    """
 
     name: str
     read: tuple[str, ...]
@@ -52,13 +56,13 @@ class TokenReply(msgspec.Struct, omit_defaults=True):
 
 
 class TokensReply(msgspec.Struct):
-    """In the order of their names."""
+    """All tokens, in the order of their names."""
 
     tokens: list[TokenReply]
 
 
 class TokenRoutes:
-    """The handlers, over one ``Store``."""
+    """The handlers of the routes for tokens."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
         self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
@@ -128,7 +132,7 @@ class TokenRoutes:
 
 
 def _check_asker(exchange: Exchange) -> None:
-    """The first token closes a cluster, so not everybody who reaches an open one may make it."""
+    """Refuse anonymous clients. The first token closes an open cluster, so not every client may create it."""
     exchange.parse_parameters(frozenset())
     if exchange.grant is ANYBODY:
         raise Forbidden(

@@ -45,8 +45,9 @@ RELATIONS: Final = {
 
 
 class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One of ``val``, ``revision``, ``created`` and ``exists``. ``op``: how the key's own stands to it. ``encoding``:
-    of ``val``."""
+    """One comparison, of exactly one of ``val``, ``revision``, ``created`` and ``exists``. ``op`` has the key's own
+    value on its left. ``encoding`` applies to ``val``.
+    """
 
     key: str
     val: str | None = None
@@ -58,7 +59,7 @@ class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """``POST /v1/txn``. ``id``: the idempotency id."""
+    """The body of ``POST /v1/txn``. ``id`` is the idempotency id."""
 
     then: list[CommandBody] = []
     compare: list[CompareBody] = []
@@ -67,7 +68,7 @@ class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TxnReply(msgspec.Struct, gc=False):
-    """``succeeded``: all comparisons held, so ``then`` ran."""
+    """The reply to a transaction. ``succeeded`` says that all comparisons held, so that ``then`` ran."""
 
     succeeded: bool
     replies: list[Reply | DetailedReply]
@@ -77,7 +78,7 @@ _body: Final = msgspec.json.Decoder(TxnBody)
 
 
 def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) -> tuple[Transaction, Command]:
-    """A body → what is to be done, and how it goes through the log. Raises ``BadRequest`` or ``TooLarge``."""
+    """Parse a body into a transaction, and the command that carries it. Raises ``BadRequest`` or ``TooLarge``."""
     try:
         asked = _body.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
@@ -122,7 +123,7 @@ def _compare(body: CompareBody) -> Compare:
 
 
 def txn_reply(transaction: Transaction, command: Command, result: Result, has_replies: bool = True) -> TxnReply:
-    """Raises ``TxnFailed``, ``IdReused`` or ``MarkExpired``."""
+    """Make the reply from a transaction's result. Raises ``TxnFailed``, ``IdReused`` or ``MarkExpired``."""
     check_id(command, result)
     if result.code is Code.TXN_FAILED:
         raise _failed(transaction.compares, result)
@@ -147,7 +148,7 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
 
 
 class TxnRoutes:
-    """The handler, over one ``Store``."""
+    """The handler of ``POST /v1/txn``."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
         self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s

@@ -1,9 +1,10 @@
-"""``GET /v1/watch``: changes as Server-Sent Events, on connections that have nothing else to do any more.
+"""``GET /v1/watch``: streams changes as Server-Sent Events.
 
-Whoever begins to watch leaves the lane, or aiohttp, for good: what remains of its connection is a ``Stream``, without a
-task, a queue or a place among the requests. Who is told what, and when, is decided in ``dkv.watch.watchers``.
+A connection that begins a watch leaves the lane, or aiohttp, for good. It becomes a ``Stream``, which has no task and
+no queue, and does not count as a request in flight. ``dkv.watch.watchers`` decides which stream gets which changes, and
+when.
 
-Invariant: a node that ends a stream says why, and it ends all of them when it may be missing changes.
+Invariant: a node that ends a stream says why, and it ends all streams when it may be missing changes.
 """
 
 from __future__ import annotations
@@ -41,20 +42,20 @@ from dkv.watch.merge import Offsets
 from dkv.watch.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
 
 SEND_BUFFER_BYTES: Final = 64 * 1024
-"""In the kernel, for each watcher; by itself it would take 4 MB for one that stopped reading."""
+"""The kernel's send buffer for each watcher. By default it would grow to 4 MB for one that has stopped reading."""
 
 DEAD_MS: Final = 30_000
-"""After so long without a word from the other machine the kernel gives the connection up."""
+"""The kernel drops a connection when the other machine has not responded for this long."""
 
 HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
-"""The seconds between two signs of life, from which a client knows when a connection is dead."""
+"""Gives the seconds between two heartbeats, so that a client can tell when its connection is dead."""
 
 
 # Connections
 
 
 class Stream(asyncio.Protocol):
-    """One watcher's connection: a ``dkv.watch.watchers.Watcher``."""
+    """One watcher's connection. Implements ``dkv.watch.watchers.Watcher``."""
 
     __slots__ = ("_is_reading", "_streams", "_transport", "authorization", "cohort", "prefix")
 
@@ -84,25 +85,27 @@ class Stream(asyncio.Protocol):
         self._streams.resume(self)
 
     def data_received(self, data: bytes) -> None:
-        """Nothing more is expected, and nothing is answered: a connection serves one watch."""
+        """Ignore further input: a connection serves only one watch."""
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._streams.lost(self)
 
 
 class Streams:
-    """All watchers of one node, and what drives them between the turns."""
+    """All streams of one node. It schedules their writes and heartbeats between the turns."""
 
     def __init__(self, guard: Guard, clock: Clock) -> None:
         self._guard, self._grants, self._clock = guard, guard.grants(), clock
         self.places = Places(0)
-        """The server's, once it listens."""
+        """The server replaces this with its own when it starts listening."""
         self._watchers: Watchers | None = None
         self._words: EventStream
         self._feed: Feed
         self._open: set[Stream] = set()
         self._relayed: dict[Stream, tuple[asyncio.Task[None], asyncio.Event]] = {}
-        """Streams that are filled from another node: the task that does it, and what is set when the client reads."""
+        """The streams that are relayed from another node, each with its task, and an event that is set when the client
+        reads.
+        """
         self._is_closing = False
         self._soon: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -111,7 +114,7 @@ class Streams:
         return len(self._open)
 
     def check_room(self, *, for_relay: bool = False) -> None:
-        """Raises ``Busy`` or ``ShuttingDown``."""
+        """Raise ``Busy`` or ``ShuttingDown`` if no further watch can begin."""
         if self._is_closing:
             raise ShuttingDown("This node is shutting down; watch at another one.", retry_after_s=1.0)
         if for_relay and len(self._relayed) >= RELAYS_MAX:
@@ -123,7 +126,7 @@ class Streams:
             )
 
     def begin(self, feed: Feed, prefix: str, place: Offsets, authorization: str, transport: asyncio.Transport) -> None:
-        """The head was sent; what follows is a stream."""
+        """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""
         if (stream := self._take(prefix, authorization, transport)) is not None:
             self._serve(stream, feed, place)
 
@@ -136,7 +139,7 @@ class Streams:
         authorization: str,
         transport: asyncio.Transport,
     ) -> None:
-        """As ``begin``, with the first changes from another node. ``locate`` turns a token into a place here."""
+        """Like ``begin``, but the first changes come from another node. ``locate`` turns a token into a local place."""
         if (stream := self._take(prefix, authorization, transport)) is not None:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
 
@@ -167,7 +170,7 @@ class Streams:
             await reads.wait()
 
     def _take(self, prefix: str, authorization: str, transport: asyncio.Transport) -> Stream | None:
-        """The connection as a stream; None if it has ended already, or the node stops."""
+        """Turn the connection into a stream. Returns None if it has already ended, or the node is stopping."""
         stream = Stream(self, transport, prefix, authorization)
         transport.set_protocol(stream)
         self._open.add(stream)
@@ -194,7 +197,7 @@ class Streams:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
     def resume(self, stream: Stream) -> None:
-        """It reads again."""
+        """Continue a stream whose client is reading again."""
         if stream in self._relayed:
             self._relayed[stream][1].set()
         elif self._watchers is not None:
@@ -202,7 +205,7 @@ class Streams:
             self._wake()
 
     def lost(self, stream: Stream) -> None:
-        """Its connection has ended."""
+        """Forget a stream whose connection has ended."""
         self._open.discard(stream)
         self.places.watching -= 1
         if stream in self._relayed:
@@ -216,7 +219,7 @@ class Streams:
             self._wake()
 
     def _expel(self, watchers: Watchers) -> None:
-        """Before anybody is told anything: end the watches that their tokens do not allow any more."""
+        """End the watches that their tokens no longer allow. Called before any change is sent."""
         grants = self._guard.grants()
         if grants is self._grants:
             return
@@ -251,7 +254,7 @@ class Streams:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
     def drain(self) -> None:
-        """The node stops: all are sent away with their place, in slices."""
+        """End all streams, each with its position and a few at a time, because the node is stopping."""
         if not self._is_closing:
             self._is_closing = True
             for stream, (task, _) in self._relayed.items():
@@ -262,7 +265,7 @@ class Streams:
                 self._wake()
 
     def close(self) -> None:
-        """Nobody is waited for any more. Those whom ``drain`` has not come to yet are told now."""
+        """End all streams now, including those that ``drain`` has not reached yet."""
         self.drain()
         while self._watchers is not None and self._watchers.is_sending_away:
             self._step()
@@ -281,7 +284,10 @@ def _stopping() -> ShuttingDown:
 
 
 class WatchRoutes:
-    """The handler, on both ways through HTTP. ``forwards``: this node sends no client on to another node."""
+    """The handler of ``GET /v1/watch``, for both the full path and the lane.
+
+    With ``forwards``, this node relays a watch instead of redirecting it.
+    """
 
     def __init__(
         self,
@@ -300,10 +306,10 @@ class WatchRoutes:
         self._clock, self._egress, self._forwards = clock, egress, forwards
         self.streams = Streams(guard, clock)
         self.feed: Feed | None = None
-        """The node's, from when its store is opened."""
+        """The node's feed of changes, which is set before its store is opened."""
 
     def _open_feed(self) -> Feed:
-        """Raises ``NotReady``."""
+        """The feed. Raises ``NotReady`` if the store is not open."""
         self._store.check_open()
         assert self.feed is not None, "the store was opened before the watches had a feed"
         return self.feed
@@ -312,12 +318,12 @@ class WatchRoutes:
         return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
 
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
-        """The ticket hears of the place that ``respond`` makes a reply of, perhaps at once."""
+        """Find where a watch begins. The ticket gets the place for ``respond``, perhaps before this returns."""
         self.streams.check_room()
         self._open_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
     def respond(self, exchange: Exchange, plan: WatchPlan, place: Offsets) -> Response:
-        """Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
+        """Make the response that begins the stream. Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
         return self._stream(exchange, partial(self.streams.begin, self._open_feed(), plan.prefix, place))
@@ -342,7 +348,10 @@ class WatchRoutes:
         return self.respond(exchange, plan, place)
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
-        """To a node whose history of home goes back further, if there is one. Other groups' are fetched instead."""
+        """Redirect or relay the watch to a node whose history of home goes back further, or else raise ``error``.
+
+        The histories of other groups are fetched by the feed instead.
+        """
         feed = self._open_feed()
         if feed.keeps(plan.token):
             raise error
@@ -350,7 +359,7 @@ class WatchRoutes:
         node = await self._operations.find_history(last_whole_entry(place), exchange.deadline(self._timeout_s))
         if node is None:
             raise error
-        query = urlencode({"prefix": plan.prefix, "from": plan.token})  # some clients lose headers on the way
+        query = urlencode({"prefix": plan.prefix, "from": plan.token})  # Some clients drop headers on a redirect.
         if self._relays(exchange):
             self._guard.check_read(exchange, (plan.prefix,))
             self.streams.check_room(for_relay=True)
@@ -364,7 +373,7 @@ class WatchRoutes:
         )
 
     def _relays(self, exchange: Exchange) -> bool:
-        """Whether a redirect would be of no use to this client. What another node relays goes no further."""
+        """Whether to relay, because this client could not follow a redirect. A relayed watch is never relayed again."""
         if exchange.method != "GET" or FORWARDED_BY in exchange.headers:
             return False
         return self._forwards or ORIGIN in exchange.headers or is_event_source(exchange) or exchange.loses_token
