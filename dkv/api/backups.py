@@ -31,9 +31,9 @@ log = logging.getLogger(__name__)
 class Download(asyncio.Protocol):
     """The connection that carries one backup. The next chunk is read only when the kernel has taken the last."""
 
-    def __init__(self, patience_s: float) -> None:
-        """A client that reads nothing for ``patience_s`` is disconnected."""
-        self._patience_s = patience_s
+    def __init__(self, timeout_s: float) -> None:
+        """A client that reads nothing for ``timeout_s`` is disconnected."""
+        self._timeout_s = timeout_s
         self._transport: asyncio.Transport | None = None
         self._writable = asyncio.Event()
 
@@ -71,7 +71,7 @@ class Download(asyncio.Protocol):
                 if transport.is_closing():
                     raise ConnectionResetError("the reader hung up")
                 transport.write(chunk)
-                async with asyncio.timeout(self._patience_s):
+                async with asyncio.timeout(self._timeout_s):
                     await self._writable.wait()
         except BaseException:
             transport.abort()

@@ -46,7 +46,7 @@ class DeleteBody(msgspec.Struct, gc=False):
     cas: int | None = None
 
 
-class Reply(msgspec.Struct, gc=False):
+class CommandReply(msgspec.Struct, gc=False):
     """The reply to one command that succeeded."""
 
     val: str | None
@@ -54,7 +54,7 @@ class Reply(msgspec.Struct, gc=False):
     found: bool
 
 
-class DetailedReply(Reply, gc=False, omit_defaults=True):
+class DetailedReply(CommandReply, gc=False, omit_defaults=True):
     """A reply with the optional fields. ``encoding`` and ``type`` ("text" or "bytes") describe ``val``. ``created`` is
     the revision at which the key was created, and ``ttl`` the seconds that it has left, or null. ``lost`` says that a
     transaction read the value, but its first reply did not arrive and the key has changed since.

@@ -143,6 +143,6 @@ def _is_of_host(origin: str, host: str) -> bool:
     return bool(authority) and host.lower() in (authority, f"{authority}:{443 if scheme == 'https' else 80}")
 
 
-def asks_first(exchange: Exchange) -> bool:
+def is_preflight(exchange: Exchange) -> bool:
     """Whether the request is a browser's preflight."""
     return exchange.method == "OPTIONS" and ORIGIN in exchange.headers and _METHOD in exchange.headers

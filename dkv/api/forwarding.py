@@ -51,7 +51,7 @@ IDLE_S: Final = 15.0
 REPLY_MARGIN_S: Final = 0.05
 """The leader is given this much less time, so that its more exact error arrives before our timeout."""
 
-LOOK_S: Final = 0.2
+CLIENT_POLL_INTERVAL_S: Final = 0.2
 """How often this node checks that the client is still waiting for its lock. The leader sees only this node's
 connection.
 """
@@ -171,7 +171,7 @@ async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, R
     """
     task = asyncio.create_task(proxied)
     try:
-        while not (await asyncio.wait([task], timeout=LOOK_S))[0]:
+        while not (await asyncio.wait([task], timeout=CLIENT_POLL_INTERVAL_S))[0]:
             if exchange.is_abandoned:
                 raise ConnectionResetError("the client has stopped waiting")
         return task.result()

@@ -37,7 +37,7 @@ _LINEARIZABLE: Final = Level.LINEARIZABLE
 _STRONG: Final = Level.STRONG
 
 
-class Asker(Protocol):
+class LaneConnection(Protocol):
     """The connection on which a hot request came.
 
     For each request ``ended`` or ``hand_over`` is called, perhaps before ``serve`` returns.
@@ -64,23 +64,30 @@ class HotExchange(Pipelined):
     ``is_behind`` says that it was admitted while an earlier request of its connection was in flight.
     """
 
-    __slots__ = ("_hot", "asker", "is_behind", "pipeline", "plan")
+    __slots__ = ("_hot", "connection", "is_behind", "pipeline", "plan")
 
     def __init__(
-        self, hot: HotRoutes, asker: Asker, pipeline: Pipeline, head: Head, raw: bytes, request_id: str, started: float
+        self,
+        hot: HotRoutes,
+        connection: LaneConnection,
+        pipeline: Pipeline,
+        head: Head,
+        raw: bytes,
+        request_id: str,
+        started: float,
     ) -> None:
         super().__init__(head, raw, request_id, started, hot.meter_of(head))
         self.query = head.query
         self.argument = head.argument
         self.content = raw[len(raw) - head.content_length :]
-        self.asker, self.pipeline = asker, pipeline
-        self.scheme = asker.scheme
+        self.connection, self.pipeline = connection, pipeline
+        self.scheme = connection.scheme
         self.plan: Plan | WatchPlan | None = None
         self.is_behind = False
         self._hot = hot
 
     def client(self) -> str:
-        return self.asker.client()
+        return self.connection.client()
 
     def complete(self, value: Any) -> None:
         self._hot.answer(self, value)
@@ -122,10 +129,10 @@ class HotRoutes:
             return self._command_meter
         return self._watch_meter if head.method is WATCH else self._key_meter
 
-    def exchange(self, head: Head, raw: bytes, asker: Asker, pipeline: Pipeline) -> HotExchange:
+    def exchange(self, head: Head, raw: bytes, connection: LaneConnection, pipeline: Pipeline) -> HotExchange:
         """Make the exchange for a request. ``raw`` has its head and body."""
         request_id = self._handling.request_id(head.headers.get(REQUEST_ID))
-        return HotExchange(self, asker, pipeline, head, raw, request_id, self._clock.now())
+        return HotExchange(self, connection, pipeline, head, raw, request_id, self._clock.now())
 
     def serve_again(self, exchange: HotExchange) -> bool:
         """Like ``serve``, for a request that has waited. Its clock starts now, as if it had only just been read."""
@@ -225,7 +232,7 @@ class HotRoutes:
         way, plan = exchange.way, exchange.plan
         assert plan is not None, "the store was asked without a plan"
         if (way is ROUND_READ and not exchange.pipeline.is_first(exchange)) or (
-            (way is ROUND_READ or way is LOG_READ) and exchange.asker.unsent_bytes() > UNSENT_BYTES_MAX
+            (way is ROUND_READ or way is LOG_READ) and exchange.connection.unsent_bytes() > UNSENT_BYTES_MAX
         ):
             self._leave(exchange)
             self._take_back(exchange, Busy(_PUT_OFF, retry_after_s=0.05))
@@ -252,7 +259,7 @@ class HotRoutes:
                     self._take_back(exchange, error)
                     return
             elif self._forwards(exchange, error):
-                exchange.asker.hand_over(exchange)
+                exchange.connection.hand_over(exchange)
                 return
         self._reply(exchange, self._handling.explain(exchange, error))
 
@@ -271,7 +278,7 @@ class HotRoutes:
 
     def _take_back(self, exchange: HotExchange, refusal: DkvError) -> None:
         exchange.pipeline.take_back(exchange, refusal.with_traceback(None))
-        exchange.asker.ended()
+        exchange.connection.ended()
 
     def _forwards(self, exchange: HotExchange, error: DkvError) -> bool:
         if isinstance(error, Compacted | UnknownToken):  # Another node may know more.
@@ -283,7 +290,7 @@ class HotRoutes:
 
     def _reply(self, exchange: HotExchange, response: Response) -> None:
         exchange.pipeline.end(exchange, self._handling.finish(exchange, response))
-        exchange.asker.ended()
+        exchange.connection.ended()
 
 
 def _way_of(plan: Plan, pipeline: Pipeline) -> Way:

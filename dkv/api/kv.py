@@ -62,14 +62,14 @@ class KeyValueRoutes:
     def _handler(self, method: Method) -> Handler:
         async def handle(exchange: Exchange) -> Response:
             exchange.parse_parameters(method.parameters)
-            body = await exchange.body(lambda: self._foresee(exchange, method)) if method.takes_body else b""
+            body = await exchange.body(lambda: self._check_before_body(exchange, method)) if method.takes_body else b""
             plan = method.plan(exchange, body)
             assert not isinstance(plan, WatchPlan), "a watch is no matter of keys and values"
             return await self._carry_out(exchange, plan)
 
         return handle
 
-    def _foresee(self, exchange: Exchange, method: Method) -> None:
+    def _check_before_body(self, exchange: Exchange, method: Method) -> None:
         """Before asking for the body, refuse a request that would be refused with any body.
 
         A client that reads its body from a pipe can send it only once, and should send it to the leader.

@@ -34,7 +34,7 @@ BUFFER_BYTES_MAX: Final = HEAD_BYTES_MAX + BODY_BYTES_MAX
 UNREAD_BYTES_MAX: Final = 64 * 1024
 """How much of the replies a client may leave unread before no further request of it is served."""
 
-PATIENCE_S: Final = 1.0
+PARTIAL_REQUEST_WAIT_S: Final = 1.0
 """How long the lane waits for the rest of a partial request. Then it hands over to aiohttp, where the node's timeouts
 apply.
 """
@@ -102,7 +102,7 @@ class Lanes:
         self._timer = None
         self.now = self._loop.time()
         for lane in list(self.open):
-            lane.look(self.now)
+            lane.check_timeouts(self.now)
         if self.open:
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
@@ -119,15 +119,15 @@ class Lanes:
 
 
 class Lane(asyncio.Protocol):
-    """One connection in the lane, and the ``hot.Asker`` of its requests. The buffer has been parsed up to ``_at``."""
+    """One connection in the lane. Implements ``hot.LaneConnection``. The buffer has been parsed up to ``_at``."""
 
     __slots__ = (
         "_at",
         "_buffer",
         "_has_ended",
-        "_is_ahead",
         "_is_due",
         "_is_over",
+        "_is_reading_paused",
         "_is_serving",
         "_lanes",
         "_pipeline",
@@ -147,7 +147,7 @@ class Lane(asyncio.Protocol):
         self._buffer, self._at = b"", 0
         self._replies: list[bytes] = []
         self._replies_bytes = 0
-        self._is_serving = self._is_ahead = self._is_due = self._is_over = self._unread = False
+        self._is_serving = self._is_reading_paused = self._is_due = self._is_over = self._unread = False
         self._has_ended = False
         """The client has closed its side."""
         self._since = 0.0
@@ -189,7 +189,7 @@ class Lane(asyncio.Protocol):
             self._pipeline.is_used = True
         elif not self._unread:
             self._since = self._lanes.now
-        self._go_on()
+        self._serve_buffered()
 
     def eof_received(self) -> bool:
         """Keep the connection, since a client that has closed its side may still read (RFC 9112 §9.6).
@@ -206,13 +206,13 @@ class Lane(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._unread, self._since = False, self._lanes.now
         if not self._is_serving:
-            self._go_on()
+            self._serve_buffered()
             if self._has_ended:
                 self._send_or_wait()
 
     # ---- requests
 
-    def _go_on(self) -> None:
+    def _serve_buffered(self) -> None:
         """Begin the buffered requests, as many as the pipeline accepts."""
         assert not self._is_serving, "a reply that came at once began another loop"
         self._is_serving = True
@@ -222,10 +222,10 @@ class Lane(asyncio.Protocol):
         if self._replies:
             self._send_or_wait()
         if len(self._buffer) - self._at <= BUFFER_BYTES_MAX:
-            if self._is_ahead:
-                self._read_on()
-        elif not self._is_ahead:
-            self._is_ahead = True
+            if self._is_reading_paused:
+                self._resume_reading()
+        elif not self._is_reading_paused:
+            self._is_reading_paused = True
             self._transport.pause_reading()
 
     def _begin_next(self) -> bool:
@@ -275,13 +275,13 @@ class Lane(asyncio.Protocol):
         pipeline, hot = self._pipeline, self._lanes.hot
         assert hot is not None, "only hot requests are in a pipeline"
         while (request := pipeline.next_answered()) is not None:
-            self._put(request.head, hot.response_to(request))
+            self._add_reply(request.head, hot.response_to(request))
         if self._is_over:
             pipeline.waiting.clear()
         elif not self._is_serving:
             self._send_or_wait()
 
-    def _put(self, head: Head, response: Response) -> None:
+    def _add_reply(self, head: Head, response: Response) -> None:
         if self._is_over:
             return
         self._since = self._lanes.now
@@ -315,7 +315,7 @@ class Lane(asyncio.Protocol):
         self._is_due = False
         self._write()
         if self._has_more:
-            self._go_on()
+            self._serve_buffered()
         if self._has_ended and self._pipeline.is_empty and not (self._is_due or self._unread or self._is_over):
             self.close()  # The buffer holds at most a partial request.
 
@@ -343,8 +343,8 @@ class Lane(asyncio.Protocol):
         """Give the connection to a streamed response, which has limits of its own."""
         self._lanes.open.discard(self)
         self._lanes.places.free()
-        if self._is_ahead:
-            self._read_on()
+        if self._is_reading_paused:
+            self._resume_reading()
         response.begin(self._transport)
         if self._has_ended:
             pass_eof_on(self._transport)
@@ -365,20 +365,20 @@ class Lane(asyncio.Protocol):
         full.connection_made(self._transport)
         if self._unread:  # The transport will call resume_writing next.
             full.pause_writing()
-        if self._is_ahead:
-            self._read_on()
+        if self._is_reading_paused:
+            self._resume_reading()
         full.data_received(unanswered)
         if self._has_ended:
             pass_eof_on(self._transport)
 
-    def _read_on(self) -> None:
-        self._is_ahead = False
+    def _resume_reading(self) -> None:
+        self._is_reading_paused = False
         if not self._transport.is_closing():
             self._transport.resume_reading()
 
     # ---- time
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Close or hand over the connection if it has been idle or stuck for too long."""
         waited_s, limits = now - self._since, self._lanes.limits
         if self._unread:
@@ -387,7 +387,7 @@ class Lane(asyncio.Protocol):
         elif self._is_due or not self._pipeline.is_empty:
             return
         elif self._buffer:
-            if waited_s > min(PATIENCE_S, limits.keepalive_timeout_s):
+            if waited_s > min(PARTIAL_REQUEST_WAIT_S, limits.keepalive_timeout_s):
                 self._become_full(b"")
         elif waited_s > limits.keepalive_timeout_s:
             self._transport.close()

@@ -121,7 +121,7 @@ class Admission:
         self.body_bytes += size_bytes
 
     @contextmanager
-    def aside(self) -> Iterator[None]:
+    def uncounted(self) -> Iterator[None]:
         """Do not count a request while it waits for another client's lock. Such waits have a limit of their own."""
         self.in_flight -= 1
         try:

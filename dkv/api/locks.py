@@ -191,9 +191,9 @@ class LockRoutes:
         until = exchange.started + wait_s
         if exchange.header(TIMEOUT) is not None:
             until = min(until, deadline - REPLY_MARGIN_S)
-        patience_ms = int((wait_s + PLACE_S) * 1000) if wait_s else 0
+        queue_ms = int((wait_s + PLACE_S) * 1000) if wait_s else 0
         label = exchange.parameters.get("label", "")
-        command = locks.lock(name, id, ttl_ms, label=label, wait_ms=patience_ms, command_id=command_id)
+        command = locks.lock(name, id, ttl_ms, label=label, wait_ms=queue_ms, command_id=command_id)
         if wait_s:
             self._store.keys.locks().check_room()
         exchange.mutates = True
@@ -216,14 +216,14 @@ class LockRoutes:
         """Return the lock once ``id`` holds it. Raises ``Locked``, or ``LockLost`` if the grant was revoked."""
         lock_waiters = self._store.keys.locks()
         lock, now = lock_waiters.get(name), self._clock.now()
-        if not _is_of(lock, id) and until > now and _place(lock, id):
-            with self._admission.aside():
+        if not _is_held_by(lock, id) and until > now and _place(lock, id):
+            with self._admission.uncounted():
                 try:
                     await lock_waiters.wait(name, id, until)
                 finally:
                     exchange.waited_s = self._clock.now() - now
             lock = lock_waiters.get(name)
-        if lock is None or not _is_of(lock, id):
+        if lock is None or not _is_held_by(lock, id):
             raise self._locked(name, lock, id)
         if lock.holder.is_revoked:
             raise _lost(name, lock.token)
@@ -307,7 +307,7 @@ def _lost(name: str, token: int) -> LockLost:
     )
 
 
-def _is_of(lock: Lock | None, id: str) -> bool:
+def _is_held_by(lock: Lock | None, id: str) -> bool:
     return lock is not None and lock.holder.id == id
 
 

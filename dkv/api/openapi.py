@@ -44,7 +44,7 @@ class Refusal(msgspec.Struct):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Operation:
+class OperationDoc:
     """The documentation of one method of one route, for people and for generators of clients.
 
     - ``id``: the method's name in a generated client.
@@ -168,7 +168,7 @@ ABOUT: Final = (
 )
 
 
-def document(resources: Iterable[Resource], operations: Mapping[str, Operation], version: str) -> Json:
+def document(resources: Iterable[Resource], operations: Mapping[str, OperationDoc], version: str) -> Json:
     """Build the document. The keys of ``operations`` are method and path template, as in ``GET /v1/kv/{key}``."""
     served = {(each.template, method): each.need for each in resources for method in each.methods}
     known = {place: operations.get(f"{place[1]} {place[0]}") or _unknown(*place) for place in served}
@@ -196,11 +196,11 @@ def document(resources: Iterable[Resource], operations: Mapping[str, Operation],
     }
 
 
-def _unknown(template: str, method: str) -> Operation:
-    return Operation(id=f"{method.lower()} {template}", tag="Other", summary=f"{method} {template}")
+def _unknown(template: str, method: str) -> OperationDoc:
+    return OperationDoc(id=f"{method.lower()} {template}", tag="Other", summary=f"{method} {template}")
 
 
-def _operation(template: str, about: Operation, need: Need, schemas: Mapping[int, Json]) -> Json:
+def _operation(template: str, about: OperationDoc, need: Need, schemas: Mapping[int, Json]) -> Json:
     name = template.partition("{")[2].rstrip("}")
     parameters = [_parameter(name, "path", {"type": "string"}, _PATHS.get(name, ""))] if name else []
     parameters += [

@@ -10,7 +10,7 @@ import msgspec
 from dkv.api import locks, scans, shards, tokens, txn
 from dkv.api.admin import TransferRequest
 from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
-from dkv.api.openapi import Operation
+from dkv.api.openapi import OperationDoc
 from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
 from dkv.directory import JoinAnswer, JoinRequest
@@ -84,8 +84,8 @@ _SHARDS: Final = {
     "decisions": [],
 }
 
-KEYS: Final[Mapping[str, Operation]] = {
-    "POST /": Operation(
+KEYS: Final[Mapping[str, OperationDoc]] = {
+    "POST /": OperationDoc(
         id="runCommand",
         tag="Keys",
         summary="Carry out one command, or an array of them",
@@ -98,7 +98,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={"set": _DONE, "get": _FOUND, "delete": _DELETED, "batch": [_DONE, _FOUND]},
         errors=(*WRITE, KeyNotFound, CasMismatch, UpgradePending),
     ),
-    "GET /v1/kv": Operation(
+    "GET /v1/kv": OperationDoc(
         id="scanKeys",
         tag="Keys",
         summary="List keys in order, page by page",
@@ -111,7 +111,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         },
         errors=(*READ, Compacted),
     ),
-    "DELETE /v1/kv": Operation(
+    "DELETE /v1/kv": OperationDoc(
         id="deletePrefix",
         tag="Keys",
         summary="Delete all keys that begin with a prefix",
@@ -122,7 +122,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={"deleted": {"deleted": 3, "revision": 11}},
         errors=(*WRITE, UpgradePending),
     ),
-    "GET /v1/kv/{key}": Operation(
+    "GET /v1/kv/{key}": OperationDoc(
         id="getKey",
         tag="Keys",
         summary="Read a key",
@@ -133,7 +133,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answer_types=(JSON, TEXT, BYTES),
         errors=(*READ, KeyNotFound, PreconditionFailed),
     ),
-    "PUT /v1/kv/{key}": Operation(
+    "PUT /v1/kv/{key}": OperationDoc(
         id="putKey",
         tag="Keys",
         summary="Set a key",
@@ -147,7 +147,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={"set": _DONE},
         errors=(*WRITE, CasMismatch, PreconditionFailed, UpgradePending),
     ),
-    "PATCH /v1/kv/{key}": Operation(
+    "PATCH /v1/kv/{key}": OperationDoc(
         id="renewKey",
         tag="Keys",
         summary="Give a key another time to live, and change nothing else",
@@ -158,7 +158,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={"renewed": {"val": None, "revision": 10, "found": True}},
         errors=(*WRITE, KeyNotFound, CasMismatch, PreconditionFailed, UpgradePending),
     ),
-    "DELETE /v1/kv/{key}": Operation(
+    "DELETE /v1/kv/{key}": OperationDoc(
         id="deleteKey",
         tag="Keys",
         summary="Delete a key",
@@ -172,7 +172,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={"deleted": _DELETED},
         errors=(*WRITE, CasMismatch, PreconditionFailed),
     ),
-    "POST /v1/txn": Operation(
+    "POST /v1/txn": OperationDoc(
         id="runTransaction",
         tag="Keys",
         summary="Compare keys, then run one of two lists of commands, all or nothing",
@@ -184,7 +184,7 @@ KEYS: Final[Mapping[str, Operation]] = {
         answered={"then": {"succeeded": True, "replies": [_DONE]}, "else": {"succeeded": False, "replies": [_FOUND]}},
         errors=(*WRITE, TxnFailed, UpgradePending),
     ),
-    "GET /v1/watch": Operation(
+    "GET /v1/watch": OperationDoc(
         id="watchKeys",
         tag="Keys",
         summary="Every change of keys, as Server-Sent Events",
@@ -198,8 +198,8 @@ KEYS: Final[Mapping[str, Operation]] = {
 
 _HELD: Final = {"name": "backup", "holder": {"label": "host 1", "token": 10, "ttl": 29.9}, "waiting": 0}
 
-LOCKS: Final[Mapping[str, Operation]] = {
-    "GET /v1/locks": Operation(
+LOCKS: Final[Mapping[str, OperationDoc]] = {
+    "GET /v1/locks": OperationDoc(
         id="listLocks",
         tag="Locks",
         summary="List the locks that are held, in the order of their names",
@@ -209,7 +209,7 @@ LOCKS: Final[Mapping[str, Operation]] = {
         answered={"one": {"locks": [_HELD]}},
         errors=READ,
     ),
-    "GET /v1/locks/{lock}": Operation(
+    "GET /v1/locks/{lock}": OperationDoc(
         id="getLock",
         tag="Locks",
         summary="Who holds a lock",
@@ -219,7 +219,7 @@ LOCKS: Final[Mapping[str, Operation]] = {
         answered={"held": _HELD, "free": {"name": "backup", "holder": None, "waiting": 0}},
         errors=(*READ, TooLarge),
     ),
-    "PUT /v1/locks/{lock}": Operation(
+    "PUT /v1/locks/{lock}": OperationDoc(
         id="takeLock",
         tag="Locks",
         summary="Take a lock, wait for it, or renew it",
@@ -232,7 +232,7 @@ LOCKS: Final[Mapping[str, Operation]] = {
         answered={"yours": {"name": "backup", "token": 10, "ttl": 29.9, "waited": 0.01}},
         errors=(*WRITE, Locked, LockLost, UpgradePending),
     ),
-    "DELETE /v1/locks/{lock}": Operation(
+    "DELETE /v1/locks/{lock}": OperationDoc(
         id="releaseLock",
         tag="Locks",
         summary="Give a lock back, or the place in its queue",
@@ -243,7 +243,7 @@ LOCKS: Final[Mapping[str, Operation]] = {
         answered={"given back": {"name": "backup", "found": True}},
         errors=(*WRITE, UpgradePending),
     ),
-    "POST /v1/unlock/{lock}": Operation(
+    "POST /v1/unlock/{lock}": OperationDoc(
         id="revokeLock",
         tag="Locks",
         summary="Take a lock from its holder; for admins",
@@ -259,8 +259,8 @@ LOCKS: Final[Mapping[str, Operation]] = {
     ),
 }
 
-CLUSTER: Final[Mapping[str, Operation]] = {
-    "GET /nodes": Operation(
+CLUSTER: Final[Mapping[str, OperationDoc]] = {
+    "GET /nodes": OperationDoc(
         id="listNodes",
         tag="Cluster",
         summary="Members and voters, as this node sees them",
@@ -288,7 +288,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         },
         errors=(NotReady,),
     ),
-    "DELETE /nodes/{name}": Operation(
+    "DELETE /nodes/{name}": OperationDoc(
         id="removeNode",
         tag="Cluster",
         summary="Remove a member, dead or alive",
@@ -296,7 +296,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"removed": {"node": "n3", "removed": True}},
         errors=(*CHANGE, RouteNotFound),
     ),
-    "GET /leader": Operation(
+    "GET /leader": OperationDoc(
         id="getLeader",
         tag="Cluster",
         summary="Who leads",
@@ -304,7 +304,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"known": _LEADER},
         errors=(NotReady, NoLeader),
     ),
-    "POST /leader": Operation(
+    "POST /leader": OperationDoc(
         id="transferLeadership",
         tag="Cluster",
         summary="Hand the leadership over",
@@ -317,7 +317,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"n2 leads": {"id": "n2", "rest": "127.0.0.1:30002"}},
         errors=CHANGE,
     ),
-    "GET /v1/shards": Operation(
+    "GET /v1/shards": OperationDoc(
         id="getShards",
         tag="Cluster",
         summary="Which group has each slot, and which nodes hold and lead each group",
@@ -326,7 +326,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"one group": _SHARDS},
         errors=(BadRequest, NotReady),
     ),
-    "PATCH /v1/shards": Operation(
+    "PATCH /v1/shards": OperationDoc(
         id="configureShards",
         tag="Cluster",
         summary="Set the number of groups and replicas, or switch balancing off and on",
@@ -337,7 +337,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"the table": _SHARDS},
         errors=(*CHANGE, UpgradePending),
     ),
-    "POST /v1/shards/moves": Operation(
+    "POST /v1/shards/moves": OperationDoc(
         id="moveShards",
         tag="Cluster",
         summary="Move slots, a replica or a leadership",
@@ -348,7 +348,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"the table": _SHARDS},
         errors=CHANGE,
     ),
-    "POST /join": Operation(
+    "POST /join": OperationDoc(
         id="joinCluster",
         tag="Cluster",
         summary="Let a node in; sent by nodes, not by people",
@@ -367,7 +367,7 @@ CLUSTER: Final[Mapping[str, Operation]] = {
         answered={"let in": {"cluster": "019b38e2-5f0c", "founder": "n1.0a1b2c3d", "leader": "n1.0a1b2c3d"}},
         errors=CHANGE,
     ),
-    "POST /leave": Operation(
+    "POST /leave": OperationDoc(
         id="leaveCluster",
         tag="Cluster",
         summary="Make this node leave the cluster, and stop",
@@ -377,21 +377,21 @@ CLUSTER: Final[Mapping[str, Operation]] = {
     ),
 }
 
-NODE: Final[Mapping[str, Operation]] = {
-    "GET /": Operation(
+NODE: Final[Mapping[str, OperationDoc]] = {
+    "GET /": OperationDoc(
         id="listRoutes",
         tag="Node",
         summary="List the routes, with a command to try",
         answered={"routes": {"dkv": "a replicated key-value store", "try": "curl …", "endpoints": {}}},
         errors=ANY,
     ),
-    "GET /livez": Operation(
+    "GET /livez": OperationDoc(
         id="isAlive",
         tag="Node",
         summary="Whether the process serves requests",
         answered={"alive": {"status": "ok"}},
     ),
-    "GET /readyz": Operation(
+    "GET /readyz": OperationDoc(
         id="isReady",
         tag="Node",
         summary="Whether this node can serve clients, by a real read",
@@ -400,7 +400,7 @@ NODE: Final[Mapping[str, Operation]] = {
         answered={"verbose": {"status": "ok", "checks": {"leader": "ok", "read": "ok", "disk": "ok", "member": "ok"}}},
         errors=(NotReady,),
     ),
-    "GET /status": Operation(
+    "GET /status": OperationDoc(
         id="getStatus",
         tag="Node",
         summary="Everything that this node knows about itself",
@@ -421,14 +421,14 @@ NODE: Final[Mapping[str, Operation]] = {
             }
         },
     ),
-    "GET /hashkv": Operation(
+    "GET /hashkv": OperationDoc(
         id="getDigest",
         tag="Node",
         summary="Applied index and digest of this node's state: equal index, equal digest",
         answered={"state": {"node": "n1", "index": 22, "digest": "b06288c4d95d43156c51e7cb46c224e8"}},
         errors=(NotReady,),
     ),
-    "GET /v1/backup": Operation(
+    "GET /v1/backup": OperationDoc(
         id="getBackup",
         tag="Cluster",
         summary="The whole state of the cluster, as one file",
@@ -438,11 +438,11 @@ NODE: Final[Mapping[str, Operation]] = {
         answer_types=(BYTES,),
         errors=(*ANY, NoLeader, Timeout, NoSpace),
     ),
-    "GET /metrics": Operation(
+    "GET /metrics": OperationDoc(
         id="getMetrics", tag="Node", summary="Metrics for Prometheus", answer_types=("text/plain; version=0.0.4",)
     ),
-    "GET /openapi.json": Operation(id="getDocument", tag="Node", summary="This document"),
-    "GET /docs": Operation(
+    "GET /openapi.json": OperationDoc(id="getDocument", tag="Node", summary="This document"),
+    "GET /docs": OperationDoc(
         id="getDocs", tag="Node", summary="The same as a page, to read and to try", answer_types=(HTML,)
     ),
 }
@@ -450,8 +450,8 @@ NODE: Final[Mapping[str, Operation]] = {
 _RIGHTS: Final = {"read": ["prices/"], "write": ["shop/"], "admin": False}
 _TOKEN: Final = {"name": "shop", **_RIGHTS, "fingerprint": "9f86d081"}
 
-TOKENS: Final[Mapping[str, Operation]] = {
-    "GET /v1/tokens": Operation(
+TOKENS: Final[Mapping[str, OperationDoc]] = {
+    "GET /v1/tokens": OperationDoc(
         id="listTokens",
         tag="Tokens",
         summary="The names and rights of all tokens",
@@ -459,7 +459,7 @@ TOKENS: Final[Mapping[str, Operation]] = {
         answered={"one": {"tokens": [_TOKEN]}},
         errors=READ,
     ),
-    "PUT /v1/tokens/{token}": Operation(
+    "PUT /v1/tokens/{token}": OperationDoc(
         id="createToken",
         tag="Tokens",
         summary="Make a token",
@@ -471,7 +471,7 @@ TOKENS: Final[Mapping[str, Operation]] = {
         answered={"shop": {**_TOKEN, "token": "dkv_…"}},
         errors=(*WRITE, CasMismatch),
     ),
-    "PATCH /v1/tokens/{token}": Operation(
+    "PATCH /v1/tokens/{token}": OperationDoc(
         id="updateToken",
         tag="Tokens",
         summary="Give a token these rights in place of all that it had",
@@ -482,7 +482,7 @@ TOKENS: Final[Mapping[str, Operation]] = {
         answered={"shop": _TOKEN},
         errors=(*WRITE, KeyNotFound, CasMismatch),
     ),
-    "DELETE /v1/tokens/{token}": Operation(
+    "DELETE /v1/tokens/{token}": OperationDoc(
         id="revokeToken",
         tag="Tokens",
         summary="Take a token back",
@@ -492,4 +492,4 @@ TOKENS: Final[Mapping[str, Operation]] = {
     ),
 }
 
-OPERATIONS: Final[Mapping[str, Operation]] = {**KEYS, **LOCKS, **TOKENS, **CLUSTER, **NODE}
+OPERATIONS: Final[Mapping[str, OperationDoc]] = {**KEYS, **LOCKS, **TOKENS, **CLUSTER, **NODE}

@@ -113,7 +113,7 @@ class PeerCalls:
                 async with await self._egress.request(self._session, method, rest, path, data, headers) as reply:
                     content = await reply.read()
                     await self._egress.through(rest)
-                    return _understood(rest, reply.status, content)
+                    return _decode_reply(rest, reply.status, content)
         except TimeoutError:
             raise Timeout(f"{rest} did not answer {method} {path} in time.") from None
         except aiohttp.ClientConnectorError as error:
@@ -128,7 +128,7 @@ class PeerCalls:
             self._session = None
 
 
-def _understood(rest: str, status: int, content: bytes) -> Any:
+def _decode_reply(rest: str, status: int, content: bytes) -> Any:
     try:
         if status < 300:
             return msgspec.json.decode(content)

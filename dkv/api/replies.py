@@ -28,7 +28,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from dkv.api.bodies import DetailedReply, FailedReply, Reply
+from dkv.api.bodies import CommandReply, DetailedReply, FailedReply
 from dkv.api.limits import REPLY_VALUE_BYTES_MAX
 from dkv.errors import (
     BadRequest,
@@ -69,7 +69,7 @@ _OK: Final = Code.OK
 _NEEDS_KEY: Final = frozenset({Op.GET, Op.RENEW})
 
 
-def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -> Reply:
+def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -> CommandReply:
     """Make the reply for a value in this form. Raises ``BadRequest`` for bytes if the form has no encoding."""
     if value is not None and (form.encoding == BASE64 or (form.encoding and isinstance(value, bytes))):
         data = value if isinstance(value, bytes) else value.encode()
@@ -77,7 +77,7 @@ def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -
         return DetailedReply(b64encode(data).decode(), revision, found, BASE64, kind)
     if isinstance(value, bytes):
         raise not_text()
-    return Reply(value, revision, found)
+    return CommandReply(value, revision, found)
 
 
 def not_text() -> BadRequest:
@@ -146,12 +146,12 @@ def fails(condition: str, command: Command, result: Result) -> bool:
     return result.code is Code.CAS_MISMATCH or (result.code is Code.NOT_FOUND and condition.startswith("If-Match"))
 
 
-def reply_of(command: Command, result: Result, form: Form = PLAIN) -> Reply:
+def reply_of(command: Command, result: Result, form: Form = PLAIN) -> CommandReply:
     """The reply to one command that succeeded."""
     if command.op is _SET:
         value = command.value
         if form is PLAIN and isinstance(value, str):  # Nearly every reply is this one.
-            return Reply(value, result.revision, result.found)
+            return CommandReply(value, result.revision, result.found)
         if isinstance(command.value, bytes) and not form.encoding:  # The value was sent with ?raw.
             form = Form(BASE64)
         return reply(command.value, result.revision, result.found, form)
@@ -159,15 +159,15 @@ def reply_of(command: Command, result: Result, form: Form = PLAIN) -> Reply:
         if result.value is None:
             return DetailedReply(None, result.revision, True, lost=True)
         return reply(result.value, result.revision, True, form)
-    return Reply(None, result.revision, result.found)
+    return CommandReply(None, result.revision, result.found)
 
 
-def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> Reply:
+def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> CommandReply:
     """The reply to one get. ``now_ms``, on the clock by which keys expire, is needed for a form with ``meta``."""
     if row is None:
-        return Reply(None, 0, False)
+        return CommandReply(None, 0, False)
     if form is PLAIN and not isinstance(row.value, bytes):
-        return Reply(row.value, row.revision, True)
+        return CommandReply(row.value, row.revision, True)
     plain = reply(row.value, row.revision, True, form)
     if not form.meta:
         return plain
@@ -180,7 +180,7 @@ def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> Reply:
 class BatchFailure(DkvError):
     """A command of a batch has failed. This has the first failure's code, and the results of all commands."""
 
-    def __init__(self, first: DkvError, failed: int, replies: list[Reply | FailedReply], applied: int) -> None:
+    def __init__(self, first: DkvError, failed: int, replies: list[CommandReply | FailedReply], applied: int) -> None:
         doubtful = sum(isinstance(each, FailedReply) and each.outcome == Outcome.UNKNOWN for each in replies)
         others = (
             f"{applied} took effect"
@@ -201,7 +201,7 @@ class BatchFailure(DkvError):
 
 def batch_replies(
     commands: Sequence[Command], results: Sequence[Result | DkvError], forms: Sequence[Form] | None = None
-) -> list[Reply]:
+) -> list[CommandReply]:
     """The replies to a batch that went through the log. Raises ``BatchFailure`` if a command failed.
 
     ``forms`` has a form for each command, or is None if all are plain.
@@ -209,12 +209,15 @@ def batch_replies(
     assert len(commands) == len(results), f"{len(results)} results for {len(commands)} commands"
     if forms is None and (plain := _plain_replies(list(commands), list(results))) is not None:
         return plain
-    replies = [_told(*each) for each in zip(commands, results, forms or (PLAIN,) * len(commands), strict=True)]
-    done = [each for each in replies if isinstance(each, Reply)]
+    replies = [
+        _reply_or_error(*each) for each in zip(commands, results, forms or (PLAIN,) * len(commands), strict=True)
+    ]
+    done = [each for each in replies if isinstance(each, CommandReply)]
     if len(done) == len(replies):
         return done
     applied = sum(
-        isinstance(each, Reply) and command.op is not _GET for command, each in zip(commands, replies, strict=True)
+        isinstance(each, CommandReply) and command.op is not _GET
+        for command, each in zip(commands, replies, strict=True)
     )
     raise _failure(replies, [_revision_in(each) for each in results], applied)
 
@@ -223,7 +226,7 @@ def _revision_in(result: Result | DkvError) -> int:
     return 0 if isinstance(result, DkvError) or result.code is Code.MARK_EXPIRED else result.revision
 
 
-def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[Reply] | None:
+def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[CommandReply] | None:
     """The fast path of ``batch_replies``. Returns None if a command failed or has read bytes.
 
     The sets of an entry share one result object, whose fields are read only once.
@@ -241,23 +244,27 @@ def _plain_replies(commands: list[Command], results: list[Result | DkvError]) ->
         value = command.value
         is_usual = command.op is _SET and isinstance(value, str)
         replies.append(
-            Reply(cast(str, value), revision, found) if is_usual else reply_of(command, cast(Result, result))
+            CommandReply(cast(str, value), revision, found) if is_usual else reply_of(command, cast(Result, result))
         )
     return replies
 
 
-def read_replies(rows: Sequence[Row | None], forms: Sequence[Form] | None = None, now_ms: int = 0) -> list[Reply]:
+def read_replies(
+    rows: Sequence[Row | None], forms: Sequence[Form] | None = None, now_ms: int = 0
+) -> list[CommandReply]:
     """The replies to a batch of gets, which read one state. Raises ``BatchFailure``."""
     if forms is None and not any(row is not None and isinstance(row.value, bytes) for row in rows):
         return [row_reply(row) for row in rows]
-    replies = [_read(row, form, now_ms) for row, form in zip(rows, forms or (PLAIN,) * len(rows), strict=True)]
-    done = [each for each in replies if isinstance(each, Reply)]
+    replies = [
+        _row_reply_or_error(row, form, now_ms) for row, form in zip(rows, forms or (PLAIN,) * len(rows), strict=True)
+    ]
+    done = [each for each in replies if isinstance(each, CommandReply)]
     if len(done) == len(replies):
         return done
     raise _failure(replies, [0 if row is None else row.revision for row in rows], 0)
 
 
-def _told(command: Command, result: Result | DkvError, form: Form) -> Reply | DkvError:
+def _reply_or_error(command: Command, result: Result | DkvError, form: Form) -> CommandReply | DkvError:
     if isinstance(result, DkvError):
         return result
     if result.code is not _OK and result.code is not Code.NOT_FOUND:
@@ -270,14 +277,14 @@ def _told(command: Command, result: Result | DkvError, form: Form) -> Reply | Dk
         return error
 
 
-def _read(row: Row | None, form: Form, now_ms: int) -> Reply | DkvError:
+def _row_reply_or_error(row: Row | None, form: Form, now_ms: int) -> CommandReply | DkvError:
     try:
         return row_reply(row, form, now_ms)
     except BadRequest as error:
         return error
 
 
-def _failure(replies: Sequence[Reply | DkvError], revisions: Sequence[int], applied: int) -> BatchFailure:
+def _failure(replies: Sequence[CommandReply | DkvError], revisions: Sequence[int], applied: int) -> BatchFailure:
     first, failed = next((each, place) for place, each in enumerate(replies) if isinstance(each, DkvError))
     shown = [
         FailedReply(each.message, each.code, each.outcome, revision) if isinstance(each, DkvError) else each
@@ -291,7 +298,7 @@ def _failure(replies: Sequence[Reply | DkvError], revisions: Sequence[int], appl
     return failure
 
 
-def check_reply_size(replies: Sequence[Reply], *, applied: bool) -> None:
+def check_reply_size(replies: Sequence[CommandReply], *, applied: bool) -> None:
     """Raise ``TooLarge`` rather than build a reply that would stall the loop. ``applied`` says that there were
     writes.
     """

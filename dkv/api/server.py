@@ -22,7 +22,7 @@ from aiohttp.http_exceptions import LineTooLong
 from dkv.api.admin import AdminRoutes
 from dkv.api.backups import BackupRoutes
 from dkv.api.connection import Connection, Places, pass_eof_on
-from dkv.api.cors import Cors, asks_first
+from dkv.api.cors import Cors, is_preflight
 from dkv.api.docs_page import DocsRoutes
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import (
@@ -80,7 +80,7 @@ UNREAD_BYTES_MAX: Final = 64 * 1024
 """How much may wait in the transport's buffer before the server waits for the client. It is aiohttp's own number."""
 
 
-class Sending(web.StreamResponse):
+class AiohttpResponse(web.StreamResponse):
     """Adapts our ``Response`` to aiohttp, which calls ``prepare``, ``write_eof`` and ``keep_alive``.
 
     ``prepare`` sends the whole response, and limits how long the client may take to read it.
@@ -135,13 +135,13 @@ LINGERING_S: Final = 2.0
 BACKLOG: Final = 1024
 """Connections that wait to be accepted: as many as may have a request in flight."""
 
-CROWD_LOGGED_S: Final = 10.0
+REFUSAL_LOG_INTERVAL_S: Final = 10.0
 """The interval between two log lines about refused connections. The metric counts each of them."""
 
 SHUTDOWN_S: Final = 0.5
 """How long the last replies may take to be sent. aiohttp waits twice this for a connection that is stuck."""
 
-_LOOKING: Final = frozenset({"GET", "HEAD"})
+_READ_METHODS: Final = frozenset({"GET", "HEAD"})
 _logger = logging.getLogger("dkv.api")
 
 
@@ -204,7 +204,7 @@ class ApiServer:
         self._server: web.Server | None = None
         self._listener: asyncio.Server | None = None
         self._metrics = metrics
-        self._crowd_logged_at = float("-inf")
+        self._refusal_logged_at = float("-inf")
         metrics.watch_in_flight(lambda: self._admission.in_flight)
         metrics.watch_watchers(lambda: len(self._watches.streams))
 
@@ -299,19 +299,19 @@ class ApiServer:
             response = await self._serve(exchange)
         except Exception as error:  # A bug becomes a 500, with its traceback in the log.
             response = self._handling.explain(exchange, error)
-        return Sending(self._handling.finish(exchange, response), self._limits.write_timeout_s)
+        return AiohttpResponse(self._handling.finish(exchange, response), self._limits.write_timeout_s)
 
     async def _serve(self, exchange: Exchange) -> Response:
         route = self._routes.find(exchange)
         exchange.meter = route.meter
         self._handling.screen(exchange)
         handler = route.handlers.get(exchange.method)
-        if handler is None and asks_first(exchange):
+        if handler is None and is_preflight(exchange):
             return self._preflight(exchange, route)
         if handler is None:
             error = MethodNotAllowed(f"{route.template} has no {exchange.method[:20]}; it has {route.allow}.")
             return self._envelope.error(exchange, error, extra=f"Allow: {route.allow}\r\n")
-        if exchange.method not in _LOOKING:
+        if exchange.method not in _READ_METHODS:
             _check_conditions(exchange, route)
         elif route.always:
             await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
@@ -352,8 +352,8 @@ class ApiServer:
     def _turn_away(self) -> bytes:
         self._metrics.refused_connections += 1
         now = self._clock.now()
-        if now - self._crowd_logged_at >= CROWD_LOGGED_S:
-            self._crowd_logged_at = now
+        if now - self._refusal_logged_at >= REFUSAL_LOG_INTERVAL_S:
+            self._refusal_logged_at = now
             _logger.warning("no place for another client (%d so far)", self._metrics.refused_connections)
         exchange = Exchange("", "", {}, self._handling.request_id(None), now, self._routes.unmatched)
         text = (
@@ -382,7 +382,7 @@ class ApiServer:
         exchange.meter.observe(exchange.method, error.status, 0.0)
         response = self._envelope.error(exchange, error)
         response.closes = True
-        return Sending(response, self._limits.write_timeout_s)
+        return AiohttpResponse(response, self._limits.write_timeout_s)
 
 
 def _check_framing(request: web.BaseRequest) -> None:

@@ -107,13 +107,13 @@ class TokenRoutes:
 
     async def _revoke(self, exchange: Exchange) -> Response:
         name = _name(exchange)
-        _check_asker(exchange)
+        _refuse_anonymous(exchange)
         if not (await self._write(exchange, Command(Op.DELETE, ROW_PREFIX + name))).found:
             raise _no_such(name)
         return self._envelope.json(exchange, {"name": name, "revoked": True})
 
     async def _system(self, exchange: Exchange) -> Mapping[str, Row]:
-        _check_asker(exchange)
+        _refuse_anonymous(exchange)
         await self._store.keys.read((), Level.LINEARIZABLE, deadline=exchange.deadline(self._timeout_s))
         return self._store.keys.system()
 
@@ -126,12 +126,12 @@ class TokenRoutes:
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         check_id(as_users, result)
         if result.code is Code.OK:
-            deed = "revoked" if command.op is Op.DELETE else "changed" if command.cas else "made"
-            _logger.info("token %s was %s by %s", as_users.key, deed, exchange.grant.name)
+            action = "revoked" if command.op is Op.DELETE else "changed" if command.cas else "made"
+            _logger.info("token %s was %s by %s", as_users.key, action, exchange.grant.name)
         return result
 
 
-def _check_asker(exchange: Exchange) -> None:
+def _refuse_anonymous(exchange: Exchange) -> None:
     """Refuse anonymous clients. The first token closes an open cluster, so not every client may create it."""
     exchange.parse_parameters(frozenset())
     if exchange.grant is ANYBODY:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from dkv.api.bodies import CommandBody, DetailedReply, Reply
+from dkv.api.bodies import CommandBody, CommandReply, DetailedReply
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
@@ -71,7 +71,7 @@ class TxnReply(msgspec.Struct, gc=False):
     """The reply to a transaction. ``succeeded`` says that all comparisons held, so that ``then`` ran."""
 
     succeeded: bool
-    replies: list[Reply | DetailedReply]
+    replies: list[CommandReply | DetailedReply]
 
 
 _body: Final = msgspec.json.Decoder(TxnBody)

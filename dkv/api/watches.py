@@ -99,7 +99,7 @@ class Streams:
         self.places = Places(0)
         """The server replaces this with its own when it starts listening."""
         self._watchers: Watchers | None = None
-        self._words: EventStream
+        self._wording: EventStream
         self._feed: Feed
         self._open: set[Stream] = set()
         self._relayed: dict[Stream, tuple[asyncio.Task[None], asyncio.Event]] = {}
@@ -186,11 +186,11 @@ class Streams:
 
     def _serve(self, stream: Stream, feed: Feed, place: Offsets) -> None:
         if self._watchers is None:
-            self._feed, self._words = feed, EventStream(feed.token)
-            self._watchers = Watchers(feed.merge, self._words)
+            self._feed, self._wording = feed, EventStream(feed.token)
+            self._watchers = Watchers(feed.merge, self._wording)
             feed.follow(self._follow, self.__len__)
         feed.catch_up()
-        stream.write(self._words.beginning(place))
+        stream.write(self._wording.beginning(place))
         self._watchers.add(stream, stream.prefix, place)
         self._wake()
         if self._timer is None:
@@ -218,7 +218,7 @@ class Streams:
         if self._watchers.follow() or self._guard.grants() is not self._grants:
             self._wake()
 
-    def _expel(self, watchers: Watchers) -> None:
+    def _end_unauthorized(self, watchers: Watchers) -> None:
         """End the watches that their tokens no longer allow. Called before any change is sent."""
         grants = self._guard.grants()
         if grants is self._grants:
@@ -238,15 +238,15 @@ class Streams:
     def _step(self) -> None:
         self._soon = None
         assert self._watchers is not None, "a step without watchers"
-        self._expel(self._watchers)
+        self._end_unauthorized(self._watchers)
         if self._watchers.step():
             self._wake()
 
     def _beat(self) -> None:
         self._timer = None
         assert self._watchers is not None, "a heartbeat without watchers"
-        if not self._is_closing and (deafness := self._feed.beat(self._clock.now())) is not None:
-            self._watchers.send_away(deafness)
+        if not self._is_closing and (lost_contact := self._feed.beat(self._clock.now())) is not None:
+            self._watchers.send_away(lost_contact)
             self._wake()
         if self._watchers.beat():
             self._wake()

@@ -14,9 +14,9 @@ from typing import Final
 
 from dkv.runtime.clock import NEVER
 
-FAR_PATIENCE_S = 0.002
+FAR_DELAY_S = 0.002
 """The delay if the majority is far away. It is the most that batching adds to a write's latency there."""
-NEAR_PATIENCE_S = 0.01
+NEAR_DELAY_S = 0.01
 """The delay if the majority is near: about the longest that an entry takes on saturated cores. Twice as much gained
 nothing.
 """
@@ -29,24 +29,24 @@ MEMORY_S: Final = 10.0
 class BatchDelay:
     """Delays proposals so that writes share an entry, until ``until`` at the latest. Times are monotonic seconds."""
 
-    __slots__ = ("_near_until", "_under_way", "until")
+    __slots__ = ("_in_flight", "_near_until", "until")
 
     def __init__(self) -> None:
-        self._under_way = 0
+        self._in_flight = 0
         self.until = self._near_until = -NEVER
 
     def holds(self, now: float) -> bool:
-        return self._under_way > 0 and now < self.until
+        return self._in_flight > 0 and now < self.until
 
     def proposed(self, now: float) -> None:
-        self._under_way += 1
-        self.until = now + (NEAR_PATIENCE_S if now < self._near_until else FAR_PATIENCE_S)
+        self._in_flight += 1
+        self.until = now + (NEAR_DELAY_S if now < self._near_until else FAR_DELAY_S)
 
-    def applied(self, way_s: float, now: float) -> None:
-        """Note that an entry took ``way_s`` from proposal to application. The caller also calls ``ended``."""
-        if way_s < NEAR_S:
+    def applied(self, duration_s: float, now: float) -> None:
+        """Note that an entry took ``duration_s`` from proposal to application. The caller also calls ``ended``."""
+        if duration_s < NEAR_S:
             self._near_until = now + MEMORY_S
 
     def ended(self) -> None:
         """Note that an entry is no longer in flight: it was applied, or it failed."""
-        self._under_way -= 1
+        self._in_flight -= 1

@@ -80,7 +80,7 @@ class PostponedWrite:
             self._ticket.fail(error)
 
 
-class DoubtedWrite:
+class RecheckedWrite:
     """The ticket of a write with an idempotency id that found the store full.
 
     An earlier attempt may still be in flight, here or in the last leader's log, and then "not applied" would be false.
@@ -125,7 +125,7 @@ class Read:
 
     def complete(self, value: Any) -> None:
         try:
-            self._store.go_on(self)
+            self._store.finish_read(self)
         except DkvError as error:
             self.ticket.fail(error)
 
@@ -264,7 +264,7 @@ WRITE_BYTES_MAX = 64 * 1024 * 1024
 RETRY_AFTER_S: Final = 1.0
 """An election takes about this long, and so does draining a full queue."""
 
-ELECTION_PATIENCE_S: Final = 0.3
+LEADER_WAIT_S: Final = 0.3
 """How long a write waits if no leader is known. When a leader's process dies, its successor leads within some 50 ms. A
 client that is told the successor goes there at once, while one that is told to retry loses ``RETRY_AFTER_S``.
 """
@@ -463,8 +463,8 @@ class GroupStore:
         """
         if self._replica.is_leader or self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
             return self.take_write(commands, ticket, deadline)
-        patience_s = min(deadline, self._clock.now() + ELECTION_PATIENCE_S)
-        waiter = Waiter("write", patience_s, PostponedWrite(self, commands, deadline, ticket))
+        wait_until = min(deadline, self._clock.now() + LEADER_WAIT_S)
+        waiter = Waiter("write", wait_until, PostponedWrite(self, commands, deadline, ticket))
         self._leaderless.append(waiter)
         self._host.waiters.add(waiter)
         return waiter
@@ -475,7 +475,7 @@ class GroupStore:
             raise self.not_leader()
         size_bytes = validate_request(commands)
         machine = self._replica.machine
-        if machine.feature_level < LEVEL_OF_ALL and _may_need_more(commands, machine.feature_level):
+        if machine.feature_level < LEVEL_OF_ALL and _may_need_higher_level(commands, machine.feature_level):
             self._require_features(commands)
         if size_bytes > machine.value_bytes_max:
             check_values(commands, machine.value_bytes_max)
@@ -524,7 +524,7 @@ class GroupStore:
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
         if not any(command.id or command.op is Op.LOCK for command in commands):  # A lock's claim has an id of its own.
             raise self.quota.refusal()
-        return [Command(Op.CLOCK)], DoubtedWrite(self, commands, deadline, ticket)
+        return [Command(Op.CLOCK)], RecheckedWrite(self, commands, deadline, ticket)
 
     def _require_features(self, commands: Sequence[Command]) -> None:
         if max(map(features.needed_by, commands), default=features.FIRST) > self._replica.machine.feature_level:
@@ -578,7 +578,7 @@ class GroupStore:
             return self.begin_index(read, deadline=read.deadline)
         if read.level is Level.WEAK and self._replica.leader != self._replica.me:
             raise self.not_leader()
-        self.go_on(read)
+        self.finish_read(read)
         return None
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
@@ -593,7 +593,7 @@ class GroupStore:
         self._host.wake(self._group)
         return reader
 
-    def go_on(self, read: Read) -> None:
+    def finish_read(self, read: Read) -> None:
         """Answer a read whose level is satisfied, as soon as its ``min_index`` is applied here. May raise
         ``DkvError``.
         """
@@ -629,7 +629,7 @@ class GroupStore:
             self._readers = []
             if readers:
                 replica.read(RoundTicket(self, readers))
-        self._timekeeper.let_expire(replica)
+        self._timekeeper.propose_if_due(replica)
 
     def _release_leaderless(self) -> None:
         known = self._knows_leader()
@@ -709,7 +709,7 @@ class GroupStore:
         return min(due, self._held_until(self._clock.now())) if self._writes else due
 
 
-def _may_need_more(commands: Sequence[Command], level: int) -> bool:
+def _may_need_higher_level(commands: Sequence[Command], level: int) -> bool:
     """Whether the request needs the full check of ``features.needed_by``.
 
     Groups other than home stay at the level ``SHARDED``, so this quick check runs for all their writes.

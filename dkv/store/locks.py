@@ -15,7 +15,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import Waiter, Waiters
 
-PATIENCE_MAX: Final = 4096
+WAITERS_MAX: Final = 4096
 """How many requests may wait at once. Each keeps a connection open, and their deadlines cost 1 % of a core."""
 
 PLACE_S: Final = 5.0
@@ -56,7 +56,7 @@ class LockWaiters:
 
     def check_room(self) -> None:
         """Raise ``Busy`` if no further request may wait."""
-        if self._count >= PATIENCE_MAX:
+        if self._count >= WAITERS_MAX:
             raise Busy(
                 f"{self._count} requests wait for locks at this node already. Nothing was done; ask again in a moment.",
                 retry_after_s=1.0,

@@ -38,11 +38,11 @@ AGAIN = "Nothing was changed; begin the scan again."
 class _Reader:
     """One held scan: its view, the ``machine`` that the view belongs to, and whether the last page was read."""
 
-    __slots__ = ("has_all", "hold", "idle_at", "machine")
+    __slots__ = ("idle_at", "is_finished", "machine", "view")
 
-    def __init__(self, hold: ReadView, machine: KeyValue, idle_at: float) -> None:
-        self.hold, self.machine, self.idle_at = hold, machine, idle_at
-        self.has_all = False
+    def __init__(self, view: ReadView, machine: KeyValue, idle_at: float) -> None:
+        self.view, self.machine, self.idle_at = view, machine, idle_at
+        self.is_finished = False
 
 
 class HeldStates:
@@ -59,7 +59,7 @@ class HeldStates:
 
     def begin(self, machine: KeyValue, now: float) -> int:
         """Keep the current state, and return its number. Raises ``Busy`` if too many are kept."""
-        if len(self._readers) >= HOLDS_MAX and not self._end_one_that_has_all():
+        if len(self._readers) >= HOLDS_MAX and not self._end_one_finished():
             raise Busy(
                 f"{HOLDS_MAX} scans of one state are under way at this node already. {AGAIN[:-1]} in a moment, at "
                 "another node, or without snapshot.",
@@ -79,18 +79,18 @@ class HeldStates:
     def finish(self, number: int, now: float) -> None:
         """Note that the scan is over, so that its state is released soon."""
         if (reader := self._readers.get(number)) is not None:
-            reader.has_all, reader.idle_at = True, now + LINGERING_S
+            reader.is_finished, reader.idle_at = True, now + LINGERING_S
 
     def read_part(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
         """Read one group's share of a page. The end of that share does not end the scan. Raises ``Compacted``."""
         reader = self._readers.get(number)
-        if reader is None or reader.hold.is_lost or reader.machine is not machine:
+        if reader is None or reader.view.is_lost or reader.machine is not machine:
             raise Compacted(
                 "The state that this scan reads is no longer kept: the node was started again or got a newer state as "
                 f"a whole, too much was written meanwhile, or nobody asked for a page within {IDLE_S_MAX:g} s. {AGAIN}"
             )
-        reader.has_all, reader.idle_at = False, now + IDLE_S_MAX
-        return machine.page(query, reader.hold)
+        reader.is_finished, reader.idle_at = False, now + IDLE_S_MAX
+        return machine.page(query, reader.view)
 
     def tidy(self, now: float) -> None:
         """Release lost and idle states, a little at a time. Called after each turn."""
@@ -100,8 +100,8 @@ class HeldStates:
         if self._released and next(self._released[0], self) is self:
             self._released.pop(0)
 
-    def _end_one_that_has_all(self) -> bool:
-        number = next((number for number, reader in self._readers.items() if reader.has_all), None)
+    def _end_one_finished(self) -> bool:
+        number = next((number for number, reader in self._readers.items() if reader.is_finished), None)
         if number is None:
             return False
         self._end(number)
@@ -109,11 +109,11 @@ class HeldStates:
 
     def _end(self, number: int) -> None:
         reader = self._readers.pop(number)
-        self._released.append(reader.machine.close_view(reader.hold))
+        self._released.append(reader.machine.close_view(reader.view))
 
 
 def _is_over(reader: _Reader, now: float) -> bool:
-    return reader.hold.is_lost or reader.idle_at <= now
+    return reader.view.is_lost or reader.idle_at <= now
 
 
 class Group(Protocol):
@@ -156,7 +156,7 @@ class Scans:
         if token is not None and token.held is not None:
             if not isinstance(token.held, Held):
                 raise elsewhere()  # This node has not heard yet that the cluster is sharded.
-            return self._go_on(scan, query, token, token.held)
+            return self._next_held_page(scan, query, token, token.held)
         floor = max([scan.min_index, *(position.index for position in token.positions)] if token else [scan.min_index])
         begun: list[int] = []
 
@@ -175,7 +175,7 @@ class Scans:
         held = Held(self._node, begun[0]) if begun else None
         return self._reply(looked.value, query, positions, held, looked.index, looked.level)
 
-    def _go_on(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
+    def _next_held_page(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
         """Read a later page of a held scan. Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps its
         state.
         """

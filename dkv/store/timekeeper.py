@@ -63,7 +63,7 @@ class Timekeeper:
         due_ms = min(expiry_ms, machine.clock_ms + CLOCK_PERIOD_MS)
         return max(self._paused_until, now + (due_ms - self.time_ms(replica, now)) / 1000)
 
-    def let_expire(self, replica: Replica[KeyValue]) -> None:
+    def propose_if_due(self, replica: Replica[KeyValue]) -> None:
         """Propose a ``CLOCK`` entry if one is due."""
         if self.due(replica) <= self._clock.now():
             self._has_asked = True

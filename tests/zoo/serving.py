@@ -50,11 +50,11 @@ class _Dirty:
         self._ticket.fail(error)
 
 
-def _with_uncommitted(go_on: GoOn) -> GoOn:
+def _with_uncommitted(finish_read: GoOn) -> GoOn:
     def dirty(self: GroupStore, read: Read) -> None:
         if not isinstance(read.ticket, _Dirty):
             read.ticket = _Dirty(self, read)
-        go_on(self, read)
+        finish_read(self, read)
 
     return dirty
 
@@ -115,7 +115,7 @@ READS = (
     Mutant(
         "stale-page",
         "A page of a scan shows the state of the node that was asked, however old.",
-        (edit(GroupStore, "look", ("return self._begin(read)", "return self.go_on(read)")),),
+        (edit(GroupStore, "look", ("return self._begin(read)", "return self.finish_read(read)")),),
         workload="txn",
     ),
     Mutant(
@@ -151,7 +151,7 @@ READS = (
     Mutant(
         "dirty-read",
         "The leader shows writes that are not committed yet: what was read may never have happened.",
-        (wrap(GroupStore, "go_on", _with_uncommitted),),
+        (wrap(GroupStore, "finish_read", _with_uncommitted),),
     ),
 )
 

@@ -19,7 +19,7 @@ async def test_a_reader_who_takes_nothing_is_cut_off_and_nothing_piles_up_for_it
     with theirs:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
         transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, sock=ours)
-        download = Download(patience_s=0.01)
+        download = Download(timeout_s=0.01)
         download.begin(transport)
         with pytest.raises(TimeoutError):
             await download.send(Backup(1, 100 * CHUNK_BYTES, chunks, lambda: None))

@@ -135,7 +135,7 @@ async def test_a_deposed_leader_and_one_that_stops_send_them_on(start_edge: Any)
 
 @pytest.mark.plain
 async def test_waiting_has_a_limit_of_its_own(start_edge: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(desk_module, "PATIENCE_MAX", 1)
+    monkeypatch.setattr(desk_module, "WAITERS_MAX", 1)
     async with start_edge(limits=Limits(in_flight_max=2, drain_timeout_s=0.2)) as edge:
         await edge.ask("PUT", path("a", ttl=10))
         waiting = await begin(edge, 1, path("b", ttl=10, wait=20))
