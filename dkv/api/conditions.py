@@ -74,11 +74,11 @@ def of_write(if_match: str | None, if_none_match: str | None, *, deletes: bool) 
         if deletes:
             return None
         raise BadRequest(
-            'If-Match: * is not possible in a PUT; name the revision that GET tells: If-Match: "REVISION".'
+            'If-Match: * is not possible in a PUT; name the revision that GET returns: If-Match: "REVISION".'
         )
     revisions = _revisions(tags)
     if len(revisions) > 1:
-        raise BadRequest("If-Match of a write can name one revision only; GET tells the present one as ETag.")
+        raise BadRequest("If-Match of a write can name one revision only; GET returns the current one as ETag.")
     return revisions.pop() if revisions else NEVER
 
 

@@ -75,8 +75,8 @@ class EventStream:
 
     def behind(self, place: Offsets) -> bytes:
         text = (
-            "This node does not keep any more what came next: you read too slowly, or it was given a newer state. Come "
-            "back with the last id; a node that has it will go on, or else you are told that changes were missed."
+            "This node no longer has the next changes: you read too slowly, or it installed a snapshot. Come back "
+            "with the last id; a node that has them will go on, or else you are told that changes were missed."
         )
         return self.farewell(place, Compacted(text))
 

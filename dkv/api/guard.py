@@ -168,7 +168,7 @@ class Guard:
             self.identify(exchange)
         if need is Need.ADMIN and not exchange.grant.is_admin:
             route = f"{exchange.method} {exchange.meter.template}"
-            raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is none. Nothing was done.")
+            raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is not one. Nothing was done.")
 
     def scoped(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
         """Return the commands as they go into the log, with the token's name and the request's mark added to their ids.

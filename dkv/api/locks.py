@@ -186,7 +186,7 @@ class LockRoutes:
         command_id = exchange.header(IDEMPOTENCY_KEY) or ""
         if token is not None:
             if wait_s or "label" in exchange.parameters:
-                raise BadRequest("token renews a lock that one has; wait and label go with asking for it.")
+                raise BadRequest("token renews a lock that you hold; wait and label are only for asking for one.")
             return await self._renew(exchange, locks.renew_lock(name, id, ttl_ms, token, command_id), deadline)
         until = exchange.started + wait_s
         if exchange.header(TIMEOUT) is not None:
@@ -272,8 +272,8 @@ class LockRoutes:
         check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
-                f"Too many wait for lock {shown(command.key)}, or there are too many locks. Nothing was done; ask "
-                "again in a moment.",
+                f"Too many clients wait for lock {shown(command.key)}, or there are too many locks. Nothing was "
+                "done; ask again in a moment.",
                 retry_after_s=1.0,
             )
         return result
@@ -289,7 +289,7 @@ class LockRoutes:
         holder = self._holder(lock)
         place = _place(lock, id)
         told = (
-            f"You are number {place} of those who wait; ask again within {PLACE_S:g} s to stay that."
+            f"You are number {place} in the queue; ask again within {PLACE_S:g} s to keep your place."
             if place
             else ("Ask with wait=SECONDS to be given it in turn.")
         )
@@ -326,8 +326,8 @@ def _ttl_ms(exchange: Exchange) -> int:
     text = exchange.parameters.get("ttl")
     if text is None:
         raise BadRequest(
-            "A lock needs ttl=SECONDS, after which it is free again if its holder died. Nothing was done; who needs it "
-            "longer renews it in time."
+            "A lock needs ttl=SECONDS, after which it is free again if its holder died. Nothing was done; to keep it "
+            "longer, renew it in time."
         )
     return to_ttl_ms(parse_duration("ttl", text, LIFETIME))
 

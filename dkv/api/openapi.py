@@ -76,7 +76,7 @@ _REVISION: Final = {"type": "integer", "minimum": 0, "maximum": REVISION_MAX}
 _FLAG: Final = {"type": "boolean", "default": False}
 
 PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
-    "after": ({"type": "string"}, "The page begins behind this key."),
+    "after": ({"type": "string"}, "The page begins after this key."),
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
     "atomic": (
         {"type": "boolean", "default": True},
@@ -96,11 +96,14 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "Whether a follower asks the leader itself, in place of a redirect. Without it the node decides.",
     ),
     "freshness": ({"type": "string", "examples": ["500ms"]}, "With level=none: how old the node's state may be."),
-    "id": ({"type": "string", "maxLength": ID_LENGTH_MAX}, "Whose the lock is: text that nobody else uses."),
+    "id": (
+        {"type": "string", "maxLength": ID_LENGTH_MAX},
+        "Identifies the lock's holder: text that no other client uses.",
+    ),
     "label": ({"type": "string"}, "What others see of the lock's holder."),
-    "from": ({"type": "string"}, "The token behind which to begin."),
+    "from": ({"type": "string"}, "The token after which the watch begins."),
     "keys": (_FLAG, "Keys and revisions only, without values."),
-    "last": (_FLAG, "No page is wanted after this one: the state of a snapshot is let go."),
+    "last": (_FLAG, "No page is wanted after this one: the state of a snapshot is released."),
     "level": (
         {"type": "string", "enum": [level.value for level in Level], "default": Level.LINEARIZABLE.value},
         "How fresh the answer must be.",
@@ -111,16 +114,16 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     ),
     "meta": (_FLAG, "With the revision of the key's creation, and what is left of its time to live."),
     "now": (_FLAG, "Pass the lock on at once, though its holder may still be at work. Needs token."),
-    "prefix": ({"type": "string"}, "Only keys that begin so."),
+    "prefix": ({"type": "string"}, "Only keys with this prefix."),
     "raw": (_FLAG, "The body is the value itself, and no JSON."),
     "snapshot": (_FLAG, "All pages together are one state."),
-    "token": ({"type": "string"}, "Of a scan: the next of the page before. Of a lock: the grant to renew or revoke."),
+    "token": ({"type": "string"}, "For a scan: the previous page's next. For a lock: the grant to renew or revoke."),
     "ttl": (
         {"type": "string", "examples": ["30s"]},
-        "Then the key is gone, or the lock free: 500ms, 2s, 1.5m, 1h.",
+        "The time until the key expires or the lock is freed: 500ms, 2s, 1.5m, 1h.",
     ),
     "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock; without it, not at all."),
-    "verbose": (_FLAG, "With each check."),
+    "verbose": (_FLAG, "Show the result of each check."),
 }
 """Query parameter → schema, and what it does."""
 
@@ -136,7 +139,7 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "string", "examples": ["*"]},
         "Of a write: *, only if the key has no value. Of a read: the revision that is known, for a 304.",
     ),
-    "Last-Event-ID": ({"type": "string"}, "Where a watcher that comes back stands."),
+    "Last-Event-ID": ({"type": "string"}, "The id of the last event received, from which a watch resumes."),
     "X-DKV-Mark": (
         _MARK,
         "The newest X-DKV-Mark of an answer when the call began, the same in all its attempts. An attempt whose id may "

@@ -54,7 +54,7 @@ class Relay:
         except (aiohttp.ClientError, TimeoutError) as error:
             why = type(error).__name__
         raise NotReady(
-            f"Only {self._source.id} keeps the changes behind your last id, and it does not send them now ({why}). "
+            f"Only {self._source.id} keeps the changes after your last id, and it does not send them now ({why}). "
             "Nothing is lost yet; come back with the last id."
         )
 

@@ -187,7 +187,7 @@ class BatchFailure(DkvError):
             if applied
             else "none is known to have taken effect"
             if doubtful
-            else "nothing changed anything"
+            else "none took effect"
         )
         super().__init__(
             f"Command {failed} of the batch (counted from 0) failed: {first.message} "

@@ -94,8 +94,8 @@ def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs
     left = {*stopped, *running}
     if len(left) > 1 and all(2 * len(left.intersection(voters)) > len(voters) for voters in groups):
         return (
-            f"the majority is not lost: {', '.join(sorted(map(name_in, left)))} are one, which a recovery would stop "
-            "for good. Start them, and take dead members out with dkv remove"
+            f"the majority is not lost: {', '.join(sorted(map(name_in, left)))} still form one, which a recovery would "
+            "stop for good. Start them, and take dead members out with dkv remove"
         )
     if running and len(groups) > 1:
         return (

@@ -118,7 +118,7 @@ class Backups:
             )
         while index:
             if now() > give_up:
-                raise Timeout(f"Group {group} was not written down within {PREPARE_S_MAX:g} s. {ASK_ANOTHER}")
+                raise Timeout(f"Group {group} did not write its checkpoint within {PREPARE_S_MAX:g} s. {ASK_ANOTHER}")
             await asyncio.sleep(POLL_INTERVAL_S)
             _, index = await self._rpc.ask(node, ReadyExcerpt(group, index), answer, now() + step_s)
         return node

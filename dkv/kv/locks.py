@@ -172,8 +172,8 @@ def _validate(name: str, id: str, ttl_ms: int, command_id: str) -> None:
     _size("id", id)
     if not 1 <= len(id) <= ID_LENGTH_MAX:
         raise BadRequest(
-            f"A lock is somebody's: it needs an id of 1 to {ID_LENGTH_MAX} characters that nobody else uses, such as a "
-            "UUID. Nothing was done."
+            f"A lock needs an id of 1 to {ID_LENGTH_MAX} characters that no other client uses, such as a UUID. "
+            "Nothing was done."
         )
     if not 1 <= ttl_ms <= TTL_MS_MAX:
         raise BadRequest(

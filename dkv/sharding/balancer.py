@@ -214,5 +214,5 @@ class Balancer:
     async def _until(self, is_done: Callable[[], bool], what: str, deadline: float) -> None:
         while not is_done():
             if self._clock.now() + BUSY_POLL_INTERVAL_S > deadline:
-                raise Timeout(f"{what} is still on its way, and goes on. dkv shards shows it; ask again for the rest.")
+                raise Timeout(f"{what} is still being moved. dkv shards shows the progress; ask again to finish.")
             await asyncio.sleep(BUSY_POLL_INTERVAL_S / 2)

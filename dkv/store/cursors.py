@@ -77,7 +77,7 @@ def encode_cursor(token: Cursor) -> str:
 def decode_cursor(text: str, cluster: str) -> Cursor:
     """Decode a token. Raises ``BadRequest`` if it is malformed, or from another cluster than ``cluster``."""
     if len(text) > TOKEN_CHARS_MAX:
-        raise BadRequest(f"The token has {len(text)} characters; none of ours has more than {TOKEN_CHARS_MAX}.")
+        raise BadRequest(f"The token has {len(text)} characters; a valid one has at most {TOKEN_CHARS_MAX}.")
     try:
         token = _decode(urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4)))
     except (ValueError, *UNREADABLE):  # binascii.Error and UnicodeEncodeError are ValueErrors

@@ -614,7 +614,7 @@ class GroupStore:
         if age_s > freshness_s:
             since = f"{age_s:.3f} s ago" if age_s < float("inf") else "too long ago"
             text = f"This node last heard of a leader {since}; its state may be older than the {freshness_s} s"
-            raise Timeout(f"{text} that the read allows. Ask another node, or for less.", outcome=Outcome.NOT_APPLIED)
+            raise Timeout(f"{text} that the read allows. Ask another node, or allow more.", outcome=Outcome.NOT_APPLIED)
 
     # ---- Source: once a turn
 

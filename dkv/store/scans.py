@@ -61,7 +61,7 @@ class HeldStates:
         """Keep the current state, and return its number. Raises ``Busy`` if too many are kept."""
         if len(self._readers) >= HOLDS_MAX and not self._end_one_finished():
             raise Busy(
-                f"{HOLDS_MAX} scans of one state are under way at this node already. {AGAIN[:-1]} in a moment, at "
+                f"{HOLDS_MAX} scans with snapshot are under way at this node already. {AGAIN[:-1]} in a moment, at "
                 "another node, or without snapshot.",
                 retry_after_s=1.0,
             )
@@ -205,10 +205,10 @@ def query_of(scan: Scan, token: Cursor | None) -> Query:
     if token is None:
         return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only)
     if token.after is None:
-        raise BadRequest("This token tells a watch where to begin. The next page is at the one that was told as next.")
+        raise BadRequest("This token tells a watch where to begin. For the next page, send the field next as token.")
     prefix = token.after[: token.prefix_chars]
     if scan.held and token.held is None:
-        raise BadRequest("The token is of a scan whose pages are of a state each; ask for snapshot from the first on.")
+        raise BadRequest("The token is of a scan without snapshot; ask for snapshot from the first page on.")
     if scan.prefix not in (None, prefix):
         raise BadRequest(f"The token is of a scan of {prefix[:100]!r}, and prefix is {scan.prefix!r:.100}.")
     return Query(prefix, token.after, scan.limit, scan.keys_only)
