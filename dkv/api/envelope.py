@@ -1,9 +1,11 @@
-"""Replies in their envelope: the headers that all of them carry, and the one border where errors become HTTP.
+"""Makes HTTP responses: adds the headers that every reply carries, and turns errors into statuses and bodies.
 
-Invariant: every status but 2xx and 304 has a JSON body with ``error``, ``code``, ``outcome``, ``retryable``,
-``request_id``, and ``leader`` where it is known; no 2xx has an error in it, but for the last event of a watch. What did
-not mutate anything is never ``unknown``. No reply may be kept by a cache, which would answer linearizable reads with
-what once was so.
+Invariants:
+
+- Every status except 2xx and 304 has a JSON body with ``error``, ``code``, ``outcome``, ``retryable``, ``request_id``,
+  and ``leader`` if it is known. No 2xx contains an error, except in the last event of a watch.
+- A request that has not tried to change anything never has the outcome ``unknown``.
+- No reply may be cached, since a cache would answer linearizable reads with stale values.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from dkv.store.contract import View
 from dkv.store.store import Store
 
 RETRY_AFTER_S: Final = 1.0
-"""For 429 and 503 whose error names no time of its own: an election takes about as long."""
+"""The ``Retry-After`` of a 429 or 503 whose error names no time. An election takes about this long."""
 
 _MARK_KEPT_S: Final = MARK_STEP_MS / 2000
 _LATER: Final = frozenset({429, 503})
@@ -40,7 +42,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Envelope:
-    """Makes every reply of one node."""
+    """Makes every response of one node, and caches the header lines that they share."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -65,7 +67,10 @@ class Envelope:
         extra: str = "",
         close: bool = False,
     ) -> Response:
-        """``index``: of the state that the reply is about, else what this node has applied. ``extra``: header lines."""
+        """Make a response with this body and the ``extra`` header lines.
+
+        ``index`` is that of the state which the reply is about, and defaults to this node's applied index.
+        """
         view, now = self._store.keys.view(), time.time()
         if view is not self._seen or not 0.0 <= now - self._composed < self._kept_s:
             self._compose(view, now)
@@ -77,17 +82,17 @@ class Envelope:
         return Response(status, head, body, closes=close)
 
     def not_modified(self, exchange: Exchange, *, index: int, level: Level, extra: str) -> Response:
-        """304 has no content, and so neither a type nor a length of one (RFC 9110 §8.6)."""
+        """Make a 304, which has no content, and so no content type or length (RFC 9110 §8.6)."""
         response = self.reply(exchange, b"", status=304, index=index, level=level, extra=extra)
         response.head = response.head.split("\r\n", 2)[2]
         return response
 
     def json(self, exchange: Exchange, document: Any, status: int = 200) -> Response:
-        """Any document, for the routes that need not be fast."""
+        """Make a response with any JSON document, for the routes that need not be fast."""
         return self.reply(exchange, _encode(document), status=status)
 
     def error(self, exchange: Exchange, error: DkvError, extra: str = "") -> Response:
-        """An error's status, headers and body. ``extra``: header lines."""
+        """Make the response for an error, with the ``extra`` header lines."""
         if isinstance(error, NotLeader) and not self._leads_elsewhere(error.leader):
             error = NoLeader("This node is not the leader, and does not know yet which one is. Nothing was done.")
         if error.retryable and is_event_source(exchange) and not isinstance(error, WrongCluster):
@@ -108,23 +113,23 @@ class Envelope:
             extra += 'WWW-Authenticate: Bearer realm="dkv"\r\n'
         if error.retry_after_s is not None or error.status in _LATER:
             wait_s = RETRY_AFTER_S if error.retry_after_s is None else error.retry_after_s
-            # The header knows whole seconds only (RFC 9110 10.2.3); an election is over long before one has passed.
+            # The header has only whole seconds (RFC 9110 §10.2.3), and an election is usually over much sooner.
             document["retry_after_s"] = wait_s
             extra += f"Retry-After: {max(1, math.ceil(wait_s))}\r\n"
         document.update(error.details)
-        if "floor" in document:  # A mark has expired, and that of this very reply must let a new call pass.
+        if "floor" in document:  # A mark has expired, so this reply carries one that lets a new call pass.
             document["mark"] = self._store.keys.mark(document.pop("floor"))
             self._seen, self._marked = None, 0.0
-        # What is left of a body that was refused must not be taken for the next request.
+        # The unread rest of a refused body must not be taken for the next request.
         close = error.code in _CLOSING or not exchange.is_read
         return self.reply(exchange, _encode(document), status=error.status, extra=extra, close=close)
 
     def _leads_elsewhere(self, leader: LeaderHint | None) -> bool:
-        """A redirect to ourselves would be followed for ever."""
+        """Whether the leader is another node. A redirect to this node would be followed for ever."""
         return leader is not None and leader.id != self._store.keys.view().node
 
     def _compose(self, view: View, now: float) -> None:
-        """What all replies have in common until the next entry, the next mark or the next second."""
+        """Compose the header lines that all replies share until the next entry, the next mark or the next second."""
         if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
             self._compose_origin(view)
         if not 0.0 <= now - self._second < 1.0:
@@ -133,7 +138,7 @@ class Envelope:
         if not 0.0 <= now - self._marked < _MARK_KEPT_S:
             mark = self._store.keys.mark()
             self._mark = "" if mark is None else f"{marks.HEADER}: {mark}\r\n"
-            self._marked = now if mark else 0.0  # The first real one is told at once.
+            self._marked = now if mark else 0.0  # The first real mark is sent without delay.
         self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
         self._shared = f"\r\nDate: {self._date}\r\n{self._origin}{self._mark}X-DKV-Index: "
 

@@ -1,7 +1,6 @@
-"""What happens around every request, whoever parsed it: its id, its place, its errors, its figures.
+"""What both paths do around every request: its id, admission, the handling of errors, metrics and the log.
 
-Invariant: every request that was read gets one reply in its envelope, whatever happens; a broken invariant ends the
-process.
+Invariant: every request that was read gets exactly one reply, whatever happens. A broken invariant ends the process.
 """
 
 from __future__ import annotations
@@ -34,19 +33,17 @@ from dkv.errors import (
 from dkv.kv.commands import BeyondCeiling
 from dkv.runtime.clock import Clock
 
-# The request log: only what somebody should look at (slow requests, 5xx, denials), and only so much of it a second.
-#
-# An election under load answers thousands of 503 in a second; a log line for each would prolong it. Metrics count
-# all.
-
-
 LINES_PER_SECOND: Final = 10
 
 _logger = logging.getLogger("dkv.api")
 
 
 class Complaints:
-    """Writes at most ``LINES_PER_SECOND``; the next line after that says how many were left out."""
+    """The request log, which has only slow requests, 5xx and denials, and at most ``LINES_PER_SECOND`` of them.
+
+    An election under load causes thousands of 503s a second, and a line for each would prolong it. The next line says
+    how many were left out, and the metrics count all.
+    """
 
     def __init__(self) -> None:
         self._second = 0
@@ -54,7 +51,7 @@ class Complaints:
         self._suppressed = 0
 
     def note(self, now: float, level: int, event: str, error: Exception | None = None, **fields: object) -> None:
-        """``now``: seconds of the clock. ``error``: with its traceback. ``fields``: more fields of the line."""
+        """Log a line with these ``fields`` and the traceback of ``error``, unless this second has had enough lines."""
         if int(now) != self._second:
             self._second, self._written = int(now), 0
         if self._written >= LINES_PER_SECOND:
@@ -71,14 +68,17 @@ _REQUEST_ID: Final = re.compile(rf"[!-~]{{1,{REQUEST_ID_CHARS_MAX}}}", re.ASCII)
 
 
 class OnFollower(StrEnum):
-    """What a follower does with a write: send the client to the leader, or ask the leader itself."""
+    """What a follower does with a write: redirect the client to the leader, or forward the request itself."""
 
     REDIRECT = "redirect"
     FORWARD = "forward"
 
 
 class Handling:
-    """One node's. ``on_fatal`` is told of a broken invariant and ends the process."""
+    """The steps that all of one node's requests share.
+
+    ``on_fatal`` is called with a broken invariant, and ends the process.
+    """
 
     def __init__(
         self,
@@ -105,27 +105,29 @@ class Handling:
         self._request_prefix = f"{secrets.token_hex(4)}-"
 
     def request_id(self, header: str | None) -> str:
-        """The client's own, if it is one; else ours."""
+        """The client's request id if it is valid, and otherwise a new one."""
         if header is not None and _REQUEST_ID.fullmatch(header) is not None:
             return header
         self._request_count += 1
         return self._request_prefix + str(self._request_count)
 
     def screen(self, exchange: Exchange) -> None:
-        """Raises ``Forbidden`` for a request that a web page of somebody else may have sent."""
+        """Raise ``Forbidden`` for a request that a foreign web page may have sent."""
         self._cors.check(exchange)
 
     def leave(self, exchange: Exchange) -> None:
-        """For each request that ``admission`` let in."""
+        """Count a request as finished. Called for each request that ``admission`` let in."""
         admission = self.admission
         admission.leave(exchange.reserved_bytes)
         if admission.draining and not admission.in_flight:
             self.drained.set()
 
     def forwards(self, exchange: Exchange, error: DkvError, node: str) -> bool:
-        """Whether the leader is to be asked on the client's behalf; once at most: what another node forwarded is
-        answered with a redirect instead. ``node`` is this one. Web pages never see a redirect: the browser follows it
-        as somebody without an origin, whom no node lets in."""
+        """Whether to forward the request to the leader instead of redirecting it. ``node`` is this node's name.
+
+        A request is forwarded at most once. One that another node has forwarded gets a redirect. Web pages never get
+        one, because the browser would follow it without an origin, which no node admits.
+        """
         if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
             return False
         if exchange.header(FORWARDED_BY) is not None:
@@ -135,7 +137,7 @@ class Handling:
         return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:
-        """The border where whatever was raised becomes a reply."""
+        """Turn any exception into a response."""
         if isinstance(error, Unauthorized | Forbidden | TlsRequired | WrongCluster):
             self._note_refusal(exchange, error)
         if isinstance(error, BeyondCeiling):
@@ -146,14 +148,14 @@ class Handling:
             _logger.critical("broken invariant", exc_info=error, extra={"request_id": exchange.request_id})
             self._on_fatal(error)
             return self._envelope.error(exchange, InternalError("This node found itself broken, and stops."))
-        if isinstance(error, ConnectionError):  # the client went away in the middle of its body: nobody will read this
+        if isinstance(error, ConnectionError):  # The client left in the middle of its body, and will not read this.
             return self._envelope.error(exchange, BadRequest("The connection was closed."))
         if isinstance(error, TimeoutError):
             return self._envelope.error(exchange, Timeout("The request took too long."))
         return self._bug(exchange, error)
 
     def finish(self, exchange: Exchange, response: Response) -> Response:
-        """Counted, and complained of where somebody should look at it; the connection ends if the node does."""
+        """Count the response, and log it if it is slow or a 5xx. If the node is stopping, it closes the connection."""
         if self.admission.draining:
             response.closes = True
         self._cors.mark(exchange, response)
