@@ -258,7 +258,7 @@ class Twin:
                 self.pass_on(name, index, now)
                 return Result(Code.OK, token, True)
             return Result(Code.OK, token, False)
-        claim = locks._decode_ask(command.value)
+        claim = locks._decode_request(command.value)
         id, wait = claim.id, claim.wait_ms
         if held is None:
             self.grant(name, id, command.ttl_ms, index, now)
