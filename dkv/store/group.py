@@ -58,9 +58,7 @@ class Write(Waiter):
 
 
 class PostponedWrite:
-    """The ticket of a write that waits for a leader. It retries the write once a leader is known or the wait times
-    out.
-    """
+    """The ticket of a write that waits for a leader. It retries once a leader is known or the wait times out."""
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
@@ -249,9 +247,7 @@ class RoundTicket:
 
 
 REQUESTS_MAX = 4096
-"""How many writes, and likewise reads, may be in flight: about half a second's work. A longer queue only adds
-latency.
-"""
+"""How many writes, and likewise reads, may be in flight: half a second's work. A longer queue only adds latency."""
 
 TURN_COMMANDS_MAX = 2048
 """How many commands are proposed in one turn, though always at least one request. A later turn applies them all, and no
@@ -353,9 +349,7 @@ class GroupStore:
         return next((LeaderHint(name, each.rest) for each in self._directory.named(name)), None)
 
     def not_leader(self) -> DkvError:
-        """Make the error for a write at a node that does not lead: ``NotLeader`` with the leader, or else
-        ``NoLeader``.
-        """
+        """Make the error for a write at a node that does not lead: ``NotLeader``, or ``NoLeader`` if none is known."""
         identity = self._replica.leader
         leader = self._directory.hint(identity)
         if leader is None or identity == self._replica.me:
@@ -365,9 +359,7 @@ class GroupStore:
         return NotLeader(text, leader=leader)
 
     def explained(self, error: DkvError) -> DkvError:
-        """Copy a replica's error for one of the requests that share it, adding the leader's name and address to a
-        refusal.
-        """
+        """Copy a replica's error for one of the requests that share it. A refusal gets the leader's address."""
         if isinstance(error, NotLeader | NoLeader) and error.outcome is Outcome.NOT_APPLIED:
             return self.not_leader()
         return type(error)(error.message, outcome=error.outcome, leader=error.leader, retry_after_s=error.retry_after_s)
@@ -397,10 +389,7 @@ class GroupStore:
         return self.mark_above(max(floor, ids.floor), ids.newest_mark)
 
     def mark_above(self, floor: int, newest: int) -> int:
-        """Give out a mark, which only home's store does.
-
-        The arguments are the greatest floor and the newest mark of all groups that this node knows of.
-        """
+        """Give out a mark (only at home). The arguments are the greatest of all groups that this node knows of."""
         if self._replica.machine.feature_level < features.MARKED_CALLS:
             return marks.EARLIEST
         return self._mark_clock.mark(max(self.time_ms(), newest), floor, self._clock.now())
@@ -435,9 +424,7 @@ class GroupStore:
             raise self.not_leader()
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
-        """See ``Keys.write_queue``. It is also None when room is short, since gets use this queue too, and must not be
-        refused or delayed for that reason.
-        """
+        """See ``Keys.write_queue``. Also None when room is short, which must not refuse or delay a pipelined get."""
         if (group and group != self._group) or not self._replica.is_leader or self._is_near_quota:
             return None
         is_full = self._writing >= REQUESTS_MAX or self._writing_bytes > WRITE_BYTES_MAX // 2
@@ -457,10 +444,7 @@ class GroupStore:
         return self.begin_write(commands, ticket, deadline=deadline)
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """Begin a write, waiting briefly for a leader if none is known. An immediate refusal is raised.
-
-        All commands go into one log entry, and the ticket gets a result for each.
-        """
+        """Begin a write of one log entry, waiting briefly for a leader if none is known. A refusal may be raised."""
         if self._replica.is_leader or self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
             return self.take_write(commands, ticket, deadline)
         wait_until = min(deadline, self._clock.now() + LEADER_WAIT_S)
@@ -551,9 +535,7 @@ class GroupStore:
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> Waiter | None:
-        """Begin a read. The ticket gets a ``ReadReply`` with all keys from one state. An immediate refusal is
-        raised.
-        """
+        """Begin a read of all keys from one state. The ticket gets a ``ReadReply``. A refusal may be raised."""
         if level is Level.STRONG:
             commands = [Command(Op.GET, key) for key in keys]
             return self.begin_write(commands, LogRead(self, keys, ticket), deadline=deadline)
@@ -582,9 +564,7 @@ class GroupStore:
         return None
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
-        """Get a read index. The ticket gets an index that is applied here, and covers all that was acknowledged
-        before.
-        """
+        """Get a read index for the ticket: it is applied here, and covers all that was acknowledged before."""
         if len(self._readers) >= REQUESTS_MAX:
             raise Busy("Too many reads wait at this node already; try again shortly.", retry_after_s=RETRY_AFTER_S)
         reader = Waiter("read", deadline, ticket)
@@ -594,9 +574,7 @@ class GroupStore:
         return reader
 
     def finish_read(self, read: Read) -> None:
-        """Answer a read whose level is satisfied, as soon as its ``min_index`` is applied here. May raise
-        ``DkvError``.
-        """
+        """Answer a read whose level is satisfied, once its ``min_index`` is applied here. May raise ``DkvError``."""
         self._replica.attend()
         applied_index = self._replica.applied_index
         needed = read.min_index
@@ -702,18 +680,13 @@ class GroupStore:
             self._writing_commands -= len(write.commands)
 
     def next_timer(self, replica: Replica[KeyValue]) -> float:
-        """When the next turn is due even if nothing arrives, in monotonic seconds: for held writes, or expiring
-        keys.
-        """
+        """The monotonic time at which a turn is due even if nothing arrives: for held writes, or expiring keys."""
         due = self._timekeeper.due(replica)
         return min(due, self._held_until(self._clock.now())) if self._writes else due
 
 
 def _may_need_higher_level(commands: Sequence[Command], level: int) -> bool:
-    """Whether the request needs the full check of ``features.needed_by``.
-
-    Groups other than home stay at the level ``SHARDED``, so this quick check runs for all their writes.
-    """
+    """Whether the request needs the full check of ``features.needed_by``. All writes outside home are tested here."""
     return level < LEVEL_OF_BATCHES or PROPERTIES[commands[0].op].level > level
 
 
