@@ -1,8 +1,8 @@
-"""``/openapi.json``: the API as OpenAPI 3.1 has it, made from the routes themselves. Pure.
+"""Builds ``/openapi.json``, the API's description in OpenAPI 3.1, from the routes themselves. Pure.
 
-The paths and methods are those that the server serves. What each may be asked and answers stands in
-``dkv.api.openapi_operations``; a route that has no line there is listed all the same, and a test asks for the line. The
-schemas are msgspec's, of the types that the handlers read and write.
+The paths and methods are those that the server serves. ``dkv.api.openapi_operations`` has an entry with the parameters
+and replies of each. A route without an entry is still listed, but fails a test. msgspec derives the schemas from the
+types that the handlers read and write.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Json = dict[str, Any]
 
 
 class Refusal(msgspec.Struct):
-    """The body of every status but 2xx and 304. ``outcome`` tells whether the request may have taken effect."""
+    """The body of every status except 2xx and 304. ``outcome`` says whether the request may have taken effect."""
 
     error: str
     code: str
@@ -44,14 +44,15 @@ class Refusal(msgspec.Struct):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Operation:
-    """One method of one route, for people and generators of clients.
+class OperationDoc:
+    """The documentation of one method of one route, for people and for generators of clients.
 
-    ``id``: what a generated client calls it. ``parameters``: names in the query, of which some are ``required``;
-    ``headers``: in the head. Both tables are below.
-    ``body`` and ``answer``: types whose schemas are told; ``answer`` None: as the examples are. ``sent`` and
-    ``answered``: examples by name. ``errors``: beside those that any request may meet. ``other_types``: in which else
-    the body may be sent, or the answer be asked for.
+    - ``id``: the method's name in a generated client.
+    - ``parameters`` and ``headers``: names from ``PARAMETERS`` and ``HEADERS`` below. Some parameters are ``required``.
+    - ``body`` and ``answer``: the types of request and reply. Without ``answer``, the schema follows from the examples.
+    - ``sent`` and ``answered``: examples of request and reply, by name.
+    - ``sent_types``: the content types of the body besides JSON. ``answer_types``: all content types of the reply.
+    - ``errors``: the possible errors, besides those of access control.
     """
 
     id: str
@@ -75,7 +76,7 @@ _REVISION: Final = {"type": "integer", "minimum": 0, "maximum": REVISION_MAX}
 _FLAG: Final = {"type": "boolean", "default": False}
 
 PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
-    "after": ({"type": "string"}, "The page begins behind this key."),
+    "after": ({"type": "string"}, "The page begins after this key."),
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
     "atomic": (
         {"type": "boolean", "default": True},
@@ -95,11 +96,14 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "Whether a follower asks the leader itself, in place of a redirect. Without it the node decides.",
     ),
     "freshness": ({"type": "string", "examples": ["500ms"]}, "With level=none: how old the node's state may be."),
-    "id": ({"type": "string", "maxLength": ID_LENGTH_MAX}, "Whose the lock is: text that nobody else uses."),
+    "id": (
+        {"type": "string", "maxLength": ID_LENGTH_MAX},
+        "Identifies the lock's holder: text that no other client uses.",
+    ),
     "label": ({"type": "string"}, "What others see of the lock's holder."),
-    "from": ({"type": "string"}, "The token behind which to begin."),
+    "from": ({"type": "string"}, "The token after which the watch begins."),
     "keys": (_FLAG, "Keys and revisions only, without values."),
-    "last": (_FLAG, "No page is wanted after this one: the state of a snapshot is let go."),
+    "last": (_FLAG, "No page is wanted after this one: the state of a snapshot is released."),
     "level": (
         {"type": "string", "enum": [level.value for level in Level], "default": Level.LINEARIZABLE.value},
         "How fresh the answer must be.",
@@ -110,16 +114,16 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     ),
     "meta": (_FLAG, "With the revision of the key's creation, and what is left of its time to live."),
     "now": (_FLAG, "Pass the lock on at once, though its holder may still be at work. Needs token."),
-    "prefix": ({"type": "string"}, "Only keys that begin so."),
+    "prefix": ({"type": "string"}, "Only keys with this prefix."),
     "raw": (_FLAG, "The body is the value itself, and no JSON."),
     "snapshot": (_FLAG, "All pages together are one state."),
-    "token": ({"type": "string"}, "Of a scan: the next of the page before. Of a lock: the grant to renew or revoke."),
+    "token": ({"type": "string"}, "For a scan: the previous page's next. For a lock: the grant to renew or revoke."),
     "ttl": (
         {"type": "string", "examples": ["30s"]},
-        "Then the key is gone, or the lock free: 500ms, 2s, 1.5m, 1h.",
+        "The time until the key expires or the lock is freed: 500ms, 2s, 1.5m, 1h.",
     ),
     "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock; without it, not at all."),
-    "verbose": (_FLAG, "With each check."),
+    "verbose": (_FLAG, "Show the result of each check."),
 }
 """Query parameter → schema, and what it does."""
 
@@ -135,7 +139,7 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "string", "examples": ["*"]},
         "Of a write: *, only if the key has no value. Of a read: the revision that is known, for a 304.",
     ),
-    "Last-Event-ID": ({"type": "string"}, "Where a watcher that comes back stands."),
+    "Last-Event-ID": ({"type": "string"}, "The id of the last event received, from which a watch resumes."),
     "X-DKV-Mark": (
         _MARK,
         "The newest X-DKV-Mark of an answer when the call began, the same in all its attempts. An attempt whose id may "
@@ -167,8 +171,8 @@ ABOUT: Final = (
 )
 
 
-def document(resources: Iterable[Resource], operations: Mapping[str, Operation], version: str) -> Json:
-    """``operations``: by method and path template, as ``GET /v1/kv/{key}``."""
+def document(resources: Iterable[Resource], operations: Mapping[str, OperationDoc], version: str) -> Json:
+    """Build the document. The keys of ``operations`` are method and path template, as in ``GET /v1/kv/{key}``."""
     served = {(each.template, method): each.need for each in resources for method in each.methods}
     known = {place: operations.get(f"{place[1]} {place[0]}") or _unknown(*place) for place in served}
     types = {id(kind): kind for each in known.values() for kind in (each.body, each.answer) if kind is not None}
@@ -195,11 +199,11 @@ def document(resources: Iterable[Resource], operations: Mapping[str, Operation],
     }
 
 
-def _unknown(template: str, method: str) -> Operation:
-    return Operation(id=f"{method.lower()} {template}", tag="Other", summary=f"{method} {template}")
+def _unknown(template: str, method: str) -> OperationDoc:
+    return OperationDoc(id=f"{method.lower()} {template}", tag="Other", summary=f"{method} {template}")
 
 
-def _operation(template: str, about: Operation, need: Need, schemas: Mapping[int, Json]) -> Json:
+def _operation(template: str, about: OperationDoc, need: Need, schemas: Mapping[int, Json]) -> Json:
     name = template.partition("{")[2].rstrip("}")
     parameters = [_parameter(name, "path", {"type": "string"}, _PATHS.get(name, ""))] if name else []
     parameters += [
@@ -240,7 +244,7 @@ _PATHS: Final = {
 
 
 def _raw(kind: str) -> Json:
-    """Content that is no JSON. Generators tell bytes from text by ``format``."""
+    """The schema of content that is not JSON. Generators tell bytes from text by ``format``."""
     return {"schema": {"type": "string", "format": "binary"} if kind == BYTES else {"type": "string"}}
 
 
@@ -250,7 +254,7 @@ def _parameter(name: str, place: str, schema: Json, description: str, *, require
 
 
 def _refusals(errors: Iterable[type[DkvError]]) -> Json:
-    """By status; several codes may share one."""
+    """The error responses by status. Several codes may share a status."""
     by_status = groupby(sorted(errors, key=lambda error: (error.status, error.code)), lambda error: error.status)
     content = {JSON: {"schema": {"$ref": f"{_SCHEMAS}Refusal"}}}
     return {
@@ -263,7 +267,7 @@ def _refusals(errors: Iterable[type[DkvError]]) -> Json:
 
 
 def _sentence(kind: type) -> str:
-    """What its docstring begins with."""
+    """The first paragraph of the class's docstring, as Markdown."""
     return " ".join((kind.__doc__ or "").partition("\n\n")[0].split()).replace("``", "`")
 
 
@@ -272,7 +276,7 @@ def _examples(values: Mapping[str, Any]) -> Json:
 
 
 def _readable(schema: Json) -> Json:
-    """Descriptions are docstrings, whose marks for code are doubled."""
+    """Convert a schema's description, which comes from a docstring, to Markdown."""
     if "description" in schema:
         return {**schema, "description": " ".join(schema["description"].split()).replace("``", "`")}
     return schema
@@ -282,7 +286,7 @@ _TYPES: Final = {bool: "boolean", int: "integer", float: "number", str: "string"
 
 
 def _like(examples: Sequence[Any]) -> Json:
-    """The schema of answers that are made by hand: fields with the types that they have in the examples."""
+    """Infer a schema from the first example, for replies that have no type."""
     if not examples:
         return {}
     value = examples[0]
@@ -294,5 +298,5 @@ def _like(examples: Sequence[Any]) -> Json:
 
 
 def _field_like(example: Any) -> Json:
-    """An object within an answer is null where there is none, such as a leader during an election."""
+    """Infer a field's schema. An object may also be null, as the leader is during an election."""
     return {"anyOf": [_like([example]), {"type": "null"}]} if isinstance(example, dict) else _like([example])

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from dkv.api.bodies import CommandBody, DetailedReply, Reply
+from dkv.api.bodies import CommandBody, CommandReply, DetailedReply
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
@@ -25,7 +25,7 @@ from dkv.api.routes import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
-from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, Relation, Target, Transaction, command_of
+from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
 from dkv.store.store import Store
 
 PATH: Final = "/v1/txn"
@@ -45,8 +45,9 @@ RELATIONS: Final = {
 
 
 class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One of ``val``, ``revision``, ``created`` and ``exists``. ``op``: how the key's own stands to it. ``encoding``:
-    of ``val``."""
+    """One comparison, of exactly one of ``val``, ``revision``, ``created`` and ``exists``. ``op`` has the key's own
+    value on its left. ``encoding`` applies to ``val``.
+    """
 
     key: str
     val: str | None = None
@@ -58,7 +59,7 @@ class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """``POST /v1/txn``. ``id``: the idempotency id."""
+    """The body of ``POST /v1/txn``. ``id`` is the idempotency id."""
 
     then: list[CommandBody] = []
     compare: list[CompareBody] = []
@@ -67,17 +68,17 @@ class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TxnReply(msgspec.Struct, gc=False):
-    """``succeeded``: all comparisons held, so ``then`` ran."""
+    """The reply to a transaction. ``succeeded`` says that all comparisons held, so that ``then`` ran."""
 
     succeeded: bool
-    replies: list[Reply | DetailedReply]
+    replies: list[CommandReply | DetailedReply]
 
 
 _body: Final = msgspec.json.Decoder(TxnBody)
 
 
 def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) -> tuple[Transaction, Command]:
-    """A body → what is to be done, and how it goes through the log. Raises ``BadRequest`` or ``TooLarge``."""
+    """Parse a body into a transaction, and the command that carries it. Raises ``BadRequest`` or ``TooLarge``."""
     try:
         asked = _body.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
@@ -109,10 +110,12 @@ def _compare(body: CompareBody) -> Compare:
         if relation not in (Relation.EQUAL, Relation.NOT_EQUAL):
             raise BadRequest(f"exists is true or false, which {body.op} does not order.")
         is_there = body.exists == (relation is Relation.EQUAL)
-        return Compare(body.key, Target.REVISION, Relation.GREATER if is_there else Relation.EQUAL, 0)
+        return Compare(body.key, CompareTarget.REVISION, Relation.GREATER if is_there else Relation.EQUAL, 0)
     if body.val is not None:
-        return Compare(body.key, Target.VALUE, relation, parse_value(body.val, parse_form(body.encoding)))
-    target, number = (Target.REVISION, body.revision) if body.created is None else (Target.CREATED, body.created)
+        return Compare(body.key, CompareTarget.VALUE, relation, parse_value(body.val, parse_form(body.encoding)))
+    target, number = (
+        (CompareTarget.REVISION, body.revision) if body.created is None else (CompareTarget.CREATED, body.created)
+    )
     assert number is not None, "one of the four is given"
     if not 0 <= number <= REVISION_MAX:
         raise BadRequest(f"{given[0]} is {str(number)[:24]}; a revision is from 0 (no value) to {REVISION_MAX}.")
@@ -120,7 +123,7 @@ def _compare(body: CompareBody) -> Compare:
 
 
 def txn_reply(transaction: Transaction, command: Command, result: Result, has_replies: bool = True) -> TxnReply:
-    """Raises ``TxnFailed``, ``IdReused`` or ``MarkExpired``."""
+    """Make the reply from a transaction's result. Raises ``TxnFailed``, ``IdReused`` or ``MarkExpired``."""
     check_id(command, result)
     if result.code is Code.TXN_FAILED:
         raise _failed(transaction.compares, result)
@@ -145,7 +148,7 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
 
 
 class TxnRoutes:
-    """The handler, over one ``Store``."""
+    """The handler of ``POST /v1/txn``."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
         self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s

@@ -1,8 +1,8 @@
-"""The members compare the digests of their replicas now and then, so that a wrong state does not go unnoticed.
+"""Periodic comparison of the replicas' digests, so that a wrong state does not go unnoticed.
 
-Checksums prove that files hold what was written, and not that this was right. Each node asks the other voters of its
-groups for their digests at recent indexes, and judges only itself: a difference is a trouble, and a node that a
-majority of a group contradicts is ``Damaged``. Nothing is written to the log for it.
+Checksums prove that files hold what was written, but not that what was written was right. So each node asks the other
+voters of its groups for their digests at recent indexes. A node judges only itself: it reports any difference, and it
+is ``Damaged`` if a majority of a group contradicts it. Nothing is written to the log for this.
 """
 
 from __future__ import annotations
@@ -21,51 +21,58 @@ from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes, successes
 
-ASK_S: Final = 2.0
-"""For the others to answer. One that does not is compared the next time."""
+ASK_TIMEOUT_S: Final = 2.0
+"""How long the other voters have to answer. One that does not answer is compared the next time."""
 
-Marks = Mapping[int, str]
+DigestsByIndex = Mapping[int, str]
 """Index → the digest of one replica's state as of that entry."""
 
 log = logging.getLogger(__name__)
 
 
 class Digests(Request, frozen=True):
-    """Answered with the ``Marks`` of each replica. Another way to compute digests needs another name here."""
+    """Asks a node for the ``DigestsByIndex`` of each of its replicas.
+
+    If digests are ever computed differently, this request needs a new name.
+    """
 
 
 class Comparison(NamedTuple):
-    """The voters that had an index in common with this node, by outcome. ``contradicted_at``: an index at which a
-    majority of all voters has one and the same digest, and this node another."""
+    """The result of comparing one replica with the other voters that have an index in common with it.
+
+    ``contradicted_at`` is an index at which a majority of all voters has the same digest, and this node has another.
+    """
 
     agreeing: frozenset[NodeId]
     dissenting: frozenset[NodeId]
     contradicted_at: int | None
 
 
-def compare(mine: Marks, others: Mapping[NodeId, Marks], voters: Collection[NodeId]) -> Comparison:
-    """Pure. ``others`` must not have this node."""
+def compare(mine: DigestsByIndex, others: Mapping[NodeId, DigestsByIndex], voters: Collection[NodeId]) -> Comparison:
+    """Compare this node's digests with those of the other voters. Pure. ``others`` must not include this node."""
     common = {
-        node: {index: digest for index, digest in marks.items() if index in mine}
-        for node, marks in others.items()
+        node: {index: digest for index, digest in digests.items() if index in mine}
+        for node, digests in others.items()
         if node in voters
     }
-    differing = {node: [each for each in marks.items() if each[1] != mine[each[0]]] for node, marks in common.items()}
-    witnesses = Counter(mark for marks in differing.values() for mark in marks)
+    differing = {
+        node: [each for each in digests.items() if each[1] != mine[each[0]]] for node, digests in common.items()
+    }
+    witnesses = Counter(pair for pairs in differing.values() for pair in pairs)
     return Comparison(
-        frozenset(node for node, marks in common.items() if marks and not differing[node]),
-        frozenset(node for node, marks in differing.items() if marks),
+        frozenset(node for node, digests in common.items() if digests and not differing[node]),
+        frozenset(node for node, digests in differing.items() if digests),
         min((index for (index, _), count in witnesses.items() if 2 * count > len(voters)), default=None),
     )
 
 
-def marks_of(machine: KeyValue) -> dict[int, str]:
-    """The present index is among them, which is where replicas meet that have nothing to do."""
-    return machine.marks | {machine.applied_index: machine.digest()} if machine.applied_index else {}
+def digests_of(machine: KeyValue) -> dict[int, str]:
+    """A replica's recent digests. The current index is included, since idle replicas have that one in common."""
+    return machine.recent_digests | {machine.applied_index: machine.digest()} if machine.applied_index else {}
 
 
 class Comparer:
-    """One node's part in it. ``compared``: how many digests of other replicas it has held against its own."""
+    """Compares this node's replicas with those of the other nodes. ``compared`` counts the replicas compared so far."""
 
     def __init__(self, routing: Routing, interval_s: float) -> None:
         self._routing, self._interval_s = routing, interval_s
@@ -74,7 +81,7 @@ class Comparer:
         routing.rpc.serve(Digests, self._answer)
 
     def dissenters(self) -> dict[GroupId, list[str]]:
-        """By name, the voters that differed the last time that they could be compared."""
+        """For each group, the names of the voters that differed in their last comparison."""
         found = {
             group: [name_in(node) for node in local.replica.voters if node in self._dissenting.get(group, ())]
             for group, local in self._routing.local.items()
@@ -82,20 +89,20 @@ class Comparer:
         return {group: names for group, names in sorted(found.items()) if names}
 
     async def run(self) -> None:
-        """For ever. Raises ``Damaged``."""
+        """Compare at each interval, for ever. Raises ``Damaged``."""
         while True:
             await asyncio.sleep(self._interval_s)
             if self._routing.home.replica.machine.feature_level >= features.JOURNAL:
                 await self._compare_all()
 
     async def _compare_all(self) -> None:
-        routing, before = self._routing, self._marks()
+        routing, before = self._routing, self._digests()
         voters = {node for local in routing.local.values() for node in local.replica.voters} - {routing.me}
-        deadline, answer = routing.clock.now() + ASK_S, dict[GroupId, dict[int, str]]
+        deadline, answer = routing.clock.now() + ASK_TIMEOUT_S, dict[GroupId, dict[int, str]]
         told = successes(await outcomes({node: routing.rpc.ask(node, Digests(), answer, deadline) for node in voters}))
-        for group, marks in self._marks().items():
+        for group, digests in self._digests().items():
             others = {node: groups.get(group, {}) for node, groups in told.items()}
-            self._judge(group, compare(before.get(group, {}) | marks, others, routing.local[group].replica.voters))
+            self._judge(group, compare(before.get(group, {}) | digests, others, routing.local[group].replica.voters))
 
     def _judge(self, group: GroupId, found: Comparison) -> None:
         self.compared += len(found.agreeing) + len(found.dissenting)
@@ -108,8 +115,8 @@ class Comparer:
             log.error("in group %d this node has another state at the same index than %s", group, names)
         self._dissenting[group] = (known - found.agreeing) | found.dissenting
 
-    def _marks(self) -> dict[GroupId, dict[int, str]]:
-        return {group: marks_of(local.replica.machine) for group, local in self._routing.local.items()}
+    def _digests(self) -> dict[GroupId, dict[int, str]]:
+        return {group: digests_of(local.replica.machine) for group, local in self._routing.local.items()}
 
     async def _answer(self, request: Digests, deadline: float) -> dict[GroupId, dict[int, str]]:
-        return self._marks()
+        return self._digests()

@@ -1,8 +1,8 @@
-"""A ``LocalGroup`` is a group of which this node has a replica, with the queue in which requests wait there for their
-keys. Writes and reads join that queue before they go to the group's store.
+"""A group of which this node has a replica, and the queue in which requests wait there for locked keys.
 
-The queue is for fairness alone: what is allowed is decided by the state (``dkv.kv.sharded.state``). Without it, a
-stream of small transactions would keep a scan, a freeze or a single write waiting for ever.
+Writes and reads join the queue before they go to the group's store. The queue only provides fairness: the state decides
+what is allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions could keep a scan, a
+freeze or a single write waiting for ever.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from dkv.store.scans import HeldStates
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
-LINE_MAX: Final = 1024
-"""Requests in the line of one group: as many as a node takes from its clients."""
+QUEUE_MAX: Final = 1024
+"""The limit for one group's queue: as many requests as a node accepts from its clients."""
 _NOTHING: Final = Ownership()
 
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """``locks``: it takes its keys for longer than an entry."""
+    """One request in a group's queue. ``locks`` says that it will hold its keys for longer than one entry."""
 
     key_set: KeySet
     locks: bool
@@ -41,12 +41,15 @@ class Place:
 
 
 class LocalGroup:
-    """``held``: the states that it keeps for scans over several groups."""
+    """This node's replica of a group, with its store and its queue.
+
+    ``held`` has the states that are kept for scans over several groups.
+    """
 
     def __init__(self, replica: Replica[KeyValue], store: GroupStore, waiters: Waiters, held: HeldStates) -> None:
         self.id, self.replica, self.store, self.held = replica.group, replica, store, held
         self._waiters = waiters
-        self._line: dict[Place, None] = {}
+        self._queue: dict[Place, None] = {}
         self._is_due = False
         self._followed = (0, False)
         self._bytes_before_moves = 0
@@ -57,21 +60,23 @@ class LocalGroup:
         return _NOTHING if shard is None else shard.migration.ownership
 
     @contextmanager
-    def in_line(self, key_set: KeySet, *, locks: bool = False) -> Iterator[Place]:
-        """Raises ``Busy``."""
-        if len(self._line) >= LINE_MAX:
-            text = f"{LINE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
+    def queued(self, key_set: KeySet, *, locks: bool = False) -> Iterator[Place]:
+        """Keep a place in the queue during the ``with`` block. Raises ``Busy`` if the queue is full."""
+        if len(self._queue) >= QUEUE_MAX:
+            text = f"{QUEUE_MAX} requests wait for keys of group {self.id} already. Nothing was changed; try again."
             raise Busy(text, retry_after_s=0.1)
         place = Place(key_set, locks)
-        self._line[place] = None
+        self._queue[place] = None
         try:
             yield place
         finally:
-            del self._line[place]
-            self._soon()
+            del self._queue[place]
+            self._wake_soon()
 
     async def wait(self, place: Place, deadline: float) -> None:
-        """On return its keys are free. Raises ``Timeout``, and ``NotLeader`` if this node was deposed meanwhile."""
+        """Wait until the request's keys are free. Raises ``Timeout``, or ``NotLeader`` if this node is deposed
+        meanwhile.
+        """
 
         def begin(ticket: Ticket) -> Waiter:
             place.waiter = waiter = Waiter("wait for keys that a transaction or a move holds", deadline, ticket)
@@ -89,8 +94,9 @@ class LocalGroup:
             return True
         if self.ownership.phase is Phase.ARRIVING and not shard.migration.moving.isdisjoint(map(slot_of, key_set.keys)):
             return True
-        # Only who would lock lets earlier ones go first. A reader must not: they may be waiting for its own hold.
-        for other in self._line if place.locks else ():
+        # Only a request that locks lets earlier ones go first. A reader must not, since they may be waiting for the
+        # reader's own read lock.
+        for other in self._queue if place.locks else ():
             if other is place:
                 break
             if other.key_set.meets(key_set):
@@ -98,16 +104,19 @@ class LocalGroup:
         return False
 
     def follow(self) -> None:
-        """After each turn."""
+        """Wake the waiting requests, or fail them if the leadership was lost. Called after each turn."""
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:
-            self.send_away(self.store.not_leader)
+            self.fail_waiting(self.store.not_leader)
         elif index != self.replica.applied_index:
-            self._soon()
-            self._mind_checkpoint()
+            self._wake_soon()
+            self._checkpoint_if_shrunk()
 
-    def _mind_checkpoint(self) -> None:
-        """Slots leave with little log. Without this, each start and each new replica would go on loading them."""
+    def _checkpoint_if_shrunk(self) -> None:
+        """Ask for a checkpoint once moves have taken away half of the state.
+
+        Slots leave with little log, so none would be due. Each start and each new replica would go on loading them.
+        """
         phase, size_bytes = self.ownership.phase, self.replica.machine.size_bytes
         if phase is Phase.LEAVING:
             self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
@@ -115,18 +124,19 @@ class LocalGroup:
             self._bytes_before_moves = 0
             self.replica.want_checkpoint(self.replica.applied_index)
 
-    def send_away(self, why: Callable[[], DkvError]) -> None:
-        for place in self._line:
+    def fail_waiting(self, why: Callable[[], DkvError]) -> None:
+        """Fail all waiting requests with the error that ``why`` makes."""
+        for place in self._queue:
             if place.waiter is not None:
                 place.waiter.fail(why())
 
-    def _soon(self) -> None:
-        if self._line and not self._is_due:
+    def _wake_soon(self) -> None:
+        if self._queue and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._wake)
 
     def _wake(self) -> None:
         self._is_due = False
-        for place in self._line:
+        for place in self._queue:
             if place.waiter is not None and not place.waiter.done and not self.must_wait(place):
                 place.waiter.complete(None)

@@ -1,9 +1,13 @@
-"""``Rpc`` carries requests from one node to another over the links that Raft uses. Sharding, watches and backups
-register their handlers with it.
+"""Requests between nodes, carried over the links that Raft uses.
 
-Invariant: a request is served at most once, even if a link repeats its frame. A process remembers what it has served
-and its successor does not, so a request names the process that it is for. One that was refused before it left is "not
-applied"; after that, silence means "unknown". A request is known by the name of its class, which therefore stays.
+Sharding, watches and backups register their handlers with ``Rpc``.
+
+Invariant: a request is served at most once, even if a link repeats its frame. A process remembers what it has served,
+but a restarted one does not. So each process has a random id, its *life*, and a request names the life that is to serve
+it.
+
+A request that is refused before it is sent has the outcome "not applied". Once it is sent, silence means "unknown".
+Requests are identified on the wire by the name of their class, so these classes must not be renamed.
 """
 
 from __future__ import annotations
@@ -38,16 +42,18 @@ from dkv.runtime.clock import Clock
 from dkv.sharding.tasks import Tasks
 
 CHANNEL: Final[GroupId] = 0
-"""In the place of a group, in the frames of a link."""
+"""The group id in the frames of RPCs. No Raft group has it."""
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
-"""What one frame holds."""
+"""The largest answer, which must fit into one frame."""
 SERVED_MAX: Final = 8192
-"""Requests of others that a node works on at once: twice what a group takes."""
+"""How many requests of other nodes are served at once: twice what one group accepts."""
 NUMBERS_KEPT: Final = 4096
 LIVES_KEPT: Final = 64
-"""A request that so many later ones of its process have overtaken is dropped, since it may have been served."""
+"""How many request numbers are remembered for each process, and for how many processes. A request that this many later
+ones have overtaken is dropped, since it may have been served.
+"""
 MARGIN_S: Final = 0.05
-"""The other node gives up so much earlier, so that its more exact error arrives before our own."""
+"""The serving node times out this much earlier, so that its more exact error arrives before our own timeout."""
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +63,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Hello(Request, frozen=True):
-    """It does nothing, so any process may serve it. Its answer, like every one, tells which process that was."""
+    """Asks for nothing but the life of the serving process, which every answer carries. Any process may serve it."""
 
 
 R = TypeVar("R", bound=Request)
@@ -65,6 +71,8 @@ T = TypeVar("T")
 
 
 class _Failure(msgspec.Struct, array_like=True, gc=False):
+    """A ``DkvError`` on the wire."""
+
     code: str
     message: str
     outcome: Outcome
@@ -73,17 +81,21 @@ class _Failure(msgspec.Struct, array_like=True, gc=False):
     leader: LeaderHint | None
 
 
-class _Asked(msgspec.Struct, array_like=True, gc=False, tag=100):
+class _RequestFrame(msgspec.Struct, array_like=True, gc=False, tag=100):
+    """The frame of a request. ``life`` and ``number`` identify it, and ``name`` is its class."""
+
     life: int
     number: int
     name: str
     timeout_s: float
     body: bytes
     server_life: int | None = None
-    """None: whichever process gets it."""
+    """The process that is to serve the request, or None for any."""
 
 
-class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
+class _AnswerFrame(msgspec.Struct, array_like=True, gc=False, tag=101):
+    """The frame of an answer. ``life`` and ``number`` are those of the request."""
+
     life: int
     number: int
     failure: _Failure | None
@@ -92,12 +104,14 @@ class _Told(msgspec.Struct, array_like=True, gc=False, tag=101):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_frames: Final[msgspec.msgpack.Decoder[_Asked | _Told]] = msgspec.msgpack.Decoder(_Asked | _Told)
+_frames: Final[msgspec.msgpack.Decoder[_RequestFrame | _AnswerFrame]] = msgspec.msgpack.Decoder(
+    _RequestFrame | _AnswerFrame
+)
 _decoder_of: Final[Callable[[Any], msgspec.msgpack.Decoder[Any]]] = cache(msgspec.msgpack.Decoder)
 
 
 class Links(Protocol):
-    """``dkv.net.peers.Peers``."""
+    """What ``Rpc`` needs of ``dkv.net.peers.Peers``."""
 
     def send(self, node: NodeId, frames: Sequence[tuple[GroupId, bytes]]) -> None: ...
 
@@ -105,7 +119,7 @@ class Links(Protocol):
 
 
 class _Seen:
-    """The numbers of one process's requests."""
+    """The request numbers that one process has used, to detect repeated frames."""
 
     def __init__(self) -> None:
         self._numbers: OrderedDict[int, None] = OrderedDict()
@@ -121,7 +135,7 @@ class _Seen:
 
 
 class Rpc:
-    """One node's, in both directions. ``life`` is a random number that tells this process from all others."""
+    """One node's RPC client and server. ``life`` is a random number that tells this process from all others."""
 
     def __init__(self, me: NodeId, life: int, links: Links, waiters: Waiters, tasks: Tasks, clock: Clock) -> None:
         self.me, self.life = me, life
@@ -131,12 +145,14 @@ class Rpc:
         self._seen: dict[int, _Seen] = {}
         self._outbox: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
         self._lives: dict[NodeId, int | None] = {}
-        """Of the process that answered last at each node, since its links came up."""
+        """The life of the process that last answered at each node, since the links to it came up."""
         self._number = self._serving = 0
         self.serve(Hello, _nothing)
 
     def serve(self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
-        """``handler(request, deadline)`` returns the answer, or raises a ``DkvError``."""
+        """Register the handler of a kind of request. ``handler(request, deadline)`` answers, or raises a
+        ``DkvError``.
+        """
         assert kind.__name__ not in self._handlers, f"two requests are named {kind.__name__}"
         self._handlers[kind.__name__] = (kind, handler)
 
@@ -144,7 +160,7 @@ class Rpc:
         return node == self.me or self._links.is_up(node)
 
     async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float) -> T:
-        """``node`` may be this one."""
+        """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``."""
         if node == self.me:
             value: T = await self._handlers[type(request).__name__][1](request, deadline)
             return value
@@ -160,7 +176,7 @@ class Rpc:
         except Timeout:
             text = f"{name_in(node)} did not answer in time. Nothing was sent; try again shortly."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
-        except DkvError as error:  # A refusal tells the life as well.
+        except DkvError as error:  # A refusal carries the life too.
             log.debug("%s does not return our greeting: %s", node, error)
 
     async def _exchange(self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float) -> T:
@@ -175,7 +191,9 @@ class Rpc:
             self._waiters.add(waiter)
             left_s = deadline - self._clock.now()
             timeout_s = max(left_s - MARGIN_S, left_s / 2)
-            self._send(node, _Asked(self.life, number, type(request).__name__, timeout_s, _encode(request), life))
+            self._send(
+                node, _RequestFrame(self.life, number, type(request).__name__, timeout_s, _encode(request), life)
+            )
             return waiter
 
         try:
@@ -185,7 +203,7 @@ class Rpc:
             del self._pending[number]
 
     def lost(self, node: NodeId) -> None:
-        """A link to or from ``node`` has ended, and with it perhaps a request or its answer."""
+        """Fail the pending requests to ``node``, because a link has ended and may have lost a request or its answer."""
         self._lives.pop(node, None)
         for asked, waiter in list(self._pending.values()):
             if asked == node:
@@ -198,7 +216,7 @@ class Rpc:
         except UNREADABLE as error:
             log.debug("a frame of %s cannot be read: %s", sender, error)
             return
-        if isinstance(frame, _Asked):
+        if isinstance(frame, _RequestFrame):
             self._seen[frame.life] = seen = self._seen.pop(frame.life, None) or _Seen()
             if len(self._seen) > LIVES_KEPT:
                 del self._seen[next(iter(self._seen))]
@@ -210,20 +228,20 @@ class Rpc:
                 self._lives[sender] = frame.server_life
             waiter.complete(frame.body) if frame.failure is None else waiter.fail(_error_of(frame.failure))
 
-    async def _answer(self, sender: NodeId, asked: _Asked) -> None:
-        told = _Told(asked.life, asked.number, None, server_life=self.life)
+    async def _answer(self, sender: NodeId, asked: _RequestFrame) -> None:
+        answer = _AnswerFrame(asked.life, asked.number, None, server_life=self.life)
         self._serving += 1
         try:
-            told.body = await self._carry_out(asked)
+            answer.body = await self._carry_out(asked)
         except DkvError as error:
-            told.failure = _Failure(
+            answer.failure = _Failure(
                 error.code, error.message, error.outcome, error.retryable, error.retry_after_s, error.leader
             )
         finally:
             self._serving -= 1
-        self._send(sender, told)
+        self._send(sender, answer)
 
-    async def _carry_out(self, asked: _Asked) -> bytes:
+    async def _carry_out(self, asked: _RequestFrame) -> bytes:
         if asked.server_life not in (None, self.life):
             text = f"{name_in(self.me)} was restarted after the request was sent; it may have taken effect before."
             raise LeadershipLost(text, retry_after_s=MARGIN_S)
@@ -243,7 +261,7 @@ class Rpc:
             )
         return body
 
-    def _send(self, node: NodeId, frame: _Asked | _Told) -> None:
+    def _send(self, node: NodeId, frame: _RequestFrame | _AnswerFrame) -> None:
         if not self._outbox:
             asyncio.get_running_loop().call_soon(self._flush)
         self._outbox.setdefault(node, []).append((CHANNEL, _encode(frame)))

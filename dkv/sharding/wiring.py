@@ -1,5 +1,6 @@
-"""``Sharding`` makes one node's parts for many groups and ties them together. The node makes it at its start, and it
-rests until home's state has a table.
+"""Creates and connects one node's components for sharding.
+
+The node does this at its start. The components stay idle until home's state has a table of slots.
 """
 
 from __future__ import annotations
@@ -34,8 +35,11 @@ from dkv.store.scans import HeldStates
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dependencies:
-    """``recover`` opens a group's replica, and founds its log first if this node has none. ``life``: see ``Rpc``;
-    ``notice_s``: see ``Revocation``."""
+    """What ``Sharding`` needs from the rest of the node.
+
+    ``recover`` opens a group's replica, and first creates its log if this node has none. For ``life`` see ``Rpc``, and
+    for ``notice_s`` see ``Revocation``.
+    """
 
     cluster: str
     life: int
@@ -55,26 +59,28 @@ class Dependencies:
 
 
 class Sharding:
-    """``replica`` and ``store`` are home's."""
+    """Owns the components of sharding. ``replica`` and ``store`` are those of the home group."""
 
-    def __init__(self, around: Dependencies, replica: Replica[KeyValue], store: GroupStore) -> None:
-        self._around, host, clock = around, around.host, around.clock
-        self.host, self.wall_ms = host, around.wall_ms
-        self.tasks = tasks = Tasks(around.die)
-        self.rpc = rpc = Rpc(replica.me, around.life, around.links, host.waiters, tasks, clock)
-        self.routing = routing = Routing(self._local(replica, store), around.directory, rpc, clock)
+    def __init__(self, dependencies: Dependencies, replica: Replica[KeyValue], store: GroupStore) -> None:
+        self._dependencies, host, clock = dependencies, dependencies.host, dependencies.clock
+        self.host, self.wall_ms = host, dependencies.wall_ms
+        self.tasks = tasks = Tasks(dependencies.die)
+        self.rpc = rpc = Rpc(replica.me, dependencies.life, dependencies.links, host.waiters, tasks, clock)
+        self.routing = routing = Routing(self._local(replica, store), dependencies.directory, rpc, clock)
         load = Load(clock.now())
         writes = Writes(routing, load)
-        self.coordinator = coordinator = Coordinator(routing, writes, tasks, first_number=around.wall_ms() * 1000)
+        self.coordinator = coordinator = Coordinator(routing, writes, tasks, first_number=dependencies.wall_ms() * 1000)
         self.snapshot_reads = snapshot_reads = SnapshotReads(routing, coordinator, load)
-        self.revocation = Revocation(routing, tasks, around.notice_s)
-        pages = ShardedScans(routing, snapshot_reads, tasks, around.cluster, store.scans)
+        self.revocation = Revocation(routing, tasks, dependencies.notice_s)
+        pages = ShardedScans(routing, snapshot_reads, tasks, dependencies.cluster, store.scans)
         self.store = ShardedStore(
             routing, writes, coordinator, snapshot_reads, pages, self.revocation, load, tasks, host.waiters
         )
         duties = LeaderDuties(routing, host, writes, coordinator)
-        self.reconciler = Reconciler(routing, host, duties, load, tasks, self._open, around.stored, around.zone)
-        self.balancer = Balancer(routing, around.enable, around.wall_ms, around.failed_after_s)
+        self.reconciler = Reconciler(
+            routing, host, duties, load, tasks, self._open, dependencies.stored, dependencies.zone
+        )
+        self.balancer = Balancer(routing, dependencies.enable, dependencies.wall_ms, dependencies.failed_after_s)
         self._has_begun = False
         self._when_sharded: list[Callable[[], None]] = []
         self._home_seen: tuple[bool, tuple[NodeId, ...]] = (False, ())
@@ -82,7 +88,7 @@ class Sharding:
         host.after_turn.append(self._follow)
 
     def when_sharded(self, call: Callable[[], None]) -> None:
-        """Once: now, or at the end of the turn in which this node learns of it."""
+        """Call ``call`` once the cluster is sharded: now, or at the end of the turn in which this node learns of it."""
         if self._has_begun:
             call()
         else:
@@ -100,7 +106,7 @@ class Sharding:
         if self.routing.table.move is not None:  # Writers of the moving slots wait for the next table.
             home.attend()
         self.revocation.follow()
-        now = self._around.clock.now()
+        now = self._dependencies.clock.now()
         if self.host.pacing.is_due(now):
             self.host.pacing.observe(now, *linux.scheduled_s())
         for local in self.routing.local.values():
@@ -111,16 +117,16 @@ class Sharding:
             self.balancer.wake()
         if not self._has_begun:
             self._has_begun = True
-            home.apply_eagerly()  # All groups go by its table and its tokens.
+            home.apply_eagerly()  # All groups depend on home's table and tokens.
             self.tasks.spawn(self.reconciler.run())
             self.tasks.spawn(self.balancer.run())
             for call in self._when_sharded:
                 call()
 
     async def _open(self, group: GroupId) -> LocalGroup:
-        replica, store = await self._around.recover(group, self.routing.table)
-        self._around.host.add(replica, store)
+        replica, store = await self._dependencies.recover(group, self.routing.table)
+        self._dependencies.host.add(replica, store)
         return self._local(replica, store)
 
     def _local(self, replica: Replica[KeyValue], store: GroupStore) -> LocalGroup:
-        return LocalGroup(replica, store, self._around.host.waiters, HeldStates(1 + self._around.wall_ms()))
+        return LocalGroup(replica, store, self._dependencies.host.waiters, HeldStates(1 + self._dependencies.wall_ms()))
