@@ -1,1 +1,6 @@
-"""The checker: is a history linearizable, and if not, why. Pure: events in, a verdict out."""
+"""Decides whether a history is linearizable, and explains a violation. Pure: events go in, a verdict comes out.
+
+Start with ``checker``. ``models`` and ``actions`` say what operations mean. ``ranks``, ``zones`` and ``cycles`` decide
+special cases quickly, and ``search``, ``depth_first``, ``serial`` and ``orders`` search for a linearization.
+``promises`` judges by weaker consistency models.
+"""

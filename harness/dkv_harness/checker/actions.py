@@ -1,9 +1,11 @@
-"""What operations mean: each model turns a key's operations into actions on its state.
+"""Actions, the common form into which a model translates the operations on one key.
 
-Six kinds of action are all that the search knows. Two only look: ``SEES`` a value, ``SEES_NOT`` one (a told mismatch).
-Four change: ``SETS`` whatever was there, ``SWAPS`` one certain value, ``ENDS`` anything but one certain value (a delete
-that found something), ``STEPS`` from a state to the next (an append). Invariant: what certainly did not happen, and
-what looked without being told what it saw, becomes no action: it constrains nothing.
+The algorithms know only the six kinds of action in ``Kind``. Two kinds are *observers*, which leave the state as it is.
+The other four change it. An action is *known* if it certainly took effect; otherwise its outcome is unknown, and it may
+take effect at any time after its invocation, or never.
+
+Invariant: an operation that constrains nothing becomes no action. That is so if it certainly did not happen, or if it
+is a read whose result is unknown.
 """
 
 from __future__ import annotations
@@ -22,7 +24,15 @@ if TYPE_CHECKING:
 
 
 class Kind(IntEnum):
-    """See the module's docstring."""
+    """What an action does with the state.
+
+    - ``SEES`` finds a given state: a read.
+    - ``SEES_NOT`` finds anything but a given state: a cas that reported a mismatch.
+    - ``SETS`` replaces any state: a write.
+    - ``SWAPS`` replaces a given state: a cas.
+    - ``ENDS`` replaces anything but a given state: a delete that found a value.
+    - ``STEPS`` computes the next state from the present one: an append or an increment.
+    """
 
     SEES = 0
     SEES_NOT = 1
@@ -44,8 +54,12 @@ CHANGES: Final = frozenset({SETS, SWAPS, ENDS})
 
 @dataclass(slots=True, eq=False, init=False)
 class Action:
-    """``need``: the state it must find (SEES, SWAPS) or must not find (SEES_NOT, ENDS). ``gives``: the state after it
-    (SETS, SWAPS, ENDS) or what it adds (STEPS). ``known``: it certainly happened."""
+    """The effect of one operation on the state of its key.
+
+    ``need`` is the state that the action must find (SEES, SWAPS) or must not find (SEES_NOT, ENDS). ``gives`` is the
+    state after the action (SETS, SWAPS, ENDS), or what the action adds (STEPS). ``known`` says that the action
+    certainly took effect.
+    """
 
     operation: Operation
     kind: Kind
@@ -65,13 +79,16 @@ Step = Callable[[Any, Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """``initial`` state; ``translate``: operations by their ``f``; ``step`` for STEPS.
+    """The sequential specification of a data type, such as a register or a list.
 
-    ``precedes(a, b)``: whether steps may lead from state a to state b. A model with ``precedes`` grows: no sequence of
-    steps leads back to a state that was left.
+    Most models translate operations into actions. ``translate`` has a function for each operation name (``f``), and
+    ``step`` computes the state after a STEPS action. ``precedes(a, b)`` tells whether steps may lead from state a to
+    state b. Only a model whose state *grows* has it: there, no sequence of steps leads back to an earlier state.
 
-    A model with a ``machine`` has no actions: the machine judges the operations. ``initials`` has the first values of
-    the keys that do not begin with ``initial``. ``is_whole`` tells whether all keys of a history are one object.
+    A model with a ``machine`` has no actions, because the ``Machine`` judges the operations themselves.
+
+    Keys begin with ``initial``, unless ``initials`` names them. ``is_whole`` tells whether all keys of a history form
+    one object, and must therefore be judged together.
     """
 
     name: str
@@ -84,15 +101,18 @@ class Model:
     initials: Mapping[str, Any] = field(default_factory=dict)
 
     def initial_of(self, key: Any) -> Any:
-        """What a key has at the beginning. The name x stands for EDN's keyword :x as well."""
+        """Return the initial value of a key. In ``initials``, the name x also stands for EDN's keyword :x."""
         return self.initials.get(str(key), self.initials.get(str(key).removeprefix(":"), self.initial))
 
     def at(self, key: str | None) -> Model:
-        """The model of one key."""
+        """Return this model with the initial value of ``key`` as its ``initial``."""
         return replace(self, initial=self.initial_of(key)) if self.initials and key is not None else self
 
     def actions(self, operations: Iterable[Operation]) -> list[Action]:
-        """Of one key, in the order of invocation. Raises HistoryError for an ``f`` that the model does not have."""
+        """Translate the operations of one key, and keep their order.
+
+        Raises HistoryError for an operation that the model does not have.
+        """
         found = []
         for operation in operations:
             translate = self.translate.get(operation.f)
@@ -109,7 +129,7 @@ class Model:
 
 
 def value_of(value: Any) -> Any:
-    """As a state: hashable, and true apart from 1."""
+    """Convert a value into a state: one that is hashable, and in which True differs from 1."""
     if value is None or type(value) is str or type(value) is int:
         return value
     if isinstance(value, bool):

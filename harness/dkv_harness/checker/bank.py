@@ -18,14 +18,18 @@ from dkv_harness.history.operations import HistoryError, Operation
 
 
 class _Books(NamedTuple):
-    """Until the first read, ``balances`` count from an unknown beginning, and ``lows`` has the lowest of each."""
+    """The bank's state in the search: one balance for each account.
+
+    If no initial balances were given, then until the first read ``balances`` holds each account's change since the
+    beginning, and ``lows`` the lowest that this change has been. Otherwise ``lows`` is None.
+    """
 
     balances: tuple[int, ...]
     lows: tuple[int, ...] | None = None
 
 
 class Bank(Machine):
-    """``overdrafts`` allows negative balances."""
+    """Judges the history of a bank. ``overdrafts`` allows negative balances."""
 
     NAMES = ("read", "transfer")
 
@@ -40,7 +44,7 @@ class Bank(Machine):
         self._accounts = sorted({*model.initials, *named}.union(*self._reads.values()))
 
     def wrong_total(self) -> Finding | None:
-        """A read that is no snapshot of any transfers, however old."""
+        """Find a read whose total is wrong. Such a read is no snapshot of the bank, not even a stale one."""
         first = [] if self.model.initials else list(self._reads)[:1]
         total = sum((self._reads[first[0]] if first else self.model.initials).values())
         for read, balances in self._reads.items():
@@ -99,7 +103,7 @@ class Bank(Machine):
 
 
 def _balances(read: Operation) -> dict[str, int]:
-    """Accounts are named by texts, because JSON has no other keys."""
+    """Return the balances that a read found. Account names become strings, because JSON has no other keys."""
     told = dict(enumerate(read.result)) if isinstance(read.result, list | tuple) else read.result
     if not isinstance(told, Mapping) or not all(each is None or type(each) is int for each in told.values()):
         raise HistoryError(f"a read of a bank returns a whole number for each account, not {shown(told)}")

@@ -1,9 +1,13 @@
-"""The checker as a run uses it: ``feed`` events as they happen, ask for the ``verdict`` now and then.
+"""The checker's entry points: ``check`` for a whole history, and ``Checker`` for one that is still growing.
 
-Linearizability is closed under prefixes (an open operation is one of unknown outcome), so a verdict of invalid stays. A
-verdict judges only keys touched since the last one, and of those only what came after the last cut: a moment up to
-which the outcomes of all operations are settled. There the configurations are carried over; they are found by a search
-that takes no state for dead, since what comes later may look at any.
+Keys are judged one by one. A run calls ``Checker.feed`` for each event, and ``Checker.verdict`` now and then. Every
+prefix of a linearizable history is linearizable, if its open operations count as having an unknown outcome. So a key
+that was found invalid stays invalid.
+
+A verdict judges only the keys that were touched since the last verdict, and only their operations after the last *cut*.
+A cut is a moment such that every operation invoked before it has completed by now. The configurations (see ``search``)
+that are possible at the cut are kept as the start of later searches. The search that finds them treats no state as
+dead, because a later operation may read any state.
 """
 
 from __future__ import annotations
@@ -27,12 +31,17 @@ from dkv_harness.history.operations import MISMATCH, NEVER, Operation, Pairing
 from dkv_harness.history.records import Check, Validity
 
 STEPS_MAX = 3_000_000
-"""For each key, so that one that cannot be decided hides no violation on another: some ten to thirty seconds."""
+"""The search budget of one key, which is 10 to 30 s. It is per key, so that a hard key hides no violation on
+another.
+"""
 FIRST_ROUND, GROWTH = 2_000, 4
 
 
 class KeyJudge:
-    """One key. ``initial``: where it stood before these operations (None: at the beginning)."""
+    """Judges one key: by a quick algorithm if one applies, else by a search.
+
+    ``initial`` has the configurations from which ``operations`` start. None means the beginning of the history.
+    """
 
     def __init__(
         self, model: Model, key: str | None, operations: Sequence[Operation], initial: Iterable[Start] | None = None
@@ -58,7 +67,7 @@ class KeyJudge:
             self.search = zones.search(model, actions, initial)
 
     def settle(self, steps_max: int) -> KeyVerdict:
-        """With growing budgets, until it is decided or has had ``steps_max`` steps."""
+        """Search with growing budgets until the key is decided or ``steps_max`` steps are spent."""
         allowance, spent = FIRST_ROUND, 0
         while self.validity is None and spent < steps_max:
             allowance = min(allowance, steps_max - spent)
@@ -68,7 +77,7 @@ class KeyJudge:
         return self.verdict()
 
     def advance(self, steps: int) -> None:
-        """Go on until ``validity`` is known, for at most about so many steps."""
+        """Continue the search for about ``steps`` steps, and set ``validity`` if it ends."""
         if self.validity is not None or self.search is None:
             return
         outcome = self.search.advance(steps)
@@ -80,7 +89,7 @@ class KeyJudge:
             self.validity = Validity.UNKNOWN
 
     def verdict(self) -> KeyVerdict:
-        """As far as it is known now."""
+        """Return the verdict so far, which is unknown while the search has not ended."""
         search = self.search
         validity = self.validity or Validity.UNKNOWN
         undecided = validity is Validity.UNKNOWN
@@ -98,7 +107,7 @@ class KeyJudge:
 
 
 def partition(operations: Iterable[Operation]) -> dict[str | None, list[Operation]]:
-    """By key, in the order of their first operation."""
+    """Group operations by key. The keys are in the order of their first operations."""
     keys: dict[str | None, list[Operation]] = {}
     for operation in operations:
         keys.setdefault(operation.key, []).append(operation)
@@ -106,21 +115,25 @@ def partition(operations: Iterable[Operation]) -> dict[str | None, list[Operatio
 
 
 def judge(model: Model, keys: Mapping[str | None, Sequence[Operation]], steps_max: int = STEPS_MAX) -> Judgement:
-    """A whole history, by its keys. Raises HistoryError for operations that the model does not have."""
+    """Judge a whole history that is grouped by key. Raises HistoryError for operations that the model lacks."""
     return Judgement(model.name, {key: KeyJudge(model, key, ours).settle(steps_max) for key, ours in keys.items()})
 
 
 CUT_AFTER = 128
-"""Operations since the last cut that make another one worth its search."""
+"""A cut costs a search of its own, so one is tried only after this many operations since the last."""
 CUT_STEPS = 30_000
 CUT_STATES_MAX = 100
-"""More states than this to carry over would cost every later verdict more than they save."""
+"""A cut with more configurations than this would cost every later verdict more than it saves."""
 
 
 @dataclass(slots=True)
 class _Key:
-    """``recent``: what must be judged again when the key is touched, from ``start`` on. ``patience``: how long it must
-    be before a cut is tried; ``searched``: whether no quicker way judges it."""
+    """What the checker keeps of one key between verdicts.
+
+    ``recent`` has the operations since the last cut, and ``start`` the configurations at that cut. Both are judged
+    again when the key was ``touched``. The next cut is tried when ``recent`` has ``patience`` operations, and only if
+    the key was ``searched`` because no quick algorithm applies to it.
+    """
 
     key: str | None
     patience: int
@@ -133,8 +146,11 @@ class _Key:
 
 
 class Checker:
-    """``model``: a model or its name; None: inferred at each verdict, and everything judged again. ``initial``:
-    what a register had in it before anybody wrote."""
+    """Judges a history while it is being recorded.
+
+    ``model`` is a model or its name. With None, each verdict infers the model and judges the whole history again.
+    ``initial`` is a register's value before the first write.
+    """
 
     def __init__(
         self,
@@ -150,7 +166,7 @@ class Checker:
         self._keys: dict[str | None, _Key] = {}
 
     def feed(self, event: Event) -> None:
-        """The next event. Raises HistoryError if it cannot be."""
+        """Add the next event. Raises HistoryError if the event does not fit those before it."""
         operation = self._pairing.feed(event)
         if operation is None:
             return
@@ -164,32 +180,34 @@ class Checker:
 
     @property
     def operations(self) -> Sequence[Operation]:
-        """All of them, in the order of invocation; those still open have no end yet."""
+        """All operations in the order of invocation, including those that are still open."""
         return self._pairing.operations
 
     @property
     def model(self) -> Model:
-        """What the operations are taken to mean. Raises HistoryError if that cannot be inferred."""
+        """The model that was given, or else the inferred one. Raises HistoryError if none can be inferred."""
         return self._model or starting_with(infer(self.operations), self._initial)
 
     def adopt(self, model: Model) -> None:
-        """A model that was chosen by the operations, before the first verdict."""
+        """Set the model after the operations were fed. This must happen before the first verdict."""
         assert all(key.verdict is None for key in self._keys.values()), "keys were judged by another model"
         self._model = model
 
     def history(self, key: str | None) -> Sequence[Operation]:
-        """A key's operations."""
+        """Return all operations on a key."""
         return self._keys[key].all
 
     def verdict(self, steps_max: int | None = None) -> Judgement:
-        """On everything fed so far, with at most ``steps_max`` steps a key (while a run goes on, fewer than at its end:
-        a key that was not decided is judged again next time). Raises HistoryError for operations that the model does
-        not have."""
+        """Judge everything that was fed so far, with at most ``steps_max`` steps for each key.
+
+        A run can give a small budget while it goes on and a large one at its end, because an undecided key is judged
+        again next time. Raises HistoryError for operations that the model does not have.
+        """
         model = self.model
         if model.is_whole is not None and model.is_whole(self.operations):
             self._keys = {None: _Key(None, NEVER, list(self.operations), list(self.operations))}
         touched = [key for key in self._keys.values() if key.touched or self._model is None]
-        for key in touched:  # Each search is dropped before the next begins: all together are larger than the history.
+        for key in touched:  # One search at a time: all of them together would need more memory than the history.
             if key.verdict is not None and key.verdict.validity is Validity.INVALID:
                 continue
             if self._model and key.searched and not is_transactional(model) and model.machine is None:
@@ -201,7 +219,11 @@ class Checker:
 
 
 def _cut(model: Model, key: _Key, cut_after: int) -> None:
-    """Carry over where the key may be, at the last moment before which everything has ended, if that is few places."""
+    """Try to move the key's cut forward to the invocation of its oldest open operation.
+
+    The cut is made only if a short search finds few configurations there. Otherwise the next attempt waits until the
+    key has twice as many recent operations.
+    """
     if len(key.recent) < key.patience:
         return
     moment = min((o.invoked for o in key.recent if o.return_s is None), default=NEVER - 1)
@@ -217,30 +239,33 @@ def _cut(model: Model, key: _Key, cut_after: int) -> None:
 
 
 def check(events: Iterable[Event], model: str | None = None, steps_max: int = STEPS_MAX) -> Judgement:
-    """A whole history. Raises HistoryError."""
+    """Judge a whole history. Raises HistoryError if it is malformed."""
     return fed(events, model, steps_max).verdict()
 
 
 def fed(
     events: Iterable[Event], model: str | Model | None = None, steps_max: int = STEPS_MAX, initial: Any = None
 ) -> Checker:
-    """A checker of a whole history: nothing comes later, so no cut is worth its search. Raises HistoryError."""
+    """Return a checker that was fed a whole history. Raises HistoryError if the history is malformed.
+
+    The checker makes no cuts, because they pay only if more events follow.
+    """
     checker = Checker(model, steps_max, cut_after=NEVER, initial=initial)
     for event in events:
         checker.feed(event)
     return checker
 
 
-# The checker's findings as the records of a verdict, one for each key that was refuted or not decided.
+# ---- results as the checks of a run's verdict
 
 
 NAME = "linearizable"
 EXPLAINED_MAX = 5
-"""Keys whose violation is explained; each may take seconds, and the first says enough."""
+"""Only this many violations are explained. Each may take seconds, and the first usually says enough."""
 
 
 def explanations(checker: Checker, judgement: Judgement) -> list[Explanation]:
-    """Of the refuted keys, the earliest violation first."""
+    """Explain the violations of up to ``EXPLAINED_MAX`` keys, and sort the explanations by time."""
     found = [
         explain(checker.model, verdict.key, checker.history(verdict.key))
         for verdict in judgement.refuted[:EXPLAINED_MAX]
@@ -249,7 +274,7 @@ def explanations(checker: Checker, judgement: Judgement) -> list[Explanation]:
 
 
 def checks(judgement: Judgement, explained: list[Explanation]) -> tuple[Check, ...]:
-    """The violations, then what could not be decided; one that says valid if there is neither."""
+    """Return a check for each invalid key, then one for each undecided key. If there are none, return a valid one."""
     reasons = {explanation.key: explanation for explanation in explained}
     violations = [_violation(explanation, judgement.keys[explanation.key]) for explanation in explained]
     violations += [
@@ -271,7 +296,7 @@ def checks(judgement: Judgement, explained: list[Explanation]) -> tuple[Check, .
 
 
 def doubt(verdict: KeyVerdict) -> str:
-    """Why a key was not decided, how far the search came, and what to do."""
+    """Say why a key was not decided, how far the search came, and what would help."""
     events, time_s = verdict.window or (0, 0.0)
     what = "the history" if verdict.key is None else named(verdict.key)
     return (

@@ -15,7 +15,10 @@ from dkv_harness.history.operations import HistoryError, Operation
 
 
 def model_of(rules: Any) -> Model:
-    """Each key is an object of its own unless ``rules.by_key`` is false. Raises HistoryError."""
+    """Make a model of an instance of the user's class. Raises HistoryError if the class is unfit.
+
+    Each key is an object of its own, unless ``rules.by_key`` is false.
+    """
     name = type(rules).__name__
     if not callable(getattr(rules, "step", None)):
         raise HistoryError(f"{name} has no method step(self, state, operation)")
@@ -26,6 +29,8 @@ def model_of(rules: Any) -> Model:
 
 
 class _Custom(Machine):
+    """Judges a history by the user's ``step`` method."""
+
     def __init__(self, rules: Any, model: Model, operations: Sequence[Operation]) -> None:
         super().__init__(model, operations)
         self._rules = rules

@@ -1,10 +1,15 @@
-"""Transactions over lists, decided in about linear time, however many overlap (the idea is Elle's).
+"""Decides transactions over lists in about linear time, however many of them overlap. The idea is Elle's.
 
-A list that was read tells the order of everything in it. So nearly all is known of who came before whom: who appended
-an element before who appended the next, or saw it; who did not see it before who appended it; who had ended before who
-began. Any order that follows all of this explains every answer, and there is one exactly if nobody comes before
-himself. What was appended and never read comes after all reads of its list's last known state. A transaction of unknown
-outcome of which nobody saw anything might as well not have happened.
+A list that was read reveals the order of all appends in it. That gives a graph of which transaction A must come before
+which transaction B:
+
+- A appended an element, and B appended the next one, or read A's element.
+- A read the list without an element that B appended.
+- A ended before B began.
+
+Any order that follows these edges explains every result. So the history is linearizable exactly if the graph has no
+cycle. An append that was never read comes after all reads of its list's longest known state. A transaction of unknown
+outcome is left out if none of its appends was read.
 """
 
 from __future__ import annotations
@@ -19,39 +24,39 @@ from dkv_harness.checker.actions import Action
 from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.history.operations import HistoryError
 
-# A directed graph, and the shortest ring in it that is quickly found.
-
-
 TRIED_MAX = 50
-"""Beginnings of rings; of those found, the shortest is taken."""
+"""How many nodes are tried as the start of a cycle. The shortest cycle that they give is reported."""
 Step = tuple[int, int, list[Any]]
-"""From a member to the next, and the labels on the way."""
+"""One step of a cycle: from a transaction to the next, with the labels of the edges between them."""
 
 
 class Graph:
-    """``members`` nodes, numbered from 0, that count; ``way_station`` adds others, which only save edges."""
+    """A directed graph in which a short cycle can be found quickly.
+
+    The nodes 0 to ``members`` - 1 are the transactions. Auxiliary nodes only save edges, as when many nodes precede
+    many others, and do not count towards the length of a cycle.
+    """
 
     def __init__(self, members: int) -> None:
         self._members = members
         self._edges: list[list[tuple[int, Any]]] = [[] for _ in range(members)]
 
     def way_station(self) -> int:
-        """A node more, which is no member."""
+        """Add an auxiliary node, and return its number."""
         self._edges.append([])
         return len(self._edges) - 1
 
     def add(self, start: int, end: int, label: Any = None) -> None:
-        """An edge."""
         self._edges[start].append((end, label))
 
     def ring(self) -> list[Step] | None:
-        """Steps from member to member that lead back to the first; None if nothing does."""
+        """Return a short cycle as steps from member to member, or None if the graph has no cycle."""
         component = self._component()
         starts = [node for node in sorted(component) if node < self._members][:TRIED_MAX]
         return min((self._ring_of(start, component) for start in starts), key=len, default=None)
 
     def _component(self) -> set[int]:
-        """The smallest set of nodes that all lead to each other; empty if there are no rings. Tarjan's way."""
+        """Return the smallest strongly connected component with a cycle, or an empty set (Tarjan's algorithm)."""
         index: dict[int, int] = {}
         low: dict[int, int] = {}
         path: list[int] = []
@@ -82,7 +87,7 @@ class Graph:
         return smallest
 
     def _ring_of(self, start: int, component: set[int]) -> list[Step]:
-        """With the fewest members: way stations cost nothing."""
+        """Return the cycle through ``start`` with the fewest members, by a breadth-first search."""
         came: dict[int, tuple[int, Any]] = {}
         waiting = deque([start])
         while start not in came:
@@ -108,9 +113,15 @@ ITSELF, THIN_AIR, DIVERGED, LOST = "itself", "thin air", "diverged", "lost"
 
 
 class Link(NamedTuple):
-    """``before`` came before ``after`` (indices of actions), because it appended what stands before ``value`` in the
-    list of ``key`` (NEXT), appended the last that the other saw (SAW), did not see ``value``, which the other appended
-    (MISSED), or had ended before the other began (ENDED)."""
+    """An edge of a cycle: transaction ``before`` must precede transaction ``after``. Both are indices of actions.
+
+    ``why`` gives the reason:
+
+    - NEXT: ``before`` appended the element that precedes ``value`` in the list of ``key``.
+    - SAW: ``before`` appended the last element that ``after`` read.
+    - MISSED: ``before`` read the list without ``value``, which ``after`` appended.
+    - ENDED: ``before`` ended before ``after`` began.
+    """
 
     before: int
     after: int
@@ -121,11 +132,14 @@ class Link(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Contradiction:
-    """Between ``members`` (indices of actions): a ring of ``links``, or a ``flaw`` in what they read of ``key``.
+    """The proof that transactions are not linearizable: a cycle of ``links``, or a ``flaw`` in a read of ``key``.
 
-    ITSELF: a read does not continue what the same transaction had read and appended. THIN_AIR: nobody appended
-    ``value``, or not as often. DIVERGED: neither of two reads continues the other. LOST: ``value`` was seen, and not
-    all that the same transaction had appended before it.
+    ``members`` are the indices of the actions that take part. The flaws are:
+
+    - ITSELF: a read does not continue what the same transaction had read and appended.
+    - THIN_AIR: ``value`` was never appended, or an element was read more often than it was appended.
+    - DIVERGED: neither of two reads is a prefix of the other.
+    - LOST: ``value`` was read without all the elements that its transaction had appended before it.
     """
 
     members: tuple[int, ...]
@@ -136,7 +150,7 @@ class Contradiction:
 
 
 class _Found(Exception):
-    """A flaw, which ends the search for others."""
+    """Raised at the first flaw, to end the search for more."""
 
     def __init__(self, flaw: str, members: Sequence[int], key: Any, value: Any = None) -> None:
         super().__init__(flaw)
@@ -144,7 +158,10 @@ class _Found(Exception):
 
 
 def contradiction(actions: Sequence[Action]) -> Contradiction | None:
-    """None: they are linearizable. Raises HistoryError where an element was appended twice: no list tells its order."""
+    """Return the proof that the transactions are not linearizable, or None if they are.
+
+    Raises HistoryError if an element was appended twice, because then the lists do not reveal the order.
+    """
     lists = _Lists(actions)
     try:
         lists.read()
@@ -162,8 +179,12 @@ def contradiction(actions: Sequence[Action]) -> Contradiction | None:
 
 
 class _Lists:
-    """``by``: key → element → who appended it. ``longest``: the longest list that was read of each key. ``reads``: by
-    key, who read how much of it, without what he had appended himself."""
+    """What the transactions appended to each list, and what they read of it.
+
+    ``by`` maps a key and an element to the transaction that appended it. ``longest`` has the longest list that was read
+    of each key. ``reads`` maps a key and a transaction to the length that the transaction read, without its own
+    appends.
+    """
 
     def __init__(self, actions: Sequence[Action]) -> None:
         self.actions = actions
@@ -182,11 +203,11 @@ class _Lists:
                     )
 
     def happened(self, index: int) -> bool:
-        """Whether it certainly took effect: it was acknowledged, or somebody saw something of it."""
+        """Whether a transaction certainly took effect: it was acknowledged, or one of its appends was read."""
         return self.actions[index].known or index in self._seen_of
 
     def read(self) -> None:
-        """Fill in ``longest`` and ``reads``. Raises _Found."""
+        """Fill in ``longest`` and ``reads``. Raises _Found at the first flaw."""
         seen = [
             (index, key, value) for index, action in enumerate(self.actions) for key, value in self._seen(index, action)
         ]
@@ -200,11 +221,11 @@ class _Lists:
         for key, elements in self.longest.items():
             self._check(key, elements)
             for reader, length in self.reads[key].items():
-                if length and self.by[key][elements[length - 1]] == reader:  # before he appended it
+                if length and self.by[key][elements[length - 1]] == reader:  # It read an element before appending it.
                     raise _Found(ITSELF, (reader,), key)
 
     def _seen(self, index: int, action: Action) -> list[tuple[Any, tuple[Any, ...]]]:
-        """Each list that a transaction read; it has to continue what was read and appended in the same one."""
+        """Return the lists that a transaction read, and check them against its own earlier reads and appends."""
         before: dict[Any, tuple[Any, ...]] = {}
         own: dict[Any, tuple[Any, ...]] = {}
         found = []
@@ -225,7 +246,7 @@ class _Lists:
         return found
 
     def _check(self, key: Any, elements: Sequence[Any]) -> None:
-        """Everything in the list was appended, once, and each transaction's elements in their order."""
+        """Check that every element was appended and occurs once, and that each transaction's appends are in order."""
         by, reader = self.by[key], self._longest_reader[key]
         shown: dict[int, list[Any]] = {}
         for element in elements:
@@ -242,7 +263,10 @@ class _Lists:
 
 
 def _real_time(graph: Graph, actions: Sequence[Action]) -> None:
-    """Who had ended before who began: by a chain of moments, at each of which somebody ended."""
+    """Add the edges of real time: a transaction precedes all that began after it ended.
+
+    A chain of auxiliary nodes, one for each completion, keeps the number of edges linear.
+    """
     ended = sorted((action.operation.returned, index) for index, action in enumerate(actions) if action.known)
     moments = [graph.way_station() for _ in ended]
     for place, (_, index) in enumerate(ended):
@@ -256,7 +280,7 @@ def _real_time(graph: Graph, actions: Sequence[Action]) -> None:
 
 
 def _order(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None:
-    """Whatever the list of one key tells."""
+    """Add the edges that the list of one key reveals."""
     elements, reads = lists.longest.get(key, ()), lists.reads.get(key, {})
     makers = [by[element] for element in elements]
     for first, second, element in zip(makers, makers[1:], elements[1:], strict=False):
@@ -271,7 +295,7 @@ def _order(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None
 
 
 def _unseen(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> None:
-    """What nobody read comes last: after the last element that was read, and after all who read that one."""
+    """Add the edges to appends that were never read: they follow the longest list's last append, and its readers."""
     seen = frozenset(lists.longest.get(key, ()))
     late = {index: value for value, index in lists.by[key].items() if value not in seen and lists.happened(index)}
     if not late:
@@ -285,7 +309,8 @@ def _unseen(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> Non
     for index, why in earlier.items():
         if index not in late:
             graph.add(index, after, (why, key, None))
-    for index in [index for index in earlier if index in late][:2]:  # each comes first among the late: two cannot
+    # Each must precede all other late ones, so two of them already make a cycle.
+    for index in [index for index in earlier if index in late][:2]:
         for other, value in late.items():
             if other != index:
                 graph.add(index, other, (earlier[index], key, value))

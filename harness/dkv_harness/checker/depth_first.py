@@ -1,14 +1,13 @@
-"""The other search over one key's actions: one order as far as it goes, then back to the last choice (Wing and Gong),
-never twice from the same place (Lowe).
+"""A depth-first search for a linearization of one key, with backtracking (Wing and Gong) and memoization (Lowe).
 
-``search`` holds every place where the key may be, side by side. That decides both ways, but where many operations of
-unknown outcome are open for ever, whichever of them have taken effect makes another place, and there are too many. An
-order that explains everything is found here after few wrong turns, however many others there are.
+``search`` holds all possible configurations at once. That proves a violation as readily as its absence. But operations
+of unknown outcome stay open for ever, and each subset of them that may have taken effect is another configuration, so
+with many of them there are too many. This search follows one order at a time. If a valid order exists, it is usually
+found after little backtracking.
 
-A place is what must happen next, the state, which open actions have taken effect, and which of those of unknown outcome
-were used up. Its rules are some of those of ``search``, by their numbers there: what only looks takes effect as soon
-as it can (1), dead states are one (2), of those alike the first goes first (6), one of unknown outcome must be found by
-the next (7), and whoever has used up more of them, and is no further, is lost where the other was (8).
+It uses these rules of ``search``: an observer takes effect as soon as it can (1), dead states are merged (2), of
+equivalent actions the first goes first (6), an action of unknown outcome is placed only if the next action needs it
+(7), and a node that differs from a visited one only by having used more such actions is skipped (8).
 """
 
 from __future__ import annotations
@@ -23,12 +22,15 @@ from dkv_harness.checker.verdicts import Outcome
 
 SEES, SEES_NOT, SETS, SWAPS, ENDS, STEPS = Kind
 REMEMBERED_MAX = 400_000
-"""Places before giving up: some 100 MB."""
+"""The search gives up when it remembers this many nodes, which take some 100 MB."""
 
 
 class Place(NamedTuple):
-    """``done``: how many returns are behind; ``placed``: the mask of the open known actions that have taken effect;
-    ``used``: that of the actions of unknown outcome that have."""
+    """A node of the search.
+
+    ``done`` counts the returns that lie behind it. ``placed`` is the bit mask of the open known actions that have taken
+    effect, and ``used`` that of the actions of unknown outcome that have.
+    """
 
     done: int
     state: int
@@ -37,8 +39,11 @@ class Place(NamedTuple):
 
 
 class _Stage(NamedTuple):
-    """Between two returns: ``end``, that of the action with the bit ``due``; what is open then, each with its bit, by
-    deadline."""
+    """The stretch of the history that ends with the next return, which is at position ``end``.
+
+    ``due`` is the bit of the returning action. ``changes`` (sorted by deadline) and ``looks`` have the known actions
+    that are open then, as (index, bit).
+    """
 
     end: int
     due: int
@@ -47,7 +52,7 @@ class _Stage(NamedTuple):
 
 
 class DepthFirst:
-    """``advance(steps)`` until ``outcome`` is no longer RUNNING; ``problem`` must have no horizon."""
+    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING. ``problem`` must have no horizon."""
 
     def __init__(self, problem: Problem, remembered_max: int = REMEMBERED_MAX) -> None:
         assert problem.final, "what comes after a horizon is not known here"
@@ -56,7 +61,7 @@ class DepthFirst:
         self.steps = 0
         known = [index for index in range(len(problem.actions)) if problem.known[index]]
         self._ends = sorted((problem.deadline[index], index) for index in known)
-        self._begins = known  # in the order of invocation, as all actions are
+        self._begins = known  # In the order of invocation, as all actions are.
         self._begun = 0
         self._bit: dict[int, int] = {}
         self._free: list[int] = []
@@ -65,8 +70,9 @@ class DepthFirst:
         for index, need in enumerate(problem.need):
             if need >= 0:
                 self._mentioned[need] = max(self._mentioned[need], problem.deadline[index])
-        self._alike: dict[int, list[tuple[int, int]]] = {}  # unknown ones that do the same, in order, with their bits
-        self._makers: dict[int, list[int]] = {}  # state → classes of unknown ones that bring it about
+        # Class of equivalent actions → (index, bit) of its members of unknown outcome, in order.
+        self._alike: dict[int, list[tuple[int, int]]] = {}
+        self._makers: dict[int, list[int]] = {}  # State → the classes in ``_alike`` that produce it.
         self._bit_of_unknown: dict[int, int] = {}
         self._classify()
         self._seen: dict[tuple[int, int, int], list[int]] = {}
@@ -93,7 +99,7 @@ class DepthFirst:
             yield self._settled(0, state, placed, used)
 
     def advance(self, steps: int) -> Outcome:
-        """Go on for about so many steps (a step: one place looked at)."""
+        """Continue for about ``steps`` steps. A step is the visit of one node."""
         limit = self.steps + steps
         while self.outcome is Outcome.RUNNING and self.steps < limit:
             if not self._stack:
@@ -114,7 +120,7 @@ class DepthFirst:
         return self.outcome
 
     def _is_new(self, place: Place) -> bool:
-        """Rule 8."""
+        """Remember a node, unless a visited one dominates it (rule 8). Return whether it was new."""
         before = self._seen.setdefault(place[:3], [])
         self.steps += len(before) // COMPARED
         if any(used & place.used == used for used in before):
@@ -123,7 +129,7 @@ class DepthFirst:
         return True
 
     def _stage(self, done: int) -> _Stage | None:
-        """None after the last return."""
+        """Return the stage that follows ``done`` returns, or None after the last return. Stages are made on demand."""
         problem = self._problem
         while len(self._stages) <= done < len(self._ends):
             end, index = self._ends[len(self._stages)]
@@ -145,7 +151,7 @@ class DepthFirst:
         return self._stages[done] if done < len(self._ends) else None
 
     def _settled(self, done: int, state: int, placed: int, used: int) -> Place:
-        """Rules 1 and 2, and past all returns of what has taken effect."""
+        """Return the node that results from rules 1 and 2, moved past the returns of all actions that are placed."""
         kind, need = self._problem.kind, self._problem.need
         while True:
             stage = self._stage(done)
@@ -162,7 +168,7 @@ class DepthFirst:
             done += 1
 
     def _next(self, place: Place) -> Iterator[Place]:
-        """Where one more change leads, what must happen soonest first."""
+        """Yield the nodes that one more change leads to, beginning with the change whose deadline is nearest."""
         problem, stage = self._problem, self._stage(place.done)
         assert stage is not None
         done, state, placed, used = place
@@ -180,21 +186,21 @@ class DepthFirst:
                 yield self._settled(done, after, placed, used | bit)
 
     def _after(self, index: int, state: int) -> int | None:
-        """None where it cannot take effect."""
+        """Return the state after an action, or None if the action cannot take effect in ``state``."""
         kind, need = self._problem.kind[index], self._problem.need[index]
         if (kind is SWAPS and state != need) or (kind is ENDS and state == need):
             return None
         return self._problem.step(state, index) if kind is STEPS else self._problem.gives[index]
 
     def _unknown(self, place: Place, stage: _Stage) -> Iterator[tuple[int, int]]:
-        """Those of unknown outcome that the next action may find: rule 7."""
+        """Yield the actions of unknown outcome whose result an open action may need next (rule 7)."""
         problem, state = self._problem, place.state
         wanted, anything = [], problem.stepped
         for index, bit in (*stage.looks, *stage.changes):
             if not place.placed & bit and problem.need[index] >= 0:
                 if problem.kind[index] in (SEES, SWAPS):
                     wanted.append(problem.need[index])
-                else:  # it only has to be something else
+                else:  # It needs any state other than ``need``.
                     anything = anything or problem.need[index] == state
         if anything:
             for members in self._alike.values():
@@ -211,7 +217,7 @@ class DepthFirst:
                         wanted.append(need)
 
     def _first(self, members: list[tuple[int, int]], used: int, end: int) -> Iterator[tuple[int, int]]:
-        """The first of those alike that is left, if it has begun."""
+        """Yield the first unused member of a class of equivalent actions, if that member was invoked before ``end``."""
         for index, bit in members:
             if not used & bit:
                 if self._problem.actions[index].operation.invoked < end:

@@ -1,4 +1,8 @@
-"""Why a key is not linearizable: the sentence and the operations that prove it."""
+"""Explains why a key is not linearizable, in one sentence and with the few operations that prove it.
+
+``explain`` is the entry point. The sentence says which node gave which answer, and which earlier answer rules that out.
+The wording depends on the algorithm that found the violation, so each kind of proof has a function here.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +26,12 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
 from dkv_harness.terminal import counted
 
-# Violations in one sentence, for a person: who answered what, and which earlier answer forbids it.
-
-
 CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
 LOCKING = {"acquire": "acquired", "release": "released"}
 
 
 def divergence(first: Any, second: Any) -> list[Any]:
-    """One element of each that tells two reads apart."""
+    """Return the elements in which two reads of a list or set differ: at most one from each read."""
     if isinstance(first, frozenset):
         return [min(difference, key=repr) for difference in (first - second, second - first) if difference]
     place = next((i for i, (a, b) in enumerate(zip(first, second, strict=False)) if a != b), None)
@@ -38,7 +39,10 @@ def divergence(first: Any, second: Any) -> list[Any]:
 
 
 def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operations: Sequence[Operation]) -> str:
-    """Of a minimal set of actions. ``operations``: all of the key, for values whose writes are not among them."""
+    """Word the violation in a minimal set of actions.
+
+    ``operations`` has all operations on the key, so that the write of a value is found even if it is not in the set.
+    """
     twice = _twice(shown_)
     if twice is not None:
         return _two_from_one(key, *twice)
@@ -57,7 +61,7 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
 
 
 def of_ranks(model: Model, key: str | None, found: Refutation, operations: Sequence[Operation]) -> str:
-    """Of a list or a set."""
+    """Word a violation that ``ranks`` found in a list or a set."""
     first, second = found.first, found.second
     who = answerer(first.operation)
     if found.flaw is Flaw.THIN_AIR:
@@ -91,13 +95,13 @@ def of_ranks(model: Model, key: str | None, found: Refutation, operations: Seque
 
 
 def of_decline(key: str | None, found: Decline) -> str:
-    """Of two reads of what only grows."""
+    """Word a violation in which a growing value went back between two reads."""
     why = _seen(found.later, [found.earlier])
     return f"{_answer(found.later, key)} {why}"
 
 
 def of_bounds(key: str | None, found: OutOfBounds) -> str:
-    """Of a counter."""
+    """Word a violation in which a read of a counter is too low or too high."""
     if found.read.need < found.low:
         return f"{_answer(found.read, key)} although {found.low} had been acknowledged before the read began"
     return f"{_answer(found.read, key)} although only {found.high} had been asked for before the read ended"
@@ -118,11 +122,11 @@ def _tails(first: Any, second: Any) -> tuple[Iterable[Any], Iterable[Any]]:
     return first[place : place + 1], second[place : place + 1]
 
 
-# ---- reasons
+# ---- the clause that says why an answer is impossible
 
 
 def _twice(actions: Sequence[Action]) -> tuple[Action, Action] | None:
-    """Two swaps from one value, if they are what it is about."""
+    """Return two cas that both succeeded from a value that was written once, if that is the violation."""
     swaps = [action for action in actions if action.kind is Kind.SWAPS and action.known]
     if len(swaps) == 2 and swaps[0].need == swaps[1].need and not any(a.kind in OBSERVERS for a in actions):
         makers = [action for action in actions if action.kind in CHANGES and action.gives == swaps[0].need]
@@ -132,8 +136,10 @@ def _twice(actions: Sequence[Action]) -> tuple[Action, Action] | None:
 
 
 def _rival(culprit: Action, others: Sequence[Action]) -> Action | None:
-    """Who got the lock at the same time, and is not known to have given it back. (Not who had it long before: that is
-    what ``_overwritten`` tells.)"""
+    """Return an acquire that overlaps the culprit's acquire, and that its process is not known to have released.
+
+    An acquire that ended before the culprit began is left to ``_overwritten``.
+    """
     if culprit.operation.f != "acquire":
         return None
     back = [(a.operation.process, a.operation.invoked) for a in others if a.operation.f == "release"]
@@ -161,7 +167,7 @@ def _two_from_one(key: str | None, first: Action, second: Action) -> str:
 
 
 def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> str | None:
-    """Where the value comes from, if that is what is wrong."""
+    """Return a clause about the origin of the value that the culprit found, if the origin is what is wrong."""
     if culprit.operation.f in LOCKING:
         begun = [o for o in operations if o.f != culprit.operation.f and o.invoked < culprit.operation.returned]
         return None if begun or culprit.need == model.initial else "although nobody had acquired it"
@@ -185,7 +191,7 @@ def _gives(operation: Operation) -> Any:
 
 
 def _overwritten(culprit: Action, others: Sequence[Action]) -> str | None:
-    """The last change that was acknowledged before the culprit began, and that it should have found."""
+    """Return a clause about the last change that the culprit missed, though it was acknowledged beforehand."""
     began = culprit.operation.invoked
     done = [a for a in others if a.kind in CHANGES and a.known and a.operation.returned < began]
     if culprit.kind in (Kind.SEES, Kind.SWAPS):
@@ -204,7 +210,7 @@ def _overwritten(culprit: Action, others: Sequence[Action]) -> str | None:
 
 
 def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
-    """A step that was acknowledged before, and is not in what was seen."""
+    """Return a clause about an append or add that the culprit missed, though it was acknowledged beforehand."""
     if not isinstance(culprit.need, str | tuple | frozenset):
         return None
     began = culprit.operation.invoked
@@ -218,7 +224,7 @@ def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
 
 
 def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
-    """An earlier look that saw something newer."""
+    """Return a clause about an earlier read that found a newer value than the culprit did."""
     looks = [a for a in others if a.kind is Kind.SEES and a.operation.returned < culprit.operation.invoked]
     if not looks or culprit.kind is Kind.SEES_NOT:
         return None
@@ -227,7 +233,7 @@ def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
     return f"although {answerer(last.operation)} had returned {told} {gap}before the {culprit.operation.f} began"
 
 
-# ---- words
+# ---- phrases
 
 
 def _answer(action: Action, key: str | None) -> str:
@@ -245,12 +251,12 @@ def _answer(action: Action, key: str | None) -> str:
 
 
 def named(key: str | None) -> str:
-    """A key, or the only thing that a history without keys is about."""
+    """Name a key in a sentence. A history without keys is about "the register"."""
     return "the register" if key is None else f"key {key}"
 
 
 def locked(key: str | None) -> str:
-    """What a mutex's operations are about."""
+    """Name a mutex in a sentence."""
     return "the lock" if key is None else f"the lock {key}"
 
 
@@ -275,18 +281,18 @@ def _count(number: int) -> str:
     return f"the {number} other operations" if number != 1 else "the other operation"
 
 
-# Why transactions are not linearizable: the few that contradict each other, and in one sentence how.
+# ---- transactions
 
 
 SHOWN_MAX = 8
 TRIAL_STEPS_MAX = 20_000
-"""For one trial; one that is not decided by then counts as linearizable."""
+"""The budget for checking one subset of the transactions. An undecided subset counts as linearizable."""
 SEARCH_STEPS_MAX = 1_000_000
 TRIALS_MAX = 300
 
 
 def explain_transactions(model: Model, key: str | None, operations: Sequence[Operation]) -> Explanation:
-    """Of operations that are not linearizable."""
+    """Explain a history of transactions that is not linearizable."""
     actions = model.actions(operations)
     if are_lists(actions):
         found = cycles.contradiction(actions)
@@ -300,7 +306,7 @@ def explain_transactions(model: Model, key: str | None, operations: Sequence[Ope
     return Explanation(key, sentence, tuple(told[-SHOWN_MAX:]), ended)
 
 
-# ---- lists
+# ---- transactions over lists
 
 
 def _of_lists(found: Contradiction, actions: Sequence[Action]) -> str:
@@ -321,7 +327,7 @@ def _of_lists(found: Contradiction, actions: Sequence[Action]) -> str:
 
 
 def _stale(link: Link, actions: Sequence[Action]) -> str:
-    """The most frequent of all."""
+    """Word a stale read, which is the most common cycle."""
     late, early = actions[link.before].operation, actions[link.after].operation
     whose = "it" if early.process == late.process else answerer(early)
     return (
@@ -342,12 +348,14 @@ def _link(link: Link, actions: Sequence[Action]) -> str:
     return f"{a} appended to {where} before {b} appended {value}"
 
 
-# ---- registers
+# ---- transactions over registers
 
 
 def _fewest(model: Model, actions: Sequence[Action]) -> list[Action]:
-    """Those around the moment at which the search ended; then without halves, quarters, … and single ones, as long as
-    the rest is refuted by itself."""
+    """Return a small set of transactions that is not linearizable by itself.
+
+    A window around the event at which the search failed is doubled until it is refuted, and then minimized.
+    """
     search = Serial(actions, model.initial, initials=model.initials)
     search.advance(SEARCH_STEPS_MAX)
     moment, size = search.reached(), 4
@@ -367,7 +375,10 @@ def _fewest(model: Model, actions: Sequence[Action]) -> list[Action]:
 
 
 def _refuted(model: Model, actions: Sequence[Action], gone: Collection[Action]) -> bool:
-    """Leaving a transaction out must not invent a contradiction: nobody is asked any more for a value that it wrote."""
+    """Whether ``actions`` are not linearizable without the transactions in ``gone``.
+
+    Leaving a transaction out must not create a violation, so reads of the values that it wrote are ignored.
+    """
     lost = {(key, value) for action in gone for f, key, value in action.gives if f == "w"}
     if lost:
         actions = [
@@ -379,7 +390,7 @@ def _refuted(model: Model, actions: Sequence[Action], gone: Collection[Action]) 
 
 def _of_registers(members: Sequence[Action]) -> str:
     readers = [action for action in members if action.known and any(f == "r" for f, _, _ in action.gives)]
-    last = max(readers, key=lambda action: action.operation.returned)  # without reads there is no contradiction
+    last = max(readers, key=lambda action: action.operation.returned)  # A violation always involves a read.
     reads = [f"{shown(value)} for key {shown(key)}" for f, key, value in last.gives if f == "r"]
     said = f"{answerer(last.operation)} read {' and '.join(reads)}"
     if len(members) == 1:
@@ -388,14 +399,14 @@ def _of_registers(members: Sequence[Action]) -> str:
 
 
 OPERATIONS_SHOWN_MAX = 8
-"""Where steps cannot be told apart the proof may need more: those nearest to the violation are shown then."""
+"""A proof may need more, as when increments cannot be told apart. Then those nearest to the violation are shown."""
 PROOF_SHOWN_MAX = 20
 STEPS_MAX = 150_000
-"""For each prefix tried; one that is not decided by then counts as linearizable, and a longer one is shown."""
+"""The budget for checking one prefix. An undecided prefix counts as linearizable, so a longer one is shown."""
 
 
 def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> Explanation:
-    """Of one key's operations, which are not linearizable."""
+    """Explain why the operations on one key are not linearizable. They must have been refuted."""
     model = model.at(key)
     if model.machine is not None:
         return explanation_of(key, *model.machine(model, operations).explain())
@@ -413,7 +424,7 @@ def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> E
 
 
 def explanation_of(key: str | None, sentence: str, operations: Iterable[Operation]) -> Explanation:
-    """With the operations in their order, and no more of them than a person reads."""
+    """Make an ``Explanation`` with the last ``PROOF_SHOWN_MAX`` of the operations, in the order of invocation."""
     told = sorted(set(operations), key=lambda operation: operation.invoked)
     if len(told) > PROOF_SHOWN_MAX:
         sentence += f" (the last {PROOF_SHOWN_MAX} of {len(told)} operations are shown)"
@@ -437,7 +448,7 @@ def _shown(
 
 
 def refuted(model: Model, operations: Sequence[Operation]) -> bool:
-    """Whether one key's operations are certainly not linearizable."""
+    """Whether the operations on one key are certainly not linearizable."""
     actions = model.actions(operations)
     decided = decide(model, actions)
     if decided is not None:
@@ -446,7 +457,7 @@ def refuted(model: Model, operations: Sequence[Operation]) -> bool:
 
 
 def _proof(refutation: Refutation, actions: Sequence[Action]) -> list[Action]:
-    """Those of the refutation, and, where two reads diverged, the additions of the elements in which they did."""
+    """Return the actions of a refutation. If two reads diverged, include the additions of the differing elements."""
     parts = [refutation.first, refutation.second, refutation.witness]
     first, second = refutation.first, refutation.second
     if refutation.flaw is ranks.Flaw.DIVERGED and second is not None:

@@ -1,9 +1,11 @@
 """The lock model: a lock with a lease, whose holders get rising fencing tokens.
 
 A lease may end at any moment, so the lock may be acquired without a release. From then on the former holder can neither
-renew nor release it. What the lock protects accepts no write with a lower token than that of an earlier write.
-Operations of unknown outcome are left out, because none of them makes another one possible that was answered: a token
-whose acquire was not answered is known to nobody.
+renew nor release it. The resource that the lock protects accepts no write with a lower token than that of an earlier
+write.
+
+Operations of unknown outcome are left out, because no answered operation can depend on one: if an acquire was not
+answered, then no client knows its token.
 """
 
 from __future__ import annotations
@@ -22,13 +24,15 @@ DID = {"acquire": "acquired the lock", "renew": "renewed the lock", "release": "
 
 
 class _State(NamedTuple):
+    """The last token that was ``granted``, whether the lock is still ``held``, and the token of the last write."""
+
     granted: int = -1
     held: bool = False
     written: int = -1
 
 
 class FencedLock(Machine):
-    """An operation that names no token uses the one that its process got last."""
+    """Judges the history of one lock. An operation that names no token uses the last one that its process got."""
 
     NAMES = tuple(DID)
 

@@ -12,7 +12,7 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, HistoryError, Operation
 
 NEIGHBOURS_MAX = 7
-"""With the operation that cannot be explained they fill a table that is read at a glance."""
+"""How many earlier operations are shown beside the one that cannot be explained, so that the table stays short."""
 
 
 class Finding(NamedTuple):
@@ -23,7 +23,7 @@ class Finding(NamedTuple):
 
 
 class Start(Protocol):
-    """What a machine needs of its ``Model``: the name, and the state in which a history begins."""
+    """The part of a ``Model`` that a machine needs: the name and the initial state."""
 
     @property
     def name(self) -> str: ...
@@ -38,10 +38,13 @@ class Start(Protocol):
 
 
 class Machine(ABC):
-    """The history of one object. Making one raises HistoryError for operations that the model does not have."""
+    """Judges the history of one object under a model that is given as a state machine.
+
+    The constructor raises HistoryError for operations that the model does not have.
+    """
 
     NAMES: ClassVar[tuple[str, ...]] = ()
-    """The operations of the model. If there are none, any is accepted."""
+    """The names of the model's operations. If this is empty, every name is accepted."""
 
     def __init__(self, model: Start, operations: Sequence[Operation]) -> None:
         for operation in operations:
@@ -54,18 +57,18 @@ class Machine(ABC):
 
     @abstractmethod
     def search(self) -> Orders:
-        """A new search, which decides the history if it has no ``flaw``."""
+        """Return a new search. It decides the history, provided that ``flaw`` found nothing."""
 
     def flaw(self) -> Finding | None:
-        """A violation that shows without a search."""
+        """Return a violation that can be found without a search, if there is one."""
         return None
 
     def told(self, state: Any) -> str:
-        """A state in words."""
+        """Describe a state for an explanation."""
         return shown(state)
 
     def explain(self) -> Finding:
-        """Why the history is not linearizable. It must have been refuted, so the search is known to end."""
+        """Explain why the history is not linearizable. It must have been refuted, or the search may not end."""
         if found := self.flaw():
             return found
         search = self.search()

@@ -1,4 +1,8 @@
-"""What a history does not say itself, and how else it may be meant."""
+"""The assumptions under which a history is judged, such as the model and the initial value.
+
+A history does not state them all, so the user gives them. If a history is refuted, ``other_meaning`` looks for other
+assumptions under which it would be linearizable.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +31,14 @@ INITIAL_NOTE = "{0} was there at the beginning (--initial {0})"
 
 @dataclass(frozen=True, slots=True)
 class Meaning:
-    """What a history does not say itself. ``model``: a name of ``MODELS``; None: the header's, or inferred.
-    ``nil_unknown``: a read of nothing is one whose answer was not recorded. ``initial``: what a register had in it,
-    unless ``initial_values`` names it. ``overdrafts``: a bank's balances may be negative. ``promise``: what the store
-    promises, if that was said."""
+    """The user's assumptions about a history.
+
+    - ``model``: a model, or a name in ``MODELS``. None means the one in the file's header, or else an inferred one.
+    - ``nil_unknown``: a read of nil is a read whose result was not recorded.
+    - ``initial``: the first value of each register that ``initial_values`` does not name.
+    - ``overdrafts``: a bank's balances may be negative.
+    - ``promise``: the consistency model that the store claims, if the user named one.
+    """
 
     model: str | Model | None = None
     nil_unknown: bool = False
@@ -44,7 +52,7 @@ AS_TOLD = Meaning()
 
 
 def judge(events: Iterable[Event], meaning: Meaning, steps_max: int) -> tuple[Checker, Judgement]:
-    """A whole history. Raises HistoryError."""
+    """Judge a whole history under these assumptions. Raises HistoryError if they do not fit it."""
     checker = fed(_nil_unknown(events) if meaning.nil_unknown else events, steps_max=steps_max)
     checker.adopt(_model(checker.operations, meaning))
     return checker, checker.verdict()
@@ -65,14 +73,16 @@ def _model(operations: Sequence[Operation], meaning: Meaning) -> Model:
         actions = model.actions(operations)
         if by_key and are_lists(actions):
             raise HistoryError("--initial-values is for registers, and these transactions append to lists")
-        # Otherwise a key begins with whatever is read first, even with the value of a transaction that failed.
+        # Without initial values, a key would begin with whatever is read first, even a failed transaction's value.
         by_key = {str(micro.key): meaning.initial for action in actions for micro in action.gives} | dict(by_key)
     return starting_with(model, meaning.initial, by_key)
 
 
 def as_numbers(events: Sequence[Event]) -> Sequence[Event]:
-    """The same events, unless all that was written are numbers and all that was read are texts of numbers: some stores
-    answer so, and mean the same."""
+    """Convert the results of reads to integers, if all writes are of integers and all reads returned them as text.
+
+    Some stores answer "3" where 3 was written. Any other history is returned as it is.
+    """
     asked = [event.value for event in events if event.type is EventType.INVOKE and event.f == "write"]
     read = [event.value for event in events if event.type is EventType.OK and event.f in READS]
     told = [value for value in read if value is not None]
@@ -88,7 +98,7 @@ def as_numbers(events: Sequence[Event]) -> Sequence[Event]:
 
 
 def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> str:
-    """How else a history that was refuted may be meant, if that makes it linearizable."""
+    """Return a note on other assumptions that make a refuted history linearizable, or "" if none are found."""
     unwritten, lost = _surprises(events)
     others = [
         replace(meaning, initial=initial, nil_unknown=nil_unknown)
@@ -98,7 +108,7 @@ def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> 
     for other in others[1:]:
         try:
             judgement = judge(events, other, steps_max)[1]
-        except HistoryError:  # no register
+        except HistoryError:  # The model has no initial value.
             continue
         if judgement.validity is Validity.VALID:
             changed = [INITIAL_NOTE.format(other.initial)] * (other.initial != meaning.initial)
@@ -108,7 +118,11 @@ def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> 
 
 
 def _surprises(events: Iterable[Event]) -> tuple[str | int | None, bool]:
-    """The first value that was read before anybody had asked to write it; whether nothing was read after a write."""
+    """Look for signs of wrong assumptions.
+
+    Return the first value that was read before any write of it was invoked, and whether a read returned nil after an
+    acknowledged write.
+    """
     unwritten, lost, written, asked = None, False, False, set[str | int]()
     for event in events:
         if event.f not in READS and event.type is EventType.INVOKE:

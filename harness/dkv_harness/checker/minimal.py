@@ -1,10 +1,12 @@
-"""The few operations that show a violation: what can be left out is, as long as the rest is not linearizable by itself.
+"""Shrinks a key's history to a few operations that are not linearizable by themselves.
 
-Leaving out must not invent a violation, such as a read of a value whose write is gone. So every step is one that a
-linearizable history survives: take a linearization of the whole; without the operations left out it is one of the rest,
-provided that each look that stays keeps every change that may have brought about what it saw. For a register those are
-the changes to that value that were not certainly overwritten before; a look that loses one goes as well, and a cas or
-delete that loses one stays as a blind write. Where states grow by steps, a look keeps every step whose element it saw.
+Leaving operations out must not create a violation, such as a read of a value whose write is gone. So every reduction is
+one that keeps a linearizable history linearizable. That holds if each remaining observer keeps every change that may
+have produced what it saw:
+
+- For a register, these are the changes to that value that were not certainly overwritten before. An observer that loses
+  one of them is left out too. A cas or delete that loses one becomes an unconditional write.
+- For a state that grows by steps, these are the steps whose elements the observer saw.
 """
 
 from __future__ import annotations
@@ -21,21 +23,24 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
 
 STEPS_MAX = 100_000
-"""For one trial; one that is not decided by then counts as linearizable."""
+"""The budget for checking one subset. An undecided subset counts as linearizable."""
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
 FRESHER_MAX = 20
 
 
 def shortest_prefix(operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool]) -> int:
-    """The position of the return at which the history stops being linearizable. ``refuted(operations)`` must hold."""
+    """Return the position of the completion at which the history stops being linearizable.
+
+    ``refuted(operations)`` must hold.
+    """
     ends = sorted(operation.returned for operation in operations if operation.returned != NEVER)
     place = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: refuted(until(operations, end)))
     return ends[place]
 
 
 def until(operations: Sequence[Operation], position: int) -> list[Operation]:
-    """The history up to and with ``position``: what was open then is of unknown outcome."""
+    """Return the history up to and including ``position``. Operations that were open then get an unknown outcome."""
     return [
         operation if operation.returned <= position else _open(operation)
         for operation in operations
@@ -50,7 +55,7 @@ def _open(operation: Operation) -> Operation:
 
 
 class Reduction:
-    """Of one key's actions, by index; ``reduce`` gives those that are left."""
+    """Shrinks the actions of one key. Its methods name actions by their indices."""
 
     def __init__(self, model: Model, actions: Sequence[Action]) -> None:
         self._model, self._actions = model, actions
@@ -59,7 +64,10 @@ class Reduction:
         self._needs = self._dependencies()
 
     def reduce(self) -> list[Action]:
-        """Leave out halves, quarters, … and single ones, until nothing more can go. They must not be linearizable."""
+        """Return a small subset of the actions that is not linearizable. The actions must have been refuted.
+
+        Halves, quarters and at last single actions are left out, until no more can go or the budget is spent.
+        """
         kept = self._latest()
         size = max(1, len(kept) // 2)
         while True:
@@ -70,7 +78,7 @@ class Reduction:
             size = max(1, min(size // 2, len(kept) // 2))
 
     def _fresher(self, kept: list[int]) -> list[int]:
-        """Instead of a change that only overwrites, the last one that does it as well."""
+        """Replace each change that only serves to overwrite a value by the latest change that does so too."""
         needed = set().union(*(self._needs[index] for index in kept))
         for old in kept:
             if self._actions[old].kind not in CHANGES or old in needed:
@@ -84,7 +92,7 @@ class Reduction:
         return kept
 
     def _latest(self) -> list[int]:
-        """The shortest end of the history that will do, by doubling: what is recent says most."""
+        """Return a short suffix of the history that is refuted, by doubling. Recent operations explain the most."""
         count, size = len(self._actions), 4
         while size < count:
             end = self.closed(set(range(count - size, count)))
@@ -105,12 +113,12 @@ class Reduction:
         return kept
 
     def closed(self, kept: set[int]) -> list[int]:
-        """Without the looks that lack a change which they need."""
+        """Return ``kept`` in order, without the observers that lack a change which they need."""
         lacking = [index for index in kept if self._actions[index].kind in OBSERVERS and not self._needs[index] <= kept]
         return sorted(kept.difference(lacking))
 
     def refuted(self, kept: Sequence[int]) -> bool:
-        """Whether these (``closed``) are not linearizable by themselves: then neither is the whole."""
+        """Whether these actions are not linearizable by themselves. ``kept`` must be a result of ``closed``."""
         self._trials += 1
         here = set(kept)
         actions = [self._actions[index] if self._needs[index] <= here else self._blind(index) for index in kept]
@@ -127,7 +135,7 @@ class Reduction:
         action = self._actions[index]
         return replaced(action, kind=Kind.SETS, need=None)
 
-    # ---- who needs whom
+    # ---- which changes each action needs
 
     def _dependencies(self) -> list[frozenset[int]]:
         if self._stepped:
@@ -149,8 +157,12 @@ class Reduction:
     def _makers(
         self, look: Action, changes: Sequence[int], ends: Sequence[int], latest: Sequence[int]
     ) -> frozenset[int]:
-        """The changes that may have left what ``look`` found. If all were overwritten before it, the last of them, and
-        for what was not to be found the last that brought it about: without it nobody would see what is wrong."""
+        """Return the changes that may have produced the state that ``look`` found.
+
+        If all of them were overwritten before ``look`` began, return the last one, so that the explanation shows the
+        stale value. If ``look`` had to find anything but a certain state, return in that case the last change to that
+        state.
+        """
         if look.kind is Kind.SETS:
             return frozenset()
         before = bisect_left(ends, look.operation.invoked)
@@ -176,7 +188,11 @@ class Reduction:
         return frozenset(sorted(possible, key=lambda index: self._actions[index].operation.returned)[-1:])
 
     def _latest_effects(self) -> list[int]:
-        """By when each action took effect, if it did: when it returned, or somebody saw what it alone gives."""
+        """Return for each action the position by which it took effect, if it did.
+
+        That is its return or, if no other action produces its value, the first return of an action that found the
+        value.
+        """
         seen: dict[object, int] = {}
         for action in self._actions:
             if action.kind is Kind.SEES or (action.kind is Kind.SWAPS and action.known):
@@ -190,7 +206,7 @@ class Reduction:
         ]
 
     def _contributors(self, look: Action) -> frozenset[int]:
-        """The steps and overwrites that may be part of what ``look`` saw."""
+        """Return the steps and overwrites that may be part of the state that ``look`` saw."""
         if look.kind is not Kind.SEES:
             return frozenset()
         return frozenset(
@@ -206,4 +222,4 @@ class Reduction:
             return state.startswith(action.gives) if action.kind is Kind.SETS else action.gives in state
         if isinstance(state, tuple | frozenset):
             return action.gives in state
-        return True  # a sum has parts that cannot be told apart
+        return True  # The parts of a sum cannot be told apart.

@@ -1,4 +1,4 @@
-"""What operations mean: the registers, texts, lists, sets, counters, locks and transactions that can be judged."""
+"""The table of all models, the definitions of the simple ones, and ``infer``, which guesses a history's model."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _step(shape: Callable[[Any], Any] = value_of) -> Translate:
 
 
 def _unchanged(operation: Operation) -> None:
-    """A completion that names another value than the invocation means something that we do not understand."""
+    """Raise HistoryError if the completion has another value than the invocation, because no model explains that."""
     if not operation.known or operation.result is None or operation.result == operation.value:
         return
     if freeze(operation.result) != freeze(operation.value):
@@ -68,7 +68,7 @@ def _cas(operation: Operation) -> Action | None:
     if operation.type is EventType.FAIL:
         return Action(operation, Kind.SEES_NOT, need=expected)
     _unchanged(operation)
-    if expected == new:  # changes nothing: all that it does is look
+    if expected == new:  # Such a cas changes nothing, so it is an observer.
         return Action(operation, Kind.SEES, need=expected) if operation.known else None
     return Action(operation, Kind.SWAPS, need=expected, gives=new, known=operation.known)
 
@@ -149,7 +149,7 @@ COUNTER = Model(
     step=lambda state, more: state + more,
 )
 RISING = replace(COUNTER, precedes=lambda state, later: state <= later)
-"""A counter that nobody decrements."""
+"""A counter that is never decremented."""
 MUTEX = Model("mutex", 0, {"acquire": _between(0, 1), "release": _between(1, 0)})
 MODELS = {
     model.name: model
@@ -158,7 +158,7 @@ MODELS = {
 
 
 def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None = None) -> Model:
-    """The same registers with something in them at the beginning. Raises HistoryError for a model that has none."""
+    """Return the model with these initial values. Raises HistoryError if the model cannot have any."""
     if initial is None and not by_key:
         return model
     if model.name == BANK.name and initial is not None:
@@ -175,7 +175,7 @@ def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None =
 
 
 def _is_elles(operation: Operation) -> bool:
-    """Whether it is a transaction without comparisons, deletions and scans."""
+    """Whether the operation is a transaction in Elle's sense: one without comparisons, deletions and scans."""
     if operation.f != "txn" or isinstance(operation.value, dict):
         return False
     commands = operation.value if isinstance(operation.value, list | tuple) else ()
@@ -184,7 +184,7 @@ def _is_elles(operation: Operation) -> bool:
 
 
 def infer(operations: Sequence[Operation]) -> Model:
-    """The model that a history without a header is about, by its operations' names. Raises HistoryError."""
+    """Guess the model of a history from the names and results of its operations. Raises HistoryError if none fits."""
     names = {operation.f for operation in operations}
     if names & set(WIDE):
         return TRANSACTIONS if all(map(_is_elles, operations)) else STORE
@@ -197,7 +197,7 @@ def infer(operations: Sequence[Operation]) -> Model:
     lists = any(isinstance(result, list | tuple | set | frozenset) for result in reads)
     written = [operation.value for operation in operations]
     if names & {"put", "get"} and names <= KV.translate.keys() and "" in reads and "" not in written:
-        return KV  # the only model in which a text is empty before anybody wrote one
+        return KV  # Only in this model does a key hold "" before the first write.
     if "append" in names:
         texts = names & {"put", "get"} or any(isinstance(result, str) for result in reads)
         return KV if texts else APPEND

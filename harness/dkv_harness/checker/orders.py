@@ -1,11 +1,12 @@
-"""A search for a linearization under any sequential specification.
+"""A best-first search for a linearization under any sequential specification.
 
-A configuration is a set of placed operations and the state that they lead to. The one that has come furthest is
-continued first. Operations of unknown outcome are tried last, because most of them never took effect.
+A configuration is a set of *placed* operations, which have taken effect, and the state that they lead to. The
+configuration that has come furthest is continued first. Operations of unknown outcome are tried last, because most of
+them never took effect.
 
-Remembering which of those were used up makes the search exponential in their number. So where there are finitely many
-states, each may at first be used again and again. If there is no order even then, there is none. If the order that is
-found uses some of them twice, the search begins again and keeps count of these.
+Tracking which operations of unknown outcome were used makes the search exponential in their number. So if there are
+finitely many states, each such operation may at first take effect any number of times. If even that gives no order,
+there is none. If the order that is found uses some of them twice, the search begins again and tracks those.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from dkv_harness.history.operations import Operation
 CONFIGURATIONS_MAX = 600_000
 """The search gives up when it remembers this many small states, which take some 300 MB."""
 DETOUR = 6
-"""Other orders of about this many last operations are tried before an operation of unknown outcome is."""
+"""The extra cost of trying an operation of unknown outcome: first, about this many last operations are reordered."""
 STATES_SHOWN_MAX = 4
 
 
@@ -37,8 +38,12 @@ class Times(Enum):
 
 @dataclass(slots=True, eq=False)
 class Move:
-    """``step`` gives the states that the operation may lead to, and none if it cannot happen in this state. It takes
-    effect before the event at ``deadline``. ``only_looks`` promises that it changes no state."""
+    """An operation as the search sees it.
+
+    ``step`` gives the states that the operation may lead to from a state, and none if it cannot happen there. The
+    operation takes effect before the event at position ``deadline``. ``only_looks`` promises that it never changes the
+    state.
+    """
 
     operation: Operation
     step: Callable[[Any], Iterable[Any]]
@@ -48,18 +53,22 @@ class Move:
 
     @classmethod
     def of(cls, operation: Operation, step: Callable[[Any], Iterable[Any]], *, only_looks: bool = False) -> Move:
-        """The move of an operation that was answered, or whose outcome is unknown."""
+        """Make the move of an operation: required if it was answered, and optional if its outcome is unknown."""
         times = Times.ONCE if operation.answered else Times.AT_MOST_ONCE
         return cls(operation, step, times, operation.returned, only_looks)
 
 
 Awaited = Callable[[Move, Any, Any], Iterable[Move]]
-"""Given a move and the states before and after it, names moves (of ``Times.ONCE``) that cannot come later."""
+"""Given a move and the states before and after it, returns the required moves that must be placed by then."""
 
 
 class _Configuration(NamedTuple):
-    """All moves before ``first`` are placed, and of the following those in the bits of ``placed``. ``latest`` is the
-    last invocation among them. ``used`` and ``twice`` have a bit for each optional move."""
+    """A node of the search.
+
+    The required moves are sorted by deadline. All before ``first`` are placed, and ``placed`` has a bit for each placed
+    one from there on. ``latest`` is the last invocation among the placed ones. ``used`` has a bit for each optional
+    move that took effect, and ``twice`` for each that did so more than once.
+    """
 
     first: int
     placed: int
@@ -70,8 +79,11 @@ class _Configuration(NamedTuple):
 
 
 class Orders:
-    """Used as ``Search`` is. ``finite`` says that repeating moves leads to finitely many states. ``weight`` is what a
-    state costs in time and memory, compared with a small one."""
+    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+
+    ``finite`` says that repeating moves leads to finitely many states. ``awaited`` prunes orders that are bound to
+    fail. ``weight`` is what a state costs in time and memory, compared with a small one.
+    """
 
     def __init__(
         self,
@@ -101,7 +113,7 @@ class Orders:
         self._offer(0, _Configuration(0, 0, self._initial, -1, 0, 0))
 
     def advance(self, steps: int) -> Outcome:
-        """Go on for about so many steps."""
+        """Continue for about ``steps`` steps."""
         limit = self.steps + steps
         while self.outcome is Outcome.RUNNING and self.steps < limit:
             if not self._waiting:
@@ -120,7 +132,7 @@ class Orders:
         return self._required[min(self._furthest, len(self._required) - 1)].operation
 
     def moment(self) -> tuple[int, float]:
-        """About how many events were gone through, and the time that they reach to."""
+        """Return the search's progress: roughly how many events it has passed, and the time that it has reached."""
         return 2 * self._furthest, self.obstacle.invoke_s
 
     def _continue(self) -> None:
@@ -136,7 +148,8 @@ class Orders:
     def _place_required(self, cost: int, at: _Configuration) -> None:
         ready = [self._required[place] for place in self._open[at.first] if not at.placed >> place - at.first & 1]
         for move in ready:
-            if move.only_looks and self._after(at, move):  # Placing it now takes no choice away from the others.
+            # Placing an observer at once rules out no order of the other required moves.
+            if move.only_looks and self._after(at, move):
                 self._offer(cost - 1, self._with(at, move, at.state))
                 if not any(other.deadline < move.operation.invoked for other in self._available(at)):
                     return
@@ -194,7 +207,7 @@ class Orders:
 
 
 def _open_at_deadlines(moves: Sequence[Move]) -> list[list[int]]:
-    """For each move, the places of those that have begun by its deadline and are not due before it."""
+    """Return for each move the indices of the moves that are open at its deadline. ``moves`` is sorted by deadline."""
     coming = sorted(range(len(moves)), key=lambda place: -moves[place].operation.invoked)
     found, open_ = [], list[int]()
     for place, move in enumerate(moves):

@@ -1,8 +1,8 @@
-"""Whether requests that were sent ahead of their replies took effect in the order in which they were sent. Pure.
+"""Checks that pipelined requests took effect in the order in which they were sent. Pure.
 
-A history cannot say that: to its checker, operations that overlap in time may take effect in any order. So each sender
-has keys of its own, and sets them to 1, 2, 3 and so on in the order of sending. A set whose outcome is unknown may take
-effect at any later time, and so excuses any read that finds its number.
+Linearizability does not cover this, because operations that overlap in time may take effect in any order. So each
+sender has keys of its own, and sets them to 1, 2, 3 and so on in the order of sending. A set whose outcome is unknown
+may take effect at any later time, so a get that finds its number is never a violation.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dkv_harness.history.records import Check, Validity
 
 NAME = "pipelines in order"
 ANSWERED_MIN = 20
-"""Requests of all senders. Fewer show nothing."""
+"""With fewer successful requests than this, from all senders together, the verdict is unknown."""
 
 
 @dataclass(slots=True)
@@ -33,7 +33,11 @@ class Step:
 
 @dataclass(slots=True)
 class Sender:
-    """``steps``: in the order of sending. ``observed``: gets of its keys by somebody else, one after the other."""
+    """One pipelining client.
+
+    ``steps`` has its requests in the order of sending. ``observed`` has the gets of its keys by another client, which
+    sends one at a time.
+    """
 
     name: str
     steps: list[Step] = field(default_factory=list)

@@ -1,7 +1,10 @@
-"""One key's actions in the form that the search works on: small integers, tables, and what is still to come.
+"""Prepares the actions of one key for ``search`` and ``depth_first``.
 
-States are numbers (``DEAD`` is 0: see ``search``), actions are indices, events are ``index + 1`` for an invocation and
-``-(index + 1)`` for a return.
+``Problem`` turns the actions into tables of small integers, and leaves out actions that cannot matter. ``Stays`` works
+out how long values must last. ``Prospects`` tracks, during a search, which actions are open or still to come.
+
+A state is a number, an action is an index, and an event is ``index + 1`` for an invocation or ``-(index + 1)`` for a
+return. Times are positions in the history. The rules that are cited by number stand in ``search``.
 """
 
 from __future__ import annotations
@@ -15,24 +18,24 @@ from dkv_harness.checker.actions import CHANGES, ENDS, SEES, SEES_NOT, SETS, STE
 from dkv_harness.checker.models import COUNTER, KV, RISING
 from dkv_harness.history.operations import NEVER, Operation
 
-# What other answers prove, before any order is looked for.
-#
-# ``idle``: told mismatches that no order can contradict; they may be left out. Who was told that a value was not
-# there needs one moment of its own at which it was not. There is one if nobody can have brought the value about by
-# then; or if another state was certainly there, at a moment after the last of those who bring the value about had
-# returned, or within the mismatch's own time.
-#
-# ``happened``: actions of unknown outcome that took effect, since somebody found what they alone bring about.
+# ---- what can be concluded before the search
 
 
 WITNESSES_MAX: Final = 50
-"""Looked at for each mismatch; who is not found among the first is hardly ever there."""
+"""How many witnesses are tried for each mismatch. If none of the first ones fits, a later one hardly ever does."""
 BEGINNING: Final = -1
 
 
 def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Collection[Operation]) -> set[Action]:
-    """The SEES_NOT that may be left out. ``initial``: the states there may be at first; ``used``: what had taken effect
-    before that. ``actions`` in the order of invocation."""
+    """Return the mismatches (SEES_NOT) that no order can contradict, and that can therefore be left out.
+
+    A mismatch needs one moment, while it is open, at which the key did not have the expected value. There is such a
+    moment if nothing can have produced that value by then. There also is one if a *witness* proves that the key had
+    another state, either after the last producer of the value returned or while the mismatch was open.
+
+    ``actions`` are in the order of invocation. ``initial`` has the possible first states, and ``used`` the operations
+    that took effect before those.
+    """
     mismatches = [action for action in actions if action.kind is SEES_NOT]
     if not mismatches:
         return set()
@@ -60,7 +63,7 @@ def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Coll
 
 
 def _apart(witness: Action, state: Any) -> bool:
-    """Whether another state was there when the witness took effect, or directly before or after it."""
+    """Whether the key had a state other than ``state`` directly before or after the witness took effect."""
     if witness.kind is SEES:
         return bool(witness.need != state)
     if witness.kind is SETS:
@@ -69,7 +72,11 @@ def _apart(witness: Action, state: Any) -> bool:
 
 
 def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operation, int]:
-    """By when each of them had. ``there``: the values that somebody may have brought about, or found, before."""
+    """Find the operations of unknown outcome that took effect, because a value that only they produce was found.
+
+    Return the position by which each had taken effect. ``there`` has the values that may have been produced or found
+    before these actions, which prove nothing.
+    """
     makers: dict[Any, list[Action]] = {}
     for action in actions:
         if action.kind in CHANGES:
@@ -77,7 +84,7 @@ def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operatio
     found: dict[Operation, int] = {}
     finds = [action for action in actions if action.known and action.kind in (SEES, SWAPS)]
     finds.sort(key=lambda action: action.operation.returned)
-    for action in finds:  # grows
+    for action in finds:  # The list grows during the loop.
         made_by = makers.get(action.need, [])
         if action.need in there or len(made_by) != 1:
             continue
@@ -89,22 +96,29 @@ def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operatio
     return found
 
 
-# How long a value must stay once it is there: rule 10 of the search.
-#
-# A value that only one action brings about comes once; from then on it, or what a known cas makes of it, stays until
-# the last who must still find it has begun. Whatever else must happen before that moment must have happened before
-# the value comes. (Gibbons and Korach's zones, looked at from within a search that also has values which come twice.)
+# ---- how long values must last (rule 10)
 
 
 NONE: Final = -1
 
 
 class Stays:
-    """By state: ``until``, the last invocation of those who must find it or what grows out of it; ``not_before``, the
-    last invocation of those who must be done before it comes; -1 where nothing is known. ``cluster``: the states that
-    grow out of one another, by their first. By action: ``member``, the cluster that it is part of. ``blocks``: the
-    known members of each cluster that grows straight: no value is taken twice, and all are single. ``tempting``:
-    clusters that somebody of unknown outcome may look for."""
+    """Works out how long each value must stay in the register, and so how early it can be written (rule 10).
+
+    A *single* state is produced by only one action, so it occurs once. From then on it, or what known cas operations
+    make of it, must stay until the last action that needs it has begun. Anything else that must happen before that
+    moment must therefore happen before the state is produced. These are the zones of Gibbons and Korach, applied to a
+    history that also has repeated values. A *cluster* is a chain of single states that cas operations lead through, and
+    is named by its first state.
+
+    ``NONE`` in a table means that nothing is known.
+
+    - ``until[state]``: the last invocation of an action that needs the state, or a later state of its cluster.
+    - ``not_before[state]``: the last invocation of an action that must take effect before the state is produced.
+    - ``cluster[state]``, ``member[action]``: the cluster to which a state or an action belongs.
+    - ``blocks[cluster]``: its known actions, if no two cas start from one state and each leads to a single state.
+    - ``tempting``: the clusters with a state that an action of unknown outcome may need.
+    """
 
     def __init__(
         self,
@@ -115,8 +129,10 @@ class Stays:
         spans: list[tuple[int, int]],
         single: list[bool],
     ) -> None:
-        """``spans``: invocation and return; ``known``: happened within what is looked at. ``single``: states that one
-        action brings about, once."""
+        """``single`` is indexed by state, and the other lists by action.
+
+        ``spans`` has each invocation and return. ``known`` says that the action took effect before the horizon.
+        """
         self.until = [NONE] * len(single)
         self.not_before = [NONE] * len(single)
         self.cluster = [NONE] * len(single)
@@ -167,7 +183,7 @@ class Stays:
             if certain and kind is not SEES_NOT
         )
         ends = [returned for returned, _, _ in ended]
-        first, second = (NONE, NONE), (NONE, NONE)  # the latest invocation, and the latest of another cluster
+        first, second = (NONE, NONE), (NONE, NONE)  # The latest invocation, and the latest one in another cluster.
         latest = [(first, second)]
         for _, invoked, member in ended:
             if invoked > first[0]:
@@ -182,21 +198,26 @@ class Stays:
 
 
 def singles(kinds: list[Kind], gives: list[int], states: int, initial: set[int]) -> list[bool]:
-    """Which states one action alone brings about, and were not there from the start."""
+    """Return for each state whether exactly one action produces it and it is not an initial state."""
     makers = Counter(given for kind, given in zip(kinds, gives, strict=True) if kind in CHANGES)
     return [makers[state] == 1 and state not in initial for state in range(states)]
 
 
 DEAD: Final = 0
-"""Any state that no remaining action can tell from any other such state."""
+"""The one number of all *dead* states, which no remaining action can tell apart (rule 2)."""
 Start = tuple[Any, frozenset[Operation]]
-"""A state, and the open operations that have already taken effect there (they are among the actions)."""
+"""A configuration to start from: a state, and those of the actions' operations that have already taken effect."""
 
 
 class Problem:
-    """``initial``: where the key may be. ``horizon``: the position at which to stop, short of the end; what comes later
-    is not known then, so no state may be taken for dead, no action for useless, and nobody waits in vain whose return
-    is later.
+    """The actions of one key as tables, indexed by action: ``kind``, ``known``, ``need``, ``gives`` and ``deadline``.
+
+    Actions that do the same have the same number in ``alike``. ``values`` maps a state's number back to its value.
+    ``initial`` has the configurations to start from; None means the beginning of the history.
+
+    ``horizon`` is a position at which the search stops early, to make a cut. What follows the horizon is not known. So
+    with a horizon no state counts as dead and no action as useless, and an action that returns after the horizon need
+    not take effect. A problem without a horizon is ``final``.
     """
 
     def __init__(
@@ -233,7 +254,7 @@ class Problem:
         self._steps: dict[tuple[int, int], int] = {}
 
     def _telling(self, actions: Sequence[Action], initial: Sequence[Start]) -> Sequence[Action]:
-        """Without mismatches that no order can contradict."""
+        """Return the actions without the mismatches that no order can contradict."""
         if self.stepped:
             return actions
         used = frozenset[Operation]().union(*(operations for _, operations in initial))
@@ -242,7 +263,7 @@ class Problem:
         return [action for action in actions if action not in idle] if idle else actions
 
     def _there(self, initial: Sequence[Start]) -> set[Any]:
-        """The values that somebody may have brought about, or found, before the beginning."""
+        """Return the values that may have been produced or found before the start."""
         used = frozenset[Operation]().union(*(operations for _, operations in initial))
         before = [action for action in self.actions if action.operation in used]
         return {value for value, _ in initial}.union(*((action.need, action.gives) for action in before))
@@ -261,9 +282,11 @@ class Problem:
         return Stays(self.kind, known, self.need, self.gives, spans, single)
 
     def _useful(self, actions: Sequence[Action]) -> list[Action]:
-        """Without actions of unknown outcome that give a register a state which nobody can tell: in any order that
-        contains one, it can be left out, since whoever finds the state after it (another change: nobody looks) finds
-        the state before it just as well. Not so where something is only said not to have been there."""
+        """Return the actions without those of unknown outcome that write a value which no action needs.
+
+        Such a write can be dropped from any order, because only another overwrite can follow it. That is not so if an
+        action needs anything *but* a certain value, so then all actions are kept.
+        """
         if not self.final or self.stepped or any(action.kind in (SEES_NOT, ENDS) for action in actions):
             return list(actions)
         kept = list(actions)
@@ -277,7 +300,7 @@ class Problem:
     def _compile(self) -> None:
         actions = self.actions
         register = not self.stepped
-        if register:  # every state that is named anywhere is kept apart; those that are not are DEAD from the start
+        if register:  # Each state that an action needs gets a number. In a final problem all others are DEAD.
             for action in actions:
                 if action.kind not in (SETS, STEPS):
                     self._keep(action.need)
@@ -299,11 +322,14 @@ class Problem:
         self.events = [mark for _, mark in marks]
 
     def tempting(self, state: int) -> bool:
-        """Whether an action of unknown outcome might need this state, or one that grows out of it."""
+        """Whether an action of unknown outcome may need a state of this state's cluster."""
         return self.stays is not None and self.stays.cluster[state] in self.stays.tempting
 
     def _due(self) -> list[int]:
-        """By when each action must have taken effect: a write that comes once, when somebody who saw it returns."""
+        """Return for each action the position by which it must have taken effect.
+
+        That is its deadline, or for a write of a single state the earliest deadline in its block.
+        """
         due = list(self.deadline)
         if self.stays is not None:
             for index, kind in enumerate(self.kind):
@@ -313,8 +339,7 @@ class Problem:
         return due
 
     def _foresee(self, *kinds: Kind) -> list[int]:
-        """For each event: the earliest moment by which one of the known changes of these kinds that are invoked after
-        it must have taken effect."""
+        """Return for each event the earliest ``due`` of the known changes of these kinds that are invoked after it."""
         earliest = NEVER
         found = [NEVER] * len(self.events)
         for position in range(len(self.events) - 1, -1, -1):
@@ -332,7 +357,7 @@ class Problem:
         return number
 
     def state(self, value: Any) -> int:
-        """Its number; DEAD if nothing that is observed can come of it."""
+        """Return the number of a value, or DEAD if the value cannot lead to a state that an action needs."""
         number = self._ids.get(value)
         if number is not None:
             return number
@@ -347,13 +372,14 @@ class Problem:
     def _leads_anywhere(self, value: Any) -> bool:
         """Whether steps from this state may lead to one that is observed."""
         assert self.model.precedes is not None
-        if self._sorted is not None:  # what a text or a number precedes comes directly after it
+        # In sorted order, the texts or numbers that a value precedes come directly after it.
+        if self._sorted is not None:
             place = bisect_left(self._sorted, value)
             return place < len(self._sorted) and self.model.precedes(value, self._sorted[place])
         return any(self.model.precedes(value, seen) for seen in self._observed)
 
     def step(self, state: int, index: int) -> int:
-        """The state after a STEPS action. DEAD stays dead."""
+        """Return the state after a STEPS action. A dead state stays dead."""
         if state == DEAD:
             return DEAD
         known = self._steps.get((state, self.alike[index]))
@@ -364,28 +390,33 @@ class Problem:
         return known
 
 
-# What is still to come of a key's history, and what is open: who waits for which state, who brings it about.
-#
-# Kept up to date event by event by the search; a configuration's mask says which of the open actions are done in it.
+# ---- what is open or still to come during a search
 
 
 class Prospects:
-    """``looks``, ``unknown``: masks of the open actions that only look, or are of unknown outcome. ``negatives``: those
-    open or to come that are told what was not there."""
+    """Tracks which actions need each state and which produce it, among those that are open or still to come.
+
+    The search calls ``begin`` and ``end`` at each event. Open actions are held as bit masks, which can be compared with
+    the mask of a configuration. Future actions are only counted.
+
+    ``looks`` is the mask of the open observers, and ``unknown`` that of the open actions of unknown outcome.
+    ``negatives`` counts the open and future actions that need anything but a certain state (SEES_NOT and ENDS).
+    """
 
     def __init__(self, problem: Problem) -> None:
         self._problem = problem
         self.looks = self.unknown = self.negatives = 0
-        self._sees: defaultdict[int, int] = defaultdict(int)  # state → mask of open looks that it satisfies
-        self._not: defaultdict[int, int] = defaultdict(int)  # state → mask of open looks that it alone does not satisfy
+        self._sees: defaultdict[int, int] = defaultdict(int)  # State → the open SEES that need it.
+        self._not: defaultdict[int, int] = defaultdict(int)  # State → the open SEES_NOT that it does not satisfy.
         self._not_all = 0
-        self._waiting: defaultdict[int, int] = defaultdict(int)  # state → mask of open known actions that need it
-        self._makers: defaultdict[int, int] = defaultdict(int)  # state → mask of open actions that bring it about
+        self._waiting: defaultdict[int, int] = defaultdict(int)  # State → the open known actions that need it.
+        self._makers: defaultdict[int, int] = defaultdict(int)  # State → the open actions that produce it.
         self._future_waiting: defaultdict[int, int] = defaultdict(int)
         self._future_makers: defaultdict[int, int] = defaultdict(int)
-        self._mentions: defaultdict[int, int] = defaultdict(int)  # by those open or to come
-        self._future_looks = self._pressing = 0  # SEES that must be done by the horizon: to come, and a mask
-        self._one_maker = problem.stepped and problem.grows  # any overwrite may lead back to any state
+        self._mentions: defaultdict[int, int] = defaultdict(int)  # State → how many open or future actions name it.
+        # The SEES that are due by the horizon: a count of future ones, and a mask of open ones.
+        self._future_looks = self._pressing = 0
+        self._one_maker = problem.stepped and problem.grows  # Then any overwrite may lead back to any state.
         self._may_strand = not problem.stepped or problem.grows
         for index in range(len(problem.actions)):
             self._expect(index)
@@ -408,14 +439,14 @@ class Prospects:
         return self._problem.kind[index] is SEES and self._problem.deadline[index] < self._problem.horizon
 
     def _waits(self, index: int) -> bool:
-        """Whether it must find the state that it needs, by the horizon."""
+        """Whether the action must find the state that it needs before the horizon."""
         problem = self._problem
         kind = problem.kind[index]
         waits = kind is SEES or (kind is SWAPS and problem.known[index])
         return waits and problem.deadline[index] < problem.horizon
 
     def begin(self, index: int, bit: int) -> None:
-        """The action is open from now on, under this bit."""
+        """Note that the action was invoked, and that ``bit`` stands for it."""
         problem = self._problem
         kind, need = problem.kind[index], problem.need[index]
         if kind is SEES:
@@ -439,7 +470,7 @@ class Prospects:
             self._future_makers[maker] -= 1
 
     def end(self, index: int, bit: int) -> bool:
-        """The action has returned. Whether the state that it needs is of no interest to anybody from now on."""
+        """Note that the action has returned. Return whether the state that it needed is dead from now on."""
         problem = self._problem
         kind, need = problem.kind[index], problem.need[index]
         if kind is SEES:
@@ -460,12 +491,15 @@ class Prospects:
         return not self._mentions[need] and problem.final and not problem.stepped
 
     def satisfied(self, state: int) -> int:
-        """The mask of open looks for which this state will do."""
+        """Return the mask of the open observers that this state satisfies."""
         return self._sees.get(state, 0) | (self._not_all & ~self._not.get(state, 0))
 
     def loss(self, state: int) -> tuple[int, int]:
-        """Rule 3, for a state that is left: the mask of those who wait for it (all bits: some are still to come), and
-        of those who bring it back. A configuration is lost that has not placed one of the first, but all of the second.
+        """Return two masks that tell whether a configuration may leave ``state`` (rule 3).
+
+        The first has the actions that need the state, or all bits if some of those are still to come. The second has
+        the actions that produce the state. A configuration must not leave the state if it has placed all of the second
+        but not all of the first.
         """
         maker = self._maker(state)
         if not self._may_strand or self._future_makers.get(maker, 0):
@@ -473,8 +507,10 @@ class Prospects:
         return -1 if self._future_waiting.get(state, 0) else self._waiting.get(state, 0), self._makers.get(maker, 0)
 
     def hopeless(self, mask: int) -> bool:
-        """Rule 9: a dead state of growing things is left by overwriting only; whoever waits to see something waits for
-        ever."""
+        """Whether a configuration with this mask must not enter a dead state of a growing model (rule 9).
+
+        Only an overwrite leads out of such a state. Without one, a remaining read can never be satisfied.
+        """
         if self._future_makers.get(0, 0) or self._makers.get(0, 0) & ~mask:
             return False
         return bool(self._future_looks or self._pressing & ~mask)

@@ -1,7 +1,7 @@
-"""Operations on several keys as programs of two instructions: look at keys, and put a value.
+"""Translates operations on several keys into programs of two instructions: check keys, and put a value.
 
 A transaction that was answered has one program, which says what its answer proves. One of unknown outcome has a program
-for each branch. Scans and prefix deletions are spelled out over all keys that the history ever writes.
+for each branch. Scans and prefix deletions are expanded over all keys that the history ever writes.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from dkv_harness.terminal import counted
 
 
 class Condition(NamedTuple):
-    """How a key's value stands to ``operand``. An absent key has the value None, which is neither less nor greater."""
+    """A comparison of a key's value with ``operand``. An absent key has None, which is neither less nor greater."""
 
     key: Any
     relation: str
     operand: Any
 
     def holds(self, value: Any) -> bool:
-        """Raises HistoryError for values that have no order."""
+        """Whether ``value`` meets the condition. Raises HistoryError for values that cannot be ordered."""
         if self.relation == "=":
             return bool(value == self.operand)
         if self.relation == "!=":
@@ -38,7 +38,10 @@ class Condition(NamedTuple):
 
 
 class Look(NamedTuple):
-    """Between ``least`` and ``most`` of the conditions hold. ``words`` say what the operation did to prove it."""
+    """The instruction to check that at least ``least`` and at most ``most`` of the conditions hold.
+
+    ``words`` describe, for an explanation, the answer from which that follows.
+    """
 
     conditions: tuple[Condition, ...]
     least: int
@@ -47,7 +50,7 @@ class Look(NamedTuple):
 
 
 class Put(NamedTuple):
-    """The value None deletes the key."""
+    """The instruction to set a key. The value None deletes the key."""
 
     key: Any
     value: Any
@@ -57,7 +60,10 @@ Program = tuple[Look | Put, ...]
 
 
 def programs_of(operations: Sequence[Operation], keys: Iterable[str]) -> dict[Operation, list[Program]]:
-    """What each operation did, or would have done if it failed. ``keys`` were there at first. Raises HistoryError."""
+    """Return the programs of each operation. For a failed operation they say what it would have done.
+
+    ``keys`` are the keys that exist at the beginning. Raises HistoryError for a malformed operation.
+    """
     requests = {operation: request_of(operation) for operation in operations}
     commands = (command for request in requests.values() for command in (*request.then, *request.otherwise))
     names = sorted({*keys, *(each.key for each in commands if each.f == "w" and isinstance(each.key, str))})

@@ -15,13 +15,13 @@ from dkv_harness.history.operations import NEVER, HistoryError, Operation
 from dkv_harness.terminal import counted
 
 ELEMENTS_A_STEP = 100
-"""Copying a queue of so many elements costs about as much as the rest of a step."""
+"""Copying a queue of this many elements costs about as much as the rest of a step of the search."""
 State = tuple[Any, ...]
-"""Elements that no dequeue returns cannot be told apart, and are all None."""
+"""The queue's elements. Those that no dequeue returns cannot be told apart, so they are all None."""
 
 
 class Queue(Machine):
-    """Elements may repeat, but those that do not are judged faster and explained better."""
+    """Judges the history of a queue. Elements may repeat, but unique ones are judged faster and explained better."""
 
     NAMES = ("enqueue", "dequeue")
 
@@ -44,7 +44,7 @@ class Queue(Machine):
         }
 
     def _stays_until(self, put: Operation) -> int:
-        """Its element cannot have left the queue before this event."""
+        """Return the position before which the element of an enqueue cannot have left the queue."""
         if put in self._take_of:
             return self._take_of[put].invoked
         takes = self._takes.get(value_of(put.value))
@@ -60,7 +60,7 @@ class Queue(Machine):
         return self._overtaken()
 
     def _overtaken(self) -> Finding | None:
-        """A dequeue passed over an element that was certainly ahead and certainly still there."""
+        """Find a dequeue that passed over an element which was certainly ahead and certainly still in the queue."""
         coming = sorted((o for o in self.operations if o.f == "enqueue" and o.known), key=lambda put: -put.returned)
         pairs = [*self._take_of.items(), *((take, take) for take in self._takes.get(None, ()))]
         ahead: Operation | None = None

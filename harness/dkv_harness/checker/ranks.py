@@ -1,10 +1,14 @@
-"""Things that only grow, and elements that are added once: decided in linear time, however many operations overlap.
+"""Decides lists and sets whose elements are added once, without a search, however many operations overlap.
 
-Every read of such a list or set shows a stage of its growth, and stages are in an order: shorter before longer. So each
-operation has a rank: an addition belongs before the first stage that has it and after the last that has not (in a list,
-after its neighbour); one that no read ever saw belongs after all stages. A linearization must follow the ranks, and any
-order that does explains every answer; so there is one exactly if no operation ended before another of lower rank began.
-An addition of unknown outcome that was never seen might as well not have happened.
+Every read shows a *stage* of the growing list or set, and stages are ordered by size. That gives each operation a
+*rank*. A read ranks with its stage. An addition ranks between the last stage without its element and the first stage
+with it; in a list it also ranks after the addition of the preceding element. An addition that no read saw ranks after
+all stages, or is left out if its outcome is unknown.
+
+A linearization must follow the ranks, and any order that follows them explains every result. So the history is
+linearizable exactly if no operation ended before another one of lower rank began.
+
+For growing values that have no ranks, such as counters, ``refute_growth`` finds the most common violations.
 """
 
 from __future__ import annotations
@@ -21,23 +25,23 @@ from dkv_harness.checker.models import APPEND, COUNTER, KV, RISING, SET
 Rank = tuple[int, int, int]
 UNSEEN = 1 << 60
 LETTERS_MAX = 10_000
-"""Of an appended piece; of a text with longer ones nothing is spelled."""
+"""A text is split into its appended pieces only if every piece has fewer characters than this."""
 
 
 class Flaw(Enum):
     """Why there is no linearization."""
 
     THIN_AIR = "thin air"
-    """``first`` has an element that nobody added, or more often than it was added."""
+    """The read ``first`` has an element that was never added, or has it more often than it was added."""
     DIVERGED = "diverged"
-    """Neither of two reads is a stage of the other."""
+    """Neither of two reads can have grown out of the other."""
     ORDER = "order"
-    """``first`` ended before ``second`` began, but ranks after it; ``witness``: a read that shows it."""
+    """``first`` ended before ``second`` began, but ranks after it. ``witness`` is a read that shows the ranks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refutation:
-    """The actions that contradict each other; ``element``: whose addition it is about."""
+    """The actions that contradict each other. For THIN_AIR, ``element`` is the element in question."""
 
     flaw: Flaw
     first: Action
@@ -55,9 +59,10 @@ def applies(model: Model, actions: Sequence[Action]) -> bool:
 
 
 def spelled(model: Model, actions: Sequence[Action]) -> tuple[Model, Sequence[Action]]:
-    """Texts that are only appended to, as the lists of what was appended; anything else as it is.
+    """Recast a history of a text that is only appended to as a history of a list, so that ranks can decide it.
 
-    Only where a text can be read in one way: no appended piece begins with another, and each was appended once.
+    That works only if each text splits into pieces in one way: no piece begins with another, and each was appended
+    once. Any other history is returned as it is.
     """
     if model is not KV or any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return model, actions
@@ -80,7 +85,7 @@ def spelled(model: Model, actions: Sequence[Action]) -> tuple[Model, Sequence[Ac
 def _spell(text: str, pieces: Sequence[str]) -> tuple[str, ...] | None:
     parts, place = [], 0
     while place < len(text):
-        # The piece that the rest begins with sorts directly before the rest, since none begins with another.
+        # No piece begins with another, so the piece that the rest begins with sorts directly before the rest.
         found = bisect_right(pieces, text[place : place + LETTERS_MAX]) - 1
         if found < 0 or not text.startswith(pieces[found], place):
             return None
@@ -90,12 +95,12 @@ def _spell(text: str, pieces: Sequence[str]) -> tuple[str, ...] | None:
 
 
 def refute(model: Model, actions: Sequence[Action]) -> Refutation | None:
-    """None: linearizable. ``applies`` must hold."""
+    """Return the proof that the actions are not linearizable, or None if they are. ``applies`` must hold."""
     adders = {action.gives: action for action in actions if action.kind is Kind.STEPS}
     reads = sorted((action for action in actions if action.kind is Kind.SEES), key=lambda action: len(action.need))
     ranks: dict[Action, Rank] = {}
     stage, shown, so_far = -1, 0, model.initial
-    witness: dict[object, Action] = {}  # element → the first stage that has it
+    witness: dict[object, Action] = {}  # Element → a read of the first stage that has it.
     before: Action | None = None
     for read in reads:
         if before is None or read.need != before.need:
@@ -133,21 +138,18 @@ def _out_of_order(actions: Sequence[Action], ranks: dict[Action, Rank], reads: S
         rank = ranks.get(action, unseen)
         if highest is not None and highest[0] > rank:
             witness = None
-            if action.kind is Kind.STEPS:  # a read that has it, and not the earlier one (or has that behind it)
+            if action.kind is Kind.STEPS:  # Find the first read that shows this addition.
                 witness = next(read for read in reads if action.gives in read.need)
             return Refutation(Flaw.ORDER, highest[1], action, witness)
     return None
 
 
-# Quick refutations of what only grows, for keys that ranks do not decide: counters, elements that are added twice.
-#
-# A later read cannot be of an earlier stage; and a counter that nobody decrements is at least what was acknowledged
-# before a read began, and at most what had been asked for before it ended.
+# ---- growing values without ranks: counters, and elements that are added twice
 
 
 @dataclass(frozen=True, slots=True)
 class Decline:
-    """``later`` began after ``earlier`` had ended, and does not continue it."""
+    """Two reads of which ``later`` began after ``earlier`` ended, but found a value that did not grow out of it."""
 
     earlier: Action
     later: Action
@@ -155,7 +157,7 @@ class Decline:
 
 @dataclass(frozen=True, slots=True)
 class OutOfBounds:
-    """A read of a counter that must be from ``low`` to ``high``."""
+    """A read of a counter whose result is not between ``low`` and ``high``, as it must be."""
 
     read: Action
     low: int
@@ -163,7 +165,11 @@ class OutOfBounds:
 
 
 def refute_growth(model: Model, actions: Sequence[Action]) -> Decline | OutOfBounds | None:
-    """None: nothing was found, which proves nothing."""
+    """Look for a simple violation of a growing value. None means that none was found, which proves nothing.
+
+    A later read must not find an earlier stage. A counter that is never decremented must be at least the sum that was
+    acknowledged before a read began, and at most the sum that was invoked before the read ended.
+    """
     if any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return None
     steps = [action for action in actions if action.kind is Kind.STEPS]

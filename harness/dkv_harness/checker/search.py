@@ -1,31 +1,37 @@
-"""The search: just-in-time configuration sets over one key's events, resumable, with a budget.
+"""The main search for a linearization of one key: Lowe's just-in-time linearization, with a budget and resumable.
 
-A configuration is a state and the set of open actions (a bit mask) that have already taken effect. Events are gone
-through in order; only when an action returns must it have taken effect, and only then are others placed before it
-(Lowe). The history is linearizable if a configuration is left at the end. So the cost depends on how many operations
-overlap, not on how many there are.
+An action is *open* between its invocation and its return, and *placed* once it has taken effect in the order that is
+being built. A *configuration* is a state and the bit mask of the open actions that are placed. The search goes through
+the events in order, and holds the set of all possible configurations. An action has to be placed only when it returns,
+and only then are other open actions placed before it. The history is linearizable if a configuration is left at the
+end. So the cost depends on how many operations overlap, not on how many there are.
 
-What keeps the sets small; each is an exchange: whoever has a linearization has one that the search looks at.
+Ten rules keep the set small. Each rests on an exchange argument: if there is a linearization, then there is one that
+obeys the rule.
 
-1. *Looking is free.* What only looks takes effect at the first moment at which the state allows it: it changes
-   nothing, so moving it there disturbs nobody.
-2. *Dead states are one.* States that no remaining action names behave alike.
-3. *Stranded.* Whoever must still see a state that nobody can bring about any more is lost: a configuration does not
-   leave a state for which somebody waits if nothing brings it back.
-4. *Hidden writes.* A write that nobody sees before it is overwritten can stand directly before the overwriting one, in
-   any order among others there. So an unseen write is never placed by itself, only as part of such a group. And it need
-   not be hidden now if another write, not yet placed, must return before it does: directly before that one is as good.
-   So groups are taken in the order of deadlines, and only up to the first return of a write still to be invoked. What
-   returns is not hidden: it is placed openly, and whatever overwrites it later. A write that comes once is hidden with
-   all who saw it and what grew out of it (``hiding``). A delete that found something hides what is not nothing.
-5. *Dead writes hide at once*, where nothing remains that is told what was *not* there: nobody needs them later.
-6. *Alike.* Of open actions that do the same, the one with the earliest deadline goes first, unknown ones last.
-7. *Of unknown outcome.* One that nobody sees might as well not have happened: it must be seen by the next placed.
-8. *Domination.* Same state, same known changes placed: fewer unknown ones used and more looks done is at least as good.
-   So is, by 4, one hideable write less placed, if another one, unplaced, must return before it.
-9. *No way back.* In a dead state of what only grows nobody can wait for a look any more.
-10. *Stays.* A value that comes once stays until the last who must find it has begun; so it does not come before all
-   that must have ended by then is placed (``stays``).
+  1. *Observers go first.* An observer is placed as soon as the state satisfies it. It changes nothing, so moving it
+     there disturbs no other action.
+  2. *Dead states are merged.* A state is dead if no remaining action needs it. All dead states behave alike.
+  3. *No stranding.* A configuration does not leave a state that an action still needs, unless another action can
+     produce that state again.
+  4. *Hidden writes go in groups.* A write is hidden if it is overwritten before any action sees it. It can stand
+     directly before the overwriting write, in any order with other hidden ones, so it is placed only in such a group.
+     It need not be hidden now if another unplaced write must return before it: hiding it before that one is as good.
+     So groups are formed in the order of deadlines, and only up to the first return of a write not yet invoked.
+     The returning action is never hidden: it is placed openly, and what overwrites it is placed later. A write of a
+     value that occurs once is hidden together with its readers and the cas that follow from it (``Hiding``).
+     A delete that found a value can hide any write except one that leaves the key absent.
+  5. *Dead writes are hidden at once*, unless a SEES_NOT or ENDS remains. Only those could still need such a write.
+  6. *Equivalent actions keep their order.* Of open actions that do the same, the one with the earliest deadline is
+     placed first, and those of unknown outcome last.
+  7. *Unknown outcomes must be seen.* An action of unknown outcome is placed only if the next placed action sees its
+     result. Otherwise it might as well not have happened.
+  8. *Dominated configurations are dropped.* With the same state and the same known changes placed, a configuration
+     is at least as good if it has used fewer actions of unknown outcome and placed more observers. By rule 4, so is
+     one that has placed one hideable write less, if another unplaced write must return before that one.
+  9. *No way back.* A growing value does not enter a dead state while a read remains and no overwrite does.
+  10. *Values must last.* A value that occurs once stays until the last action that needs it has begun. So it is not
+      written until everything that must end before then is placed (``problem.Stays``).
 """
 
 from __future__ import annotations
@@ -38,18 +44,16 @@ from dkv_harness.checker.problem import DEAD, Problem, Prospects, Start
 from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.history.operations import NEVER
 
-# Which open writes may be hidden at one return: rules 4 and 5 of the search.
-#
-# A write that comes once is hidden together with all who saw it and what grew out of it, once all of those have
-# begun.
-
-
 NOTHING: Final = -1
 
 
 class Hideable(NamedTuple):
-    """``due``: by when; ``mask``: whom; ``latest``: if something that hides it as well must happen before ``due``, then
-    by when at the latest. ``hidden``: the state that somebody might miss."""
+    """An open write that may be hidden before an overwrite, with the actions that must be hidden along with it.
+
+    ``mask`` has their bits, and they must be placed by position ``due``. ``latest`` is the position by which an
+    overwrite that is not yet invoked must take effect. If that is not after ``due``, the write can be hidden there
+    instead. ``hidden`` is the state that the write produces, if a reader may still need it, and else NOTHING.
+    """
 
     due: int
     mask: int
@@ -59,8 +63,16 @@ class Hideable(NamedTuple):
 
 
 class Hiding:
-    """``free``: the mask of those that it costs nothing to hide; ``rows``: the others, by ``due``. ``over``: the open
-    known ones that hide others, by when they must: (due, bit, whether a missing value too)."""
+    """The open writes that may be hidden at one return (rules 4 and 5).
+
+    A write of a value that occurs once is hidden together with its *block*: its readers, and the cas that follow from
+    it with their readers. That is possible once all of them have been invoked. ``together`` maps such a value to the
+    mask of its block.
+
+    ``free`` is the mask of the actions that can be hidden at no cost. ``rows`` has the other hideable writes, sorted by
+    ``due``. ``over`` has the open known actions that can hide others, sorted, as (due, bit, whether the action can also
+    hide a write that leaves the key absent).
+    """
 
     def __init__(
         self,
@@ -86,7 +98,7 @@ class Hiding:
                 self.over.append((due, bit, kind is SETS))
             if kind is STEPS:
                 self.rows.append(Hideable(deadline, bit, index, overwrite, NOTHING))
-            if kind is not SETS or due < moment:  # who must have happened has been placed
+            if kind is not SETS or due < moment:  # A write that was due earlier is placed already.
                 continue
             given = now[problem.gives[index]]
             block = _block(problem, bits, moment, given)
@@ -102,7 +114,7 @@ class Hiding:
 
 
 def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
-    """The mask of a write of this value with all who must see it or what grew out of it; 0 if some have not begun."""
+    """Return the mask of the block of the state ``given``, or 0 if it has none or a member is not yet invoked."""
     stays = problem.stays
     if stays is None or not problem.final or stays.until[given] > moment:
         return 0
@@ -112,26 +124,32 @@ def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
     return block
 
 
-# What may be placed next, at one return: the rules of ``search`` that say which moves a configuration has.
-#
-# Made anew for each return: whatever does not depend on the configuration is found once, and what depends on its
-# state alone once for each state.
-
-
 Move = tuple[int, int, int]
-"""State after, mask after; and who may see the state after and still leave it unseen: the mask of those who are hidden
-with it, or ANYBODY: then it may be overwritten at once."""
+"""The result of placing an action: the new state, the new mask, and a mask of observers.
+
+If the new state satisfies only observers in the third mask, it still counts as unseen, so no write may follow directly
+(rule 4). ANYBODY in its place means that a write may follow in any case.
+"""
 ANYBODY: Final = -1
 Row = tuple[int, int, int, int, bool, int]
-"""Of an action in some state: its bit, its twins (those alike that go first), its index, the state after it, whether it
-is known, and who must be placed by then (see ``stays``)."""
+"""An action that may be placed in a given state.
+
+The fields are its bit, the mask of the equivalent actions that go first (rule 6), its index, the state after it,
+whether it is known, and the mask of the actions that must be placed by then (rule 10).
+"""
 NOBODY_CAN: Final = -1
 """A mask that no configuration has placed."""
 
 
 class Moves:
-    """``open_``: the open actions that change something, by deadline; ``now``: states → themselves, or DEAD; ``looks``:
-    the open actions that look; ``goal``: the action that returns."""
+    """Works out which actions a configuration may place next, at the return of the action ``goal``.
+
+    An instance serves one return. It computes once what is the same for all configurations, and once for each state
+    what depends only on the state.
+
+    ``open_`` has the open changes as (deadline, index), sorted, and ``looks`` the open observers. ``bits`` maps an
+    action to its bit. ``now`` maps a state to itself, or to DEAD if it has died.
+    """
 
     def __init__(
         self,
@@ -152,8 +170,11 @@ class Moves:
         self._hiding = hiding
 
     def of(self, state: int, mask: int, overwritable: bool) -> list[Move]:
-        """Of a configuration. ``overwritable``: whether a SETS may come next; else what was placed last would be hidden
-        by it: then it belongs into its group."""
+        """Return the moves of a configuration.
+
+        ``overwritable`` says whether a SETS may come next. It is false if the SETS would hide the last placed action,
+        because that order is tried as a group (rule 4).
+        """
         kinds = self._problem.kind
         waiting, makers = self._loss(state)
         moves: list[Move] = []
@@ -179,7 +200,7 @@ class Moves:
         return moves
 
     def _rows_at(self, state: int) -> list[Row]:
-        """Of those that might be placed in this state."""
+        """Return the actions that may be placed in this state, whatever the configuration's mask is."""
         problem, bits, now = self._problem, self._bits, self._now
         alike, rows = problem.alike, []
         twins: dict[int, int] = {}
@@ -191,18 +212,18 @@ class Moves:
                 continue
             after = problem.step(state, index) if kind is STEPS else now[problem.gives[index]]
             if kind is STEPS and after == state and bit != self._goal:
-                continue  # a later place will do: its return, or, hidden, before an overwrite
+                continue  # It can be placed later: at its return, or hidden before an overwrite.
             if not known and after == DEAD and not self._prospects.negatives and not (after == state and kind is STEPS):
-                continue  # rule 7: nobody can see it
+                continue  # rule 7: no action can see its result
             if not known and after == state and kind is not SETS:
-                continue  # rule 7: it is not seen, but what was there before
+                continue  # rule 7: it leaves the state as it was
             first = self._first(after)
             if first != NOBODY_CAN:
                 rows.append((bit, earlier, index, after, known, first))
         return rows
 
     def _first(self, state: int) -> int:
-        """Rule 10: the mask of those that must have been placed when this state comes."""
+        """Return the mask of the actions that must be placed before this state is produced (rule 10)."""
         stays = self._problem.stays
         if stays is None or stays.until[state] < self._moment:
             return 0
@@ -228,17 +249,20 @@ class Moves:
     # ---- overwriting
 
     def _overwrites(self, known: bool, state: int, mask: int, after: int, first: int, moves: list[Move]) -> None:
-        """Place a SETS (its bit is in ``mask``) and, directly before it, each group of hidden ones: rules 4 and 5."""
+        """Add the moves that place a SETS, with each possible group of hidden writes before it (rules 4 and 5).
+
+        ``mask`` has the bit of the SETS already.
+        """
         problem = self._problem
         together = self._hiding.together.get(after, 0)
         alone, mask = mask, mask | (self._hiding.free & ~together)
         goal = 0 if problem.stepped else self._goal & ~alone & ~together
         if mask & goal:
-            return  # placing it openly, which ends the search for now, leaves this overwriting for later
+            return  # The returning action is never hidden. It is placed openly, and this write at a later return.
         waiting, makers = self._loss(state)
         if after == state or (waiting and self._leads_back(after, state)):
             waiting = 0
-        useful = known or after != state or mask != alone  # rule 7: or it hides something
+        useful = known or after != state or mask != alone  # rule 7: it changes the state or hides a write
         if useful and not first & ~mask and not (waiting & ~mask and not makers & ~mask):
             moves.append((after, mask, together))
         rows = self._hiding.rows
@@ -250,7 +274,7 @@ class Moves:
             if position == len(rows):
                 continue
             row = rows[position]
-            if problem.kind[row.action] is STEPS:  # may be left out; a SETS that is left out ends the group
+            if problem.kind[row.action] is STEPS:  # A STEPS may be skipped, but skipping a SETS ends the group.
                 groups.append((group, position + 1))
             group |= row.mask
             if group & goal:
@@ -264,22 +288,26 @@ class Moves:
             groups.append((group, position + 1))
 
     def _leads_back(self, after: int, state: int) -> bool:
-        """Rule 3 for an overwriting: where there are steps, they may lead back to what was overwritten."""
+        """Whether steps may lead from ``after`` back to the overwritten ``state``, so that rule 3 does not apply."""
         precedes, values = self._problem.model.precedes, self._problem.values
         return bool(self._problem.stepped and after != DEAD and precedes and precedes(values[after], values[state]))
 
 
 Configuration = tuple[int, int]
 WIDTH_MAX = 200_000
-"""Configurations held at once before giving up: some 70 MB."""
+"""The search gives up when it holds this many configurations, which take some 70 MB."""
 
 COMPARED: Final = 100
-"""Comparisons that take as long as a step."""
+"""This many comparisons of masks take as long as one step."""
 
 
 class Search:
-    """``advance(steps)`` until ``outcome`` is no longer RUNNING. ``failed``: the action whose return left no
-    configuration; ``last``: those before it. ``width``: the most configurations held; ``position``: events done."""
+    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+
+    ``position`` counts the events that were processed, and ``width`` is the most configurations that were held at once.
+    After a refutation, ``failed`` is the action whose return left no configuration, and ``last`` has the configurations
+    before that return.
+    """
 
     def __init__(self, problem: Problem, width_max: int = WIDTH_MAX) -> None:
         self.problem, self.width_max = problem, width_max
@@ -287,17 +315,17 @@ class Search:
         self.position = self.width = self.steps = 0
         self.failed: int | None = None
         self.last: list[Configuration] = []
-        self._now = list(range(len(problem.values)))  # state → itself, or DEAD once nobody can tell it any more
+        self._now = list(range(len(problem.values)))  # State → itself, or DEAD once no action needs it.
         self._bit = [0] * len(problem.actions)
         self._free: list[int] = []
         self._slots = 0
-        self._open: list[tuple[int, int]] = []  # changing actions by deadline
-        self._looking: list[int] = []  # open ones that only look
+        self._open: list[tuple[int, int]] = []  # The open changes as (deadline, index), sorted.
+        self._looking: list[int] = []  # The open observers.
         self._prospects = Prospects(problem)
         self._configurations: set[Configuration] = self._begin()
 
     def _begin(self) -> set[Configuration]:
-        """The initial configurations; what was used up to reach them is invoked first."""
+        """Return the initial configurations. The actions that they have placed already are invoked here."""
         problem = self.problem
         used = {index for _, indices in problem.initial for index in indices}
         for index in sorted(used):
@@ -305,7 +333,7 @@ class Search:
         return {(state, sum(self._bit[index] for index in indices)) for state, indices in problem.initial}
 
     def advance(self, steps: int) -> Outcome:
-        """Go on for about so many steps (a step: one configuration looked at)."""
+        """Continue for about ``steps`` steps. A step is the visit of one configuration."""
         events, limit = self.problem.events, self.steps + steps
         while self.outcome is Outcome.RUNNING:
             if self.position == len(events):
@@ -324,7 +352,7 @@ class Search:
         return self.outcome
 
     def moment(self) -> tuple[int, float]:
-        """How many events were gone through, and the time that they reach to."""
+        """Return the search's progress: how many events it has processed, and the time that it has reached."""
         events = self.problem.events
         position = min(self.position, len(events) - 1)
         operation = self.problem.actions[abs(events[position]) - 1].operation
@@ -332,11 +360,11 @@ class Search:
 
     @property
     def configurations(self) -> int:
-        """How many are held."""
+        """The number of configurations that are held now."""
         return len(self._configurations)
 
     def reached(self) -> list[Start]:
-        """Where the key may be at the problem's horizon."""
+        """Return the configurations at the problem's horizon, in the form from which a later problem can start."""
         problem = self.problem
         open_ = [
             (bit, action.operation)
@@ -365,7 +393,7 @@ class Search:
             insort(self._open, (problem.deadline[index], index))
 
     def _look(self, index: int) -> None:
-        """Rule 1, for what has just been invoked."""
+        """Place an observer that was just invoked in every configuration whose state satisfies it (rule 1)."""
         kind, need, bit = self.problem.kind[index], self.problem.need[index], self._bit[index]
         configurations = self._configurations
         self.steps += len(configurations)
@@ -399,7 +427,9 @@ class Search:
         self._forget(index)
 
     def _forget(self, index: int) -> None:
-        """The action has returned: its bit is free, and it mentions nothing any more."""
+        """Free the bit of an action that has returned, and merge the state that it needed into DEAD if that has
+        died.
+        """
         problem, bit = self.problem, self._bit[index]
         self._free.append(bit)
         if problem.kind[index] in OBSERVERS:
@@ -415,8 +445,10 @@ class Search:
         return Hiding(self.problem, self._open, self._bit, self._now, self.position, self._prospects.negatives)
 
     def _unburdened(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Without those that only have one hideable group more placed than another: with rule 4, that one could still
-        place it directly before what overwrites, not yet placed in either, and must happen before it."""
+        """Drop each configuration that differs from another only by having placed one more hideable group (rule 8).
+
+        The other configuration can still hide that group before an unplaced overwrite that is due earlier (rule 4).
+        """
         if all(self._bit[index] == returned for _, index in self._open):
             return configurations
         hiding = self._hiding()
@@ -438,7 +470,7 @@ class Search:
         return kept
 
     def _undominated(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Rule 8. The returned action's bit is in none of them."""
+        """Drop the dominated configurations (rule 8). None of them may have the bit ``returned``."""
         unknown, looks = self._prospects.unknown, self._prospects.looks & ~returned
         told_apart = ~(unknown | looks)
         groups: dict[Configuration, list[int]] = {}
@@ -460,7 +492,7 @@ class Search:
     # ---- placing
 
     def _place_only(self, starts: list[Configuration], index: int, done: set[Configuration]) -> None:
-        """The action where no other open one changes anything."""
+        """Place the returning action where it is the only open change, and add the results to ``done``."""
         problem = self.problem
         kind, need = problem.kind[index], problem.need[index]
         for state, mask in starts:
@@ -470,8 +502,11 @@ class Search:
             done.add((after, mask | self._prospects.satisfied(after)))
 
     def _place(self, starts: list[Configuration], index: int, done: set[Configuration]) -> bool:
-        """Every way to have the action take effect, by placing open actions one after another, into ``done``; False if
-        there are too many. Those that use up fewer actions of unknown outcome first: rule 8 then spares the others."""
+        """Place open actions in every allowed order that ends with the returning one, and add the results to ``done``.
+
+        Return False if there are too many configurations. Those that have used fewer actions of unknown outcome are
+        continued first, so that rule 8 can drop the others.
+        """
         goal = self._bit[index]
         unknown, looks = self._prospects.unknown, self._prospects.looks
         satisfied = self._prospects.satisfied

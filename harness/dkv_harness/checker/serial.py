@@ -1,9 +1,13 @@
-"""Transactions over registers: a search for an order, as in ``search``, with whole stores as states.
+"""Searches for a serial order of transactions over registers. It works as ``search`` does, with all keys as the state.
 
-Which write came first is not told by what was read, so there is no quicker way than to try. What keeps it small, each
-an exchange as there: a transaction that only reads is placed as soon as it can be; before one that returns only
-those are placed that touch, by whatever chain of keys, what it touches; a value is not overwritten while somebody must
-still read it and nobody can write it again; values that nobody reads are one; a key is forgotten with its last reader.
+Reads of registers do not reveal the order of the writes, so no algorithm is quicker than a search. These rules keep it
+small, and each rests on an exchange argument:
+
+- A transaction that only reads is placed as soon as it can be.
+- Before a returning transaction, only those are placed that share keys with it, directly or through others.
+- A value is not overwritten while a transaction must still read it and none can write it again.
+- All values that are never read count as one.
+- A key leaves the state when its last reader has returned.
 """
 
 from __future__ import annotations
@@ -17,19 +21,22 @@ from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.checker.verdicts import Outcome
 
 STEP_COST = 5
-"""Of a configuration here, in those of ``search``."""
+"""A configuration here costs as much as this many in ``search``."""
 Element = tuple[Any, Any]
-"""A key and a value of it."""
+"""A key and one of its values."""
 State = tuple[Any, ...]
-"""The values of the keys that matter at the moment, each in its slot."""
+"""The values of the keys that matter at present. ``Serial._slot`` gives each key's index."""
 Configuration = tuple[State, int]
 UNREAD_VALUE, ANYTHING = object(), object()
-"""A value that nobody reads; what a key has before it is first read or written, if nobody says."""
+"""Placeholders in a state: for any value that is never read, and for an initial value that was not given."""
 
 
 class Serial:
-    """Used as ``Search`` is. ``initial``: what every key has at the beginning (None: whatever was first read),
-    unless ``initials`` names it."""
+    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+
+    A key begins with its value in ``initials``, or else with ``initial``. If that is None, the key begins with whatever
+    is read first.
+    """
 
     def __init__(
         self,
@@ -75,7 +82,7 @@ class Serial:
         self._configurations: set[Configuration] = {((), 0)}
 
     def advance(self, steps: int) -> Outcome:
-        """Go on for about so many steps (``STEP_COST`` for each configuration looked at)."""
+        """Continue for about ``steps`` steps. The visit of one configuration counts as ``STEP_COST`` steps."""
         limit = self.steps + steps
         while self.outcome is Outcome.RUNNING and self.steps < limit:
             if self.position == len(self._events):
@@ -90,13 +97,13 @@ class Serial:
         return self.outcome
 
     def moment(self) -> tuple[int, float]:
-        """How many events were gone through, and the time that they reach to."""
+        """Return the search's progress: how many events it has processed, and the time that it has reached."""
         position = min(self.position, len(self._events) - 1)
         operation = self.actions[abs(self._events[position]) - 1].operation
         return position, (operation.invoke_s if self._events[position] > 0 else operation.return_s) or 0.0
 
     def reached(self) -> int:
-        """The position in the history of the event that comes next, or at which the search ended."""
+        """Return the position in the history of the next event, or of the event that follows a failed return."""
         mark = self._events[min(self.position, len(self._events) - 1)]
         operation = self.actions[abs(mark) - 1].operation
         return operation.invoked if mark > 0 else operation.returned
@@ -173,7 +180,7 @@ class Serial:
     # ---- placing
 
     def _near(self, index: int) -> list[int]:
-        """The open ones that touch what ``index`` touches, or what those touch."""
+        """Return the open transactions that share keys with transaction ``index``, directly or through others."""
         near, keys = [index], set(self._touches[index])
         grown = True
         while grown:
@@ -184,7 +191,7 @@ class Serial:
         return near
 
     def _idle(self, configuration: Configuration) -> Configuration:
-        """With all placed that only read, and find what they read."""
+        """Return the configuration with every read-only transaction placed that its state satisfies."""
         state, mask = configuration
         for index, bit in self._bit.items():
             if not mask & bit and self._reads_only[index] and self._apply(state, index) == state:
@@ -192,7 +199,7 @@ class Serial:
         return state, mask
 
     def _after(self, state: State, mask: int, index: int) -> State | None:
-        """The state after a transaction; None if it cannot come next."""
+        """Return the state after a transaction, or None if the transaction cannot come next."""
         after = self._apply(state, index)
         if after is None:
             return None
@@ -229,7 +236,7 @@ class Serial:
 
 
 def _needs(action: Action) -> Iterator[Element]:
-    """What a transaction must find: its reads of what it has not written itself."""
+    """Yield the values that a transaction must find: its reads of keys that it has not written before."""
     if not action.known:
         return
     own = set()
@@ -241,7 +248,7 @@ def _needs(action: Action) -> Iterator[Element]:
 
 
 def _consistent(action: Action) -> bool:
-    """Whether a transaction finds what it has written itself."""
+    """Whether a transaction's reads agree with its own earlier writes."""
     own: dict[Any, Any] = {}
     for f, key, value in action.gives:
         if f == "w":

@@ -1,12 +1,12 @@
 """The store model: transactions with compare, then and else, scans and deletions, with all keys as one object.
 
-Four things keep the search small. Keys that nobody looks at are left out. Values that no condition tells apart count
-as one. A transaction of unknown outcome whose value was read has happened by then. A value that is written once is not
-overwritten while somebody still has to read it.
+Four rules keep the search small. Keys that are never read or compared are left out. Values that no condition tells
+apart count as one. A transaction of unknown outcome whose value was read has happened by then. A value that is written
+once is not overwritten while an operation still has to read it.
 
-An explanation excuses as many operations as it can. An excused operation may do the writes of its branch (of either, if
-its outcome is unknown) at any moments while it runs, or not at all, and its answer is ignored. That only permits more,
-so the remaining operations contradict each other whatever the others did.
+To explain a violation, as many operations as possible are *excused*. The answer of an excused operation is ignored, and
+it may do the writes of its branch (of either branch, if its outcome is unknown) at any moments while it runs, or not at
+all. That only permits more orders, so the remaining operations contradict each other whatever the excused ones did.
 """
 
 from __future__ import annotations
@@ -28,16 +28,23 @@ from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import SINGLE, WIDE
 
 TRIAL_STEPS_MAX, EXPLANATION_STEPS_MAX = 100_000, 1_500_000
-"""An explanation takes seconds at most. An operation whose trial is not decided stays in it."""
+"""The budgets for one trial and for a whole explanation, which so takes seconds at most.
+
+If the trial without an operation is undecided, the operation stays in the explanation.
+"""
 CLAUSES_MAX = 3
 KEYS_A_STEP = 50
-"""Copying a state of so many keys costs about as much as the rest of a step."""
+"""Copying a state of this many keys costs about as much as the rest of a step of the search."""
 State = tuple[Any, ...]
 Programs = Mapping[Operation, Sequence[Program]]
 
 
 def _is_whole(operations: Iterable[Operation]) -> bool:
-    """The ``key`` of an operation on several keys names a store of its own. Raises HistoryError."""
+    """Whether the history is about one store, whose keys must be judged together.
+
+    The ``key`` field of an operation on several keys names a separate store. Raises HistoryError if only some
+    operations name a store.
+    """
     found = {operation.key if operation.f in WIDE else None for operation in operations}
     if None in found and len(found) > 1:
         raise HistoryError(
@@ -48,7 +55,7 @@ def _is_whole(operations: Iterable[Operation]) -> bool:
 
 
 class Store(Machine):
-    """See the module's docstring."""
+    """Judges the history of one store."""
 
     NAMES = (*WIDE, *SINGLE)
 
@@ -73,7 +80,7 @@ class Store(Machine):
         return Finding(self._sentence(kept), [*kept, *self._origins(kept)])
 
     def _origins(self, kept: Programs) -> Iterator[Operation]:
-        """The only writer of each value that was found, so that a reader sees how old the value is."""
+        """Yield the only writer of each value that ``kept`` found, so that the explanation shows the value's age."""
         for need in {need for each in kept if each.answered for need in _needs(kept[each][0])}:
             makers = [each for each, programs in self._programs.items() if any(need in its for its in programs)]
             if len(makers) == 1:
@@ -91,7 +98,7 @@ class Store(Machine):
         return outcome is Outcome.NOT
 
     def _essence(self, kept: Programs, operation: Operation) -> Program:
-        """Its program without the looks that the contradiction does not need."""
+        """Return the operation's program without the checks that the contradiction does not need."""
         (program,) = kept[operation]
 
         def only(places: Sequence[int]) -> Program:
@@ -137,7 +144,7 @@ def _looks(programs: Iterable[Program]) -> Iterator[Look]:
 
 
 def _needs(program: Program) -> Iterator[Put]:
-    """The values that a program must find when it begins."""
+    """Yield the values that a program must find when it begins."""
     own = set()
     for step in program:
         if isinstance(step, Put):
@@ -149,7 +156,7 @@ def _needs(program: Program) -> Iterator[Put]:
 
 
 class _Layout:
-    """Which keys a state has, and which values stand for all that no condition tells apart."""
+    """The form of a state: a slot for each key that is checked, and one stand-in for values that compare alike."""
 
     def __init__(self, programs: Programs) -> None:
         self.slots: dict[Any, int] = {}

@@ -1,7 +1,7 @@
-"""Transactions: several micro-operations on several keys that take effect together, as Elle and Knossos have them.
+"""The transactions model: reads, writes and appends on several keys that take effect together, as in Elle and Knossos.
 
-Linearizable here means the whole store is one object, so what Elle calls strictly serializable. Lists are decided by
-``cycles``, registers by ``serial``.
+All keys form one object, so linearizable means here what Elle calls strictly serializable. ``cycles`` decides
+transactions over lists, and ``serial`` those over registers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ READS, WRITES = ("r", "read"), ("w", "write")
 
 
 class Micro(NamedTuple):
-    """``f``: r, w or append; ``value``: what was read, or UNREAD."""
+    """One micro-operation of a transaction. ``f`` is r, w or append. A read's ``value`` may be UNREAD."""
 
     f: str
     key: Any
@@ -27,7 +27,7 @@ class Micro(NamedTuple):
 
 @dataclass(frozen=True)
 class _Unread:
-    """What a transaction of unknown outcome read."""
+    """The type of UNREAD, which is the result of each read in a transaction of unknown outcome."""
 
 
 UNREAD = _Unread()
@@ -58,21 +58,21 @@ TRANSACTIONS = Model("transactions", None, {"txn": _transaction})
 
 
 def is_transactional(model: Model) -> bool:
-    """Whether it is TRANSACTIONS, whatever the registers had in them at the beginning."""
+    """Whether the model is TRANSACTIONS, with whatever initial values."""
     return model.name == TRANSACTIONS.name
 
 
 def appends_only(operations: Iterable[Operation]) -> bool:
-    """Whether the keys are lists, by all that was asked, even in transactions that failed. Raises HistoryError."""
+    """Whether the transactions append and never write, counting failed ones too. Raises HistoryError if malformed."""
     return {_micro(micro, False).f for each in operations for micro in each.value or ()} - {"r"} == {"append"}
 
 
 def are_lists(actions: Sequence[Action]) -> bool:
-    """Whether these transactions append. Raises HistoryError if some write as well: no way to a verdict knows both."""
+    """Whether the keys are lists. Raises HistoryError if there are appends and writes: no algorithm decides both."""
     found = {micro.f for action in actions for micro in action.gives}
     if {"w", "append"} <= found:
         raise HistoryError("transactions that append and others that write cannot be judged together")
-    if found == {"r"}:  # Every append may have failed. Then only an empty list tells what the keys are.
+    if found == {"r"}:  # Every append may have failed. Then only a read of an empty list shows that the keys are lists.
         read = {micro.value for action in actions for micro in action.gives} - {None, UNREAD}
         return read == {()}
     return "append" in found

@@ -1,4 +1,4 @@
-"""What the checker found, per key and together."""
+"""The checker's results, for each key and for the whole history."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ADVICE = (
 
 
 class Outcome(IntEnum):
-    """Of a search, so far."""
+    """The status of a search. NOT means not linearizable, and TOO_WIDE that it gave up for lack of memory."""
 
     RUNNING = 0
     LINEARIZABLE = 1
@@ -25,8 +25,13 @@ class Outcome(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class KeyVerdict:
-    """``width``: the most configurations held at once; ``steps``: the effort. For an unknown one, ``window``: how far
-    the search came, in events and seconds. ``advice`` "" unless unknown."""
+    """The result for one key.
+
+    - ``unknown``: how many of the ``operations`` have an unknown outcome.
+    - ``overlap``: the most operations that were open at once.
+    - ``width``, ``steps``: the most configurations that the search held at once, and its effort.
+    - ``window``, ``advice``: for an undecided key, how far the search came in events and seconds, and what would help.
+    """
 
     key: str | None
     validity: Validity
@@ -41,7 +46,11 @@ class KeyVerdict:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """``sentence``; the minimal sub-history, in the order of invocations; ``time_s``: of the return that broke it."""
+    """Why a key is not linearizable.
+
+    ``operations`` are the few that prove it, in the order of invocation. ``time_s`` is the time of the completion that
+    made the history invalid.
+    """
 
     key: str | None
     sentence: str
@@ -51,25 +60,25 @@ class Explanation:
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """Invalid if any key is; else unknown if any is; else valid. Keys in the order of their first operation."""
+    """The result for a whole history. ``keys`` are in the order of their first operations."""
 
     model: str
     keys: dict[str | None, KeyVerdict] = field(default_factory=dict)
 
     @property
     def validity(self) -> Validity:
-        """Of the whole history."""
+        """Invalid if any key is invalid, else unknown if any key is unknown, else valid."""
         found = {verdict.validity for verdict in self.keys.values()}
         return next((worst for worst in (Validity.INVALID, Validity.UNKNOWN) if worst in found), Validity.VALID)
 
     @property
     def refuted(self) -> list[KeyVerdict]:
-        """Keys that are not linearizable."""
+        """The results of the keys that are not linearizable."""
         return [verdict for verdict in self.keys.values() if verdict.validity is Validity.INVALID]
 
 
 def overlap(operations: list[Operation]) -> int:
-    """The most operations open at once, those of unknown outcome for ever."""
+    """Return the most operations that were open at once. One of unknown outcome stays open for ever."""
     ends = sorted([operation.returned for operation in operations])
     most = ended = 0
     for begun, invoked in enumerate(sorted([operation.invoked for operation in operations]), 1):

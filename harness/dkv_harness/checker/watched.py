@@ -1,8 +1,10 @@
-"""The watch model: a register whose changes watchers hear once each, in the order in which they took effect.
+"""The watch model: a register whose watchers receive each change once, in the order in which the changes took effect.
 
-A ``watch`` returns the next values that its process heard, with null for a deletion. A watcher may lag behind. The
-state is the register's value and the number of its changes, and the n-th change must be the n-th that watchers heard.
-(``watches`` judges the watchers of a chaos run, which know revisions and are no part of the history.)
+A ``watch`` operation returns the next values that its process received, with null for a deletion. A watcher may lag
+behind. The state is the register's value and the number of its changes, and the n-th change must be the n-th that
+watchers received.
+
+The watchers of a chaos run know revisions and are not part of the history. ``watches`` judges those.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ State = tuple[Any, int]
 
 
 class Watched(Machine):
-    """See the module's docstring."""
+    """Judges the history of one watched register."""
 
     NAMES = ("watch", *SINGLE)
 
@@ -89,7 +91,7 @@ class Watched(Machine):
                 if not isinstance(step, Put):
                     if not step.least <= sum(each.holds(value) for each in step.conditions) <= step.most:
                         break
-                elif step.value is not None or value is not None:  # Deleting what is not there is no change.
+                elif step.value is not None or value is not None:  # Deleting an absent key is not a change.
                     if changes in self._heard and self._heard[changes][0] != step.value:
                         break
                     value, changes = step.value, changes + 1

@@ -1,9 +1,12 @@
-"""Whether watchers heard every change once and in order, by what was acknowledged and by what each other heard. Pure.
+"""Checks that the watchers of a chaos run received every change once and in order. Pure.
 
-Invariants: for each key revisions rise, with no watcher twice the same; who listened from the beginning to the end
-heard what any other did; a write that was acknowledged was heard, one that certainly did not happen was not; and what
-was acknowledged before something else began was heard before it. Written values are unique, so that each tells its
-write. And no watcher stays behind for long while a majority that it can reach goes on.
+Every written value is unique, so an event identifies its write. The invariants are:
+
+- For each watcher and key, revisions rise strictly.
+- All watchers that listened from the beginning to the end received the same events.
+- An acknowledged write was received, and a write that certainly failed was not.
+- A write that was acknowledged before another one began was received before it.
+- No watcher stays behind for long while a majority that it can reach makes progress.
 """
 
 from __future__ import annotations
@@ -21,13 +24,16 @@ from dkv_harness.history.records import Check, Validity
 NAME = "watches"
 WRITES = ("write", "cas")
 BEHIND_S = 15
-"""Seconds of progress for which a watcher may lack a change. dkv needs 4 s to find that a node is deaf, or 9 s that a
-connection is silent, and may spend 5 s on a next node that is no better."""
+"""For how many seconds of progress a watcher may lack a change.
+
+dkv needs 4 s to find that a node is cut off, or 9 s to find that a connection is silent. It may then spend 5 s on
+another node that is no better.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """One event. ``value``: what was set, None for a key that went."""
+    """One event that a watcher received. ``value`` is None for a deletion."""
 
     key: str
     value: str | None
@@ -37,7 +43,7 @@ class Heard:
 
 @dataclass(slots=True)
 class Watcher:
-    """What one watcher heard. ``trouble``: why it did not listen to the end; "" if it did."""
+    """The events that one watcher received. ``trouble`` says why it stopped early, and is "" if it did not."""
 
     name: str
     heard: list[Heard] = field(default_factory=list)
@@ -51,7 +57,7 @@ class Watcher:
 
 
 def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check:
-    """``operations``: of registers; all that was done to the keys that were watched."""
+    """Check the watchers' events against ``operations``, which must be all operations on the watched registers."""
     done: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.key is not None and operation.f != "read":
@@ -79,11 +85,11 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
 
 
 def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sharded: bool) -> list[int]:
-    """The whole seconds in which a majority went on that a client of the nodes ``reached`` could use, in order.
+    """Return, in order, the whole seconds in which the cluster made progress for a client of the nodes ``reached``.
 
     In such a second a write was acknowledged and one of these nodes answered, so an outage or an overloaded machine
-    counts against no watcher. Of several groups one may be down while others go on: there a second in which any write
-    began that got no answer does not count either.
+    counts against no watcher. In a sharded cluster one group may be down while the others go on. So there a second does
+    not count if a write was under way in it that did not succeed, other than by a mismatch.
     """
     written, served, stalled = set[int](), set[int](), set[int]()
     for operation in operations:
@@ -98,7 +104,7 @@ def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sh
 
 
 def behind(watchers: Sequence[Watcher], operations: Iterable[Operation], seconds: Sequence[int]) -> Check:
-    """Invalid at the first write that a watcher lacked for ``BEHIND_S`` of ``seconds``, as ``progress`` gives them."""
+    """Check that no watcher lacked an acknowledged write for ``BEHIND_S`` of the ``seconds`` from ``progress``."""
     writes = sorted(
         (each.return_s, each.key, _written(each))
         for each in operations
@@ -136,7 +142,7 @@ def _unordered(heard: Sequence[Heard]) -> str:
 
 
 def _strange(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
-    """Something that nobody wrote, that was refused, that came a second time, or too late for its place."""
+    """Describe the first event whose value was never written or was refused, or that came twice or out of order."""
     writes = {_written(operation): operation for operation in done if operation.f in WRITES}
     begun_last, told = -1, set[str]()
     for event in heard:
@@ -169,5 +175,5 @@ def _missing(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
 
 
 def _written(operation: Operation) -> str:
-    """By a write, or by a cas, whose value is [expected, new]."""
+    """Return the value that a write or a cas writes. A cas has [expected, new] as its value."""
     return str(operation.value[1] if operation.f == "cas" else operation.value)

@@ -1,4 +1,4 @@
-"""Values, operations and spans of time as the checker's sentences and tables write them."""
+"""Formats values, operations and spans of time for the checker's sentences and tables."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CHARS_MAX, ENTRIES_MAX = 60, 16
 
 
 def shown(value: Any) -> str:
-    """A value on one short line, the end of it if it is long: there lists and texts differ."""
+    """Format a value on one short line. A long value keeps its end, because that is where lists and texts differ."""
     if value is None:
         return "nothing"
     if isinstance(value, tuple) and len(value) == 2 and value[0] == "bool":
@@ -34,7 +34,7 @@ def shown(value: Any) -> str:
 
 
 def described(operation: Operation) -> str:
-    """``write v21``, ``read → v17``, ``cas v1 → v2``, ``delete → found``."""
+    """Format an operation, as in ``write v21``, ``read → v17``, ``cas v1 → v2`` or ``delete → found``."""
     f, value = operation.f, operation.value
     if wide := phrase(operation, shown):
         return wide
@@ -59,12 +59,12 @@ def _micro(told: Any, known: bool) -> str:
 
 
 def answerer(operation: Operation) -> str:
-    """The node that answered, or whom it answered."""
+    """Name the node that answered an operation or, if that is not recorded, the process that sent it."""
     return operation.node or f"process {operation.process}"
 
 
 def interval(earlier: Operation, later: Operation) -> str:
-    """``"40 ms "`` from the end of one to the beginning of the other; empty where the history has no times."""
+    """Format the gap between two operations, as in ``"40 ms "``. It is empty if the history shows no gap."""
     if earlier.return_s is None or later.invoke_s <= earlier.return_s:
         return ""
     gap_ms = (later.invoke_s - earlier.return_s) * 1000
@@ -74,5 +74,5 @@ def interval(earlier: Operation, later: Operation) -> str:
 
 
 def reading(key: Any, value: Any) -> str:
-    """``read 1 for key x``. A history of one register has no keys."""
+    """Format a read, as in ``read 1 for key x``. The key is None in a history of one register."""
     return f"read {shown(value)}" + ("" if key is None else f" for key {shown(key)}")

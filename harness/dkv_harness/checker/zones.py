@@ -1,13 +1,15 @@
-"""Registers whose values are written once, decided in n log n however many operations overlap (Gibbons, Korach 1997).
+"""Decides registers whose values are written once, in n log n however many operations overlap (Gibbons, Korach 1997).
 
-Everything about one value stands together in any order: its write and those who saw it; with a cas, which takes its
-value directly from another, the chain of values that grew out of one write. So an order of the whole is an order of
-clusters, and a cluster must precede another exactly if something in it ended before something in the other began: its
-first return lies before the other's last invocation. If two must precede each other there is no order; and if no two
-must, there is one: of the shortest circle A → B → C → A, B not before A says that A's last invocation is not after
-B's first return, and so round the circle, until each return lies before itself. (Longer circles have short cuts: of
-A → B and C → D follows A → D or C → B.) Within a cluster the chain gives the order. What is of unknown outcome happened
-if anybody saw its value, and may be left out if nobody did.
+A *cluster* is a write, the chain of cas that start from its value, and the reads of all these values. In any
+linearization the operations of a cluster stand together, in the order that the chain gives. So a linearization is an
+order of clusters. Cluster A must precede cluster B exactly if A's first return lies before B's last invocation.
+
+The history is linearizable exactly if each cluster is in order and no two clusters must each precede the other. Longer
+cycles need no check, because each contains a cycle of two. From A → B and C → D follows A → D or C → B, which shortens
+a cycle of four or more. In a cycle A → B → C → A without one of two, B ↛ A says that A's last invocation is not after
+B's first return, and so on round the cycle, until a return lies before itself.
+
+An operation of unknown outcome took effect if its value was seen, and is left out otherwise.
 """
 
 from __future__ import annotations
@@ -28,12 +30,12 @@ from dkv_harness.checker.transactions import are_lists, is_transactional
 from dkv_harness.checker.verdicts import Outcome
 
 BEGINNING = -1
-"""The initial value's write returned before anything began."""
+"""The position at which the imagined write of the initial value returned: before every event."""
 
 
 @dataclass(slots=True)
 class _Cluster:
-    """``first_return`` of any operation in it, ``last_invocation`` of any; ``ranked``: they, with their places."""
+    """The actions of one cluster, each with its rank in the chain, and their first return and last invocation."""
 
     first_return: int
     last_invocation: int
@@ -46,8 +48,10 @@ class _Cluster:
 
 
 def applies(model: Model, actions: Sequence[Action]) -> bool:
-    """Whether zones decide this key: only reads, writes and cas, each value written at most once and never the initial
-    one."""
+    """Whether zones decide this key.
+
+    It must have only reads, writes and cas. No value may be written twice, and the initial value not at all.
+    """
     if any(action.kind not in (Kind.SEES, Kind.SETS, Kind.SWAPS) for action in actions):
         return False
     given = [action.gives for action in actions if action.kind is not Kind.SEES]
@@ -55,7 +59,7 @@ def applies(model: Model, actions: Sequence[Action]) -> bool:
 
 
 def linearizable(model: Model, actions: Sequence[Action]) -> bool:
-    """``applies`` must hold."""
+    """Decide whether the actions are linearizable. ``applies`` must hold."""
     makers = {action.gives: action for action in actions if action.kind is not Kind.SEES}
     happened = _happened(model.initial, makers, actions)
     if happened is None:
@@ -63,7 +67,7 @@ def linearizable(model: Model, actions: Sequence[Action]) -> bool:
     swaps = [action for action in happened if action.kind is Kind.SWAPS]
     following = {action.need: action for action in swaps}
     if len(following) < len(swaps):
-        return False  # two took the same value, which was there once
+        return False  # Two cas started from a value that occurred once.
     looks: dict[Any, list[Action]] = {}
     for action in actions:
         if action.kind is Kind.SEES:
@@ -78,15 +82,15 @@ def linearizable(model: Model, actions: Sequence[Action]) -> bool:
             placed += _fill(cluster, action.gives, 1, following, looks)
             clusters.append(cluster)
     if placed < len(swaps):
-        return False  # a circle of cas: each needs the other's value first
+        return False  # Some cas form a cycle, in which each needs another's value first.
     return all(map(_in_order, clusters)) and _apart(clusters)
 
 
 def _happened(initial: Any, makers: dict[Any, Action], actions: Sequence[Action]) -> list[Action] | None:
-    """The changes that certainly took effect; None if somebody saw what nobody brought about."""
+    """Return the changes that certainly took effect, or None if an action found a value that nothing produces."""
     happened = [action for action in actions if action.known]
     certain = set(happened)
-    for action in happened:  # grows
+    for action in happened:  # The list grows during the loop.
         if action.kind is Kind.SETS or action.need == initial:
             continue
         maker = makers.get(action.need)
@@ -101,7 +105,7 @@ def _happened(initial: Any, makers: dict[Any, Action], actions: Sequence[Action]
 def _fill(
     cluster: _Cluster, value: Any, rank: int, following: dict[Any, Action], looks: dict[Any, list[Action]]
 ) -> int:
-    """Put in who saw the value, the cas that took it, who saw what it gave, …; the number of cas."""
+    """Add the reads of ``value``, the cas from it, the reads of its result, and so on. Return the number of cas."""
     swaps = 0
     while True:
         for look in looks.get(value, ()):
@@ -114,7 +118,7 @@ def _fill(
 
 
 def _in_order(cluster: _Cluster) -> bool:
-    """Whether none ended before one of a lower rank began."""
+    """Whether no action of the cluster ended before one of lower rank began."""
     if len(cluster.ranked) < 2:
         return True
     begun = sorted(cluster.ranked, key=lambda pair: pair[0].operation.invoked)
@@ -130,7 +134,7 @@ def _in_order(cluster: _Cluster) -> bool:
 
 
 def _apart(clusters: Sequence[_Cluster]) -> bool:
-    """Whether no two clusters must precede each other."""
+    """Whether there are no two clusters of which each must precede the other."""
     zones = [(cluster.first_return, cluster.last_invocation) for cluster in clusters]
     forward = sorted(zone for zone in zones if zone[0] < zone[1])
     if any(earlier[1] > later[0] for earlier, later in pairwise(forward)):
@@ -144,18 +148,21 @@ def _apart(clusters: Sequence[_Cluster]) -> bool:
     return True
 
 
-# The quick ways to a verdict, each for the keys that it applies to; for all others there is a search.
+# ---- choosing the algorithm for a key
 
 
 ALONE = 20_000
-"""Steps of the search through all configurations before another one helps it: some 50 ms."""
+"""How many steps ``Search`` runs alone before ``DepthFirst`` joins it: some 50 ms."""
 NARROW = 5_000
-"""Configurations that it may hold until then: one return can make hundreds of thousands, which takes seconds."""
+"""The most configurations that ``Search`` holds while it runs alone.
+
+Without this limit one return could make hundreds of thousands, which takes seconds.
+"""
 TURN = 5_000
 
 
 def decide(model: Model, actions: Sequence[Action]) -> bool | None:
-    """Whether one key, from its beginning, is linearizable; None: only a search can tell."""
+    """Decide a key's whole history by a quick algorithm. Return None if only a search can tell."""
     if is_transactional(model):
         return cycles.contradiction(actions) is None if are_lists(actions) else None
     grown = ranks.spelled(model, actions)
@@ -167,40 +174,45 @@ def decide(model: Model, actions: Sequence[Action]) -> bool | None:
 
 
 def search(model: Model, actions: Sequence[Action], initial: Iterable[Start] | None = None) -> Searches | Serial:
-    """The search for what is not decided. ``initial``: where the key stood before these actions (None: at the
-    beginning)."""
+    """Return the search for a key that ``decide`` left open.
+
+    ``initial`` has the configurations from which the actions start. None means the beginning of the history.
+    """
     if is_transactional(model):
         return Serial(actions, model.initial, initials=model.initials)
     return Searches(Problem(model, actions, initial))
 
 
 class Searches:
-    """Two searches, used as one. That through all configurations begins, since it decides most keys at once, whatever
-    the verdict. Where they become many, the one through single orders takes turns with it."""
+    """Runs ``Search`` and ``DepthFirst`` as one search, until either decides the key.
+
+    ``Search`` begins, because it decides most keys at once, whatever the verdict. If it takes long or holds many
+    configurations, the two take turns.
+    """
 
     def __init__(self, problem: Problem) -> None:
         self._problem = problem
         self._broad = Search(problem, NARROW)
         self._deep: DepthFirst | None = None
-        self._spent = 0  # on configurations before they were too many the first time
+        self._spent = 0  # The steps of a first ``Search`` that exceeded NARROW and was begun anew.
         self.outcome = Outcome.RUNNING
 
     @property
     def steps(self) -> int:
-        """Of both."""
+        """The steps of both searches together."""
         return self._spent + self._broad.steps + (self._deep.steps if self._deep else 0)
 
     @property
     def width(self) -> int:
-        """The most configurations held at once."""
+        """The most configurations that ``Search`` held at once."""
         return self._broad.width
 
     def moment(self) -> tuple[int, float]:
-        """How far the search through all configurations came: in events, and in time."""
+        """Return the progress of ``Search``: how many events it has processed, and the time that it has reached."""
         return self._broad.moment()
 
     def advance(self, steps: int) -> Outcome:
-        """Go on for about so many steps."""
+        """Continue for about ``steps`` steps."""
         limit = self.steps + steps
         while self.outcome is Outcome.RUNNING and self.steps < limit:
             if self._deep is None:

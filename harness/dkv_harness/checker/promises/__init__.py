@@ -1,1 +1,5 @@
-"""Promises weaker than linearizability: what they mean, how they are decided, and the anomalies that break them."""
+"""Consistency models weaker than linearizability, here called *promises*, and the anomalies that violate them.
+
+``ladder`` lists the promises, and ``assessment`` is the entry point. ``ledger`` turns a history into transactions,
+``solver`` looks for an order of them, and ``anomalies`` explains why there is none.
+"""

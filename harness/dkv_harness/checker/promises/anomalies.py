@@ -1,7 +1,8 @@
-"""Why a promise is violated: the shortest cycle of dependencies among a few transactions, under Adya's names.
+"""Explains a violated promise by the shortest cycle of dependencies among a few transactions, with Adya's names.
 
-Transactions are left out for as long as the rest is refuted by itself. Every order of their writes then has a forbidden
-cycle. One that needs no assumption about that order is preferred. Failing that, the order of time is assumed.
+The history is first shrunk to a *core*: a few transactions that violate the promise by themselves. Every order of the
+core's writes then has a forbidden cycle. A cycle that needs no assumption about that order is preferred. Failing that,
+the writes are assumed to have taken effect in the order of time.
 """
 
 from __future__ import annotations
@@ -22,14 +23,18 @@ from dkv_harness.history.records import Validity
 
 WW, WR, RW, PROCESS, REALTIME = "ww", "wr", "rw", "process", "realtime"
 CORE_MAX = 40
-"""All pairs of so many transactions are searched for the shortest cycle within a second or two."""
+"""The largest core that is searched for a cycle. Comparing all its pairs takes a second or two."""
 CORES_MAX = 20
-"""So many violations are compared for the shortest cycle. Each costs about as much as the verdict did."""
+"""How many cores are compared to find the shortest cycle. Each costs about as much as the verdict did."""
 ASSUMED = "the history does not tell the order of all writes, but every other order has a cycle too"
 
 
 class Dependency(NamedTuple):
-    """``words`` tell of the read behind it. It is ``assumed`` if it rests on an order of writes that nobody saw."""
+    """An edge of a cycle: ``before`` must precede ``after``, for the reason in ``kind``.
+
+    ``words`` describe the read that causes the edge. The edge is ``assumed`` if it rests on an order of writes that no
+    read revealed.
+    """
 
     before: Transaction
     after: Transaction
@@ -41,7 +46,10 @@ class Dependency(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Anomaly:
-    """``name`` is empty if the literature has none for it. The n-th dependency of the ``cycle`` leaves Tn."""
+    """The explanation of a violated promise.
+
+    ``name`` is empty if the literature has none for it. In sentences, the n-th edge of ``cycle`` starts at Tn.
+    """
 
     name: str
     sentence: str
@@ -50,7 +58,7 @@ class Anomaly:
 
     @property
     def legend(self) -> str:
-        """Says what T1, T2, … are. It follows the sentence where the cycle is not drawn."""
+        """The sentences that say what T1, T2, … are. They follow ``sentence`` where the cycle is not drawn."""
         operations = (each.before.operation for each in self.cycle)
         return "".join(
             f". T{number} is ‘{described(operation)}’ of process {operation.process}"
@@ -59,7 +67,7 @@ class Anomaly:
 
 
 def anomaly_of(ledger: Ledger, promise: Promise, steps_max: int) -> Anomaly:
-    """Of a ledger that violates the promise."""
+    """Explain why the ledger violates the promise. It must have been refuted."""
     left, ambiguous = steps_max, False
 
     def refuted(transactions: Sequence[Transaction]) -> bool:
@@ -96,7 +104,7 @@ def _anomaly(core: Ledger, promise: Promise, ambiguous: bool) -> Anomaly:
 
 
 def clauses(cycle: Sequence[Dependency]) -> Iterator[str]:
-    """Each dependency in words."""
+    """Yield a clause for each edge of the cycle."""
     for number, each in enumerate(cycle, 1):
         before, after = f"T{number}", f"T{number % len(cycle) + 1}"
         yield {
@@ -119,7 +127,7 @@ def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
                 if overwrote[:4] == (missed.after, missed.before, WW, missed.key):
                     return [overwrote, missed]
     for usable in ([each for each in edges if not each.assumed], edges):
-        if not promise.reads_one_state:  # One read misses a write that is in its past.
+        if not promise.reads_one_state:  # The cycle is one read that misses a write in its causal past.
             past = [each for each in usable if each.kind in (WR, PROCESS)]
             found = _shortest([each for each in usable if each.kind == RW], past, adjacent=True)
         elif promise is Promise.SNAPSHOT_ISOLATION:  # It permits cycles with two rw in a row.
@@ -132,7 +140,7 @@ def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
 
 
 def _seen(core: Ledger, promise: Promise) -> Iterator[Dependency]:
-    """The dependencies that the history shows by itself."""
+    """Yield the dependencies that the history shows without any assumption."""
     yield from (Dependency(first, second, WW, key) for first, second, key in core.versions())
     for reader, reads in core.reads(ambiguous=False).items():
         for read in reads:
@@ -149,7 +157,7 @@ def _seen(core: Ledger, promise: Promise) -> Iterator[Dependency]:
 
 
 def _inferred(core: Ledger, order: Sequence[Transaction], seen: Sequence[Dependency]) -> Iterator[Dependency]:
-    """The dependencies that follow if the writes took effect in this order."""
+    """Yield the dependencies that follow if the writes took effect in this order."""
     later: dict[Transaction | None, set[Transaction]] = {None: set(order)}
     for each in reversed(order):
         nexts = {edge.after for edge in seen if edge.before is each}
@@ -166,7 +174,10 @@ def _inferred(core: Ledger, order: Sequence[Transaction], seen: Sequence[Depende
 
 
 def _shortest(firsts: Sequence[Dependency], rest: Sequence[Dependency], *, adjacent: bool) -> list[Dependency] | None:
-    """It begins with one of the ``firsts``. With ``adjacent`` an rw may follow an rw."""
+    """Return the shortest cycle that begins with an edge of ``firsts`` and goes on with edges of ``rest``.
+
+    Only with ``adjacent`` may an rw edge follow an rw edge.
+    """
     leaving: dict[Transaction, list[Dependency]] = {}
     for edge in rest:
         leaving.setdefault(edge.before, []).append(edge)

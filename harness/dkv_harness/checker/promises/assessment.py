@@ -1,4 +1,4 @@
-"""Which promises a history keeps. One holds only if an order was found for it, or for a promise that includes it."""
+"""Decides which promises a history keeps. A promise holds only if an order was found for it or for a stronger one."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NO_SESSIONS = "the history does not tell which operations are of one client"
 
 @dataclass(frozen=True, slots=True)
 class PromiseVerdict:
-    """A promise that is violated has an ``anomaly``, and one that is unknown has a ``doubt``."""
+    """The result for one promise. A violation has an ``anomaly``, and an unknown result has its reason in ``doubt``."""
 
     validity: Validity
     anomaly: Anomaly | None = None
@@ -37,22 +37,22 @@ class PromiseVerdict:
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """The ``standings`` of all promises, the strongest first."""
+    """The results for all promises, strongest first, and the promise that the user ``asked`` for."""
 
     asked: Promise
     standings: dict[Promise, PromiseVerdict]
 
     @property
     def standing(self) -> PromiseVerdict:
-        """Of the promise that was asked for."""
+        """The result for the promise that was asked for."""
         return self.standings[self.asked]
 
     def is_open(self, promise: Promise) -> bool:
-        """Whether it is still unknown."""
+        """Whether the result for this promise is still unknown."""
         return self.standings[promise].validity is Validity.UNKNOWN
 
     def note(self, promise: Promise, found: PromiseVerdict) -> None:
-        """Take down what was found, and what follows from it for weaker or stronger promises."""
+        """Record a result, and what follows from it for the weaker or stronger promises."""
         for other in Promise:
             follows = {Validity.VALID: promise.includes(other), Validity.INVALID: other.includes(promise)}
             if follows.get(found.validity, other is promise):
@@ -62,7 +62,7 @@ class Assessment:
                     self.standings[other] = found
 
     def as_dict(self) -> dict[str, Any]:
-        """For programs."""
+        """Return the fields of the JSON output."""
         cycle = self.standing.anomaly.cycle if self.standing.anomaly else ()
         return {
             "promise": str(self.asked),
@@ -91,10 +91,16 @@ def assess(
     *,
     sessions: bool = True,
 ) -> Assessment:
-    """``judgement`` is the checker's on linearizability. It does not count if there is a ``time_doubt``."""
+    """Judge a history by the promise ``asked``, and by the other promises if that one does not hold.
+
+    ``judgement`` is the checker's result on linearizability. ``time_doubt`` says why the history's times cannot be
+    trusted, if so; then that result does not decide linearizability. ``sessions`` is false if the history does not tell
+    which client sent which operation.
+    """
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     ledger = None
-    if judgement.validity is Validity.VALID:  # Its order keeps that of each process, even if times are in doubt.
+    # A linearization keeps each process's order, even if the times are unreliable.
+    if judgement.validity is Validity.VALID:
         found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, PromiseVerdict(Validity.VALID))
     else:
         ledger = _judge_weaker(found, checker.model, checker.operations, steps_max, sessions)
@@ -114,7 +120,7 @@ def assess(
 
 
 def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], steps_max: int) -> PromiseVerdict:
-    """Of one promise that is weaker than linearizability, for operations that were not found to be linearizable."""
+    """Judge operations that were not found to be linearizable by one weaker promise."""
     assert asked is not Promise.LINEARIZABLE, "the checker decides that one"
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     _judge_weaker(found, model, operations, steps_max, sessions=True)
@@ -124,7 +130,10 @@ def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], s
 def _judge_weaker(
     found: Assessment, model: Model, operations: Sequence[Operation], steps_max: int, sessions: bool
 ) -> Ledger | None:
-    """The weakest promise comes first, so that each is refuted by the gravest anomaly."""
+    """Record the results for the promises below linearizability, and return the ledger if the history has one.
+
+    The weakest promise is judged first, so that each is reported with the gravest anomaly that violates it.
+    """
     weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
     if model.name == BANK.name:
         for history in partition(operations).values():

@@ -1,4 +1,4 @@
-"""A cycle as a picture, for a terminal and as SVG: its transactions one below the other, and an arrow back."""
+"""Draws a cycle as text and as SVG: its transactions one below the other, and an arrow back to the first."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ COLOURS = {WW: "#8250df", WR: "#0969da", RW: "#cf222e"}
 
 
 def text(anomaly: Anomaly) -> list[str]:
-    """With the transactions that belong to the proof and not to its cycle."""
+    """Return the lines for a terminal: the cycle, then the other transactions that the proof needs."""
     lines = []
     for number, (each, clause) in enumerate(zip(anomaly.cycle, clauses(anomaly.cycle), strict=True), 1):
         operation = each.before.operation
@@ -44,7 +44,7 @@ def _label(dependency: Dependency) -> str:
 
 
 def svg(anomaly: Anomaly) -> str:
-    """A file that needs nothing else."""
+    """Return the drawing as a self-contained SVG document."""
     parts, y, x = [_text(24, 38, anomaly.name, INK, 'font-size="20" font-weight="bold"')], 60, LEFT + 28
     for number, (each, clause) in enumerate(zip(anomaly.cycle, clauses(anomaly.cycle), strict=True), 1):
         lines = wrap(described(each.before.operation), LINE_CHARS)

@@ -1,4 +1,4 @@
-"""A graph that stays acyclic and keeps a topological order while edges come and go, after Pearce and Kelly."""
+"""An acyclic graph that keeps a topological order while edges are added and removed (Pearce and Kelly)."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ Edge = tuple[int, int]
 
 
 class Graph:
-    """The first order follows ``times`` as far as the ``edges`` permit. If they have a cycle, ``acyclic`` is false.
+    """The graph. ``place`` gives each node's position in the present order.
 
-    A later edge carries a reason: a bit for each choice that it rests on.
+    The first order follows ``times`` as far as ``edges`` permit. If those edges have a cycle, ``acyclic`` is false. An
+    edge that is added later carries a *reason*: a mask with a bit for each of the solver's choices that it rests on.
     """
 
     def __init__(self, times: Sequence[int], edges: Iterable[Edge]) -> None:
@@ -34,11 +35,11 @@ class Graph:
         self.acyclic = placed == len(times)
 
     def reason(self, edge: Edge) -> int | None:
-        """None if there is no such edge."""
+        """Return the reason of an edge, or None if the graph lacks the edge."""
         return self._out[edge[0]].get(edge[1])
 
     def order(self) -> list[int]:
-        """All nodes, so that every edge points forwards."""
+        """Return all nodes in the present order, in which every edge points forwards."""
         return sorted(range(len(self.place)), key=self.place.__getitem__)
 
     def follows(self, edge: Edge) -> bool:
@@ -46,11 +47,11 @@ class Graph:
         return self.place[edge[0]] < self.place[edge[1]]
 
     def obstacle(self, edge: Edge) -> int | None:
-        """The reasons of a path with which the edge would close a cycle. None if there is no such path."""
+        """Return the combined reasons of a path with which the edge would close a cycle, or None if there is none."""
         return None if self.follows(edge) else self._reach(edge[1], edge, self._out).get(edge[0])
 
     def add(self, edge: Edge, reason: int) -> None:
-        """The edge must be new and have no obstacle."""
+        """Add an edge, and mend the order if necessary. The edge must be new and have no ``obstacle``."""
         start, end = edge
         if not self.follows(edge):
             before, behind = self._reach(start, edge, self._in), self._reach(end, edge, self._out)
@@ -61,11 +62,14 @@ class Graph:
         self._out[start][end] = self._in[end][start] = reason
 
     def remove(self, edge: Edge) -> None:
-        """The order stays as it is."""
+        """Remove an edge. The order stays as it is."""
         del self._out[edge[0]][edge[1]], self._in[edge[1]][edge[0]]
 
     def _reach(self, first: int, between: Edge, edges: Sequence[dict[int, int]]) -> dict[int, int]:
-        """The nodes that are reached between the ends of an edge, each by the path that rests on the fewest choices."""
+        """Return the nodes that ``first`` reaches among those that lie between the two ends of the edge ``between``.
+
+        Each node comes with the reasons of its path. Paths that rest on few choices are preferred.
+        """
         low, high = self.place[between[1]], self.place[between[0]]
         found, waiting = dict[int, int](), deque([(first, 0)])
         while waiting:

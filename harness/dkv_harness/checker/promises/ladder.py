@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class Promise(StrEnum):
-    """Each stands before all that it includes."""
+    """A consistency model. Each is listed before all the weaker ones that it includes."""
 
     LINEARIZABLE = "linearizable"
     SEQUENTIAL = "sequential"
@@ -39,7 +39,10 @@ NEXT_WEAKER = {
 }
 ONE_STATE = frozenset(promise for promise in Promise if promise.includes(Promise.SNAPSHOT_ISOLATION))
 ISOLATIONS = (Promise.LINEARIZABLE, Promise.SERIALIZABLE, Promise.SNAPSHOT_ISOLATION, Promise.READ_COMMITTED)
-"""A history keeps one of these if each part does whose keys no other part touches, so a run can judge part by part."""
+"""The promises that a run can judge part by part.
+
+A history keeps one of them if each of its parts does, provided that no two parts share a key.
+"""
 BY_KEY = (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS)
-"""These keep the order of a process only among its operations on the same key."""
+"""The promises that keep the order of a process only among its operations on the same key."""
 OF_SESSIONS = (Promise.SEQUENTIAL, Promise.CAUSAL, *BY_KEY)

@@ -1,6 +1,8 @@
-"""A history as transactions: which keys each wrote, and whose writes each read may have seen.
+"""Turns a history into a *ledger*: its transactions, the keys that each wrote, and the writes that each read may have
+seen.
 
-An operation on one key is a transaction of its own. A read that no committed write explains is found here.
+An operation on one key is a transaction of its own. A read that no committed write explains is reported here already,
+as ``BadRead``.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import WIDE
 
 SOURCES_MAX = 5_000_000
-"""So many pairs of a read and a write that may be its source are compared within seconds."""
+"""The most pairs of a read and a write that may be its source. Comparing that many takes seconds."""
 ABORTED, INTERMEDIATE, GARBAGE = "G1a (aborted read)", "G1b (intermediate read)", "garbage read"
 INTERNAL, INCOMPATIBLE, DUPLICATE = "internal inconsistency", "incompatible order", "duplicate elements"
 REASONS = {
@@ -35,7 +37,11 @@ REASONS = {
 
 @dataclass(slots=True, eq=False)
 class Read:
-    """It saw one of the ``sources``, where None is the initial value. A list shows ``earlier`` ones too."""
+    """A transaction's read of one key.
+
+    The value was written by one of ``sources``, where None stands for the initial value. A read of a list also shows
+    the appends of the ``earlier`` transactions. ``words`` describe the read for an explanation.
+    """
 
     key: Any
     sources: Sequence[Transaction | None]
@@ -45,7 +51,7 @@ class Read:
 
 @dataclass(slots=True, eq=False)
 class Transaction:
-    """One that is not ``certain`` has committed only if somebody read from it."""
+    """The writes and reads of one operation. Unless it is ``certain``, it counts as committed only if it was read."""
 
     operation: Operation
     certain: bool
@@ -55,15 +61,22 @@ class Transaction:
 
 @dataclass(slots=True)
 class Ledger:
-    """``lists`` has the appenders of each key in the order in which they were read. If the ledger is not ``exact``, it
-    leaves out something that the history says, so it can refute a promise and cannot confirm one."""
+    """The transactions of a history.
+
+    ``lists`` has for each key the transactions that appended to it, in the order that reads revealed. A ledger that is
+    not ``exact`` leaves out some of what the history says, so it can refute a promise but cannot confirm one.
+    """
 
     transactions: Sequence[Transaction]
     lists: dict[Any, list[Transaction]] = field(default_factory=dict)
     exact: bool = True
 
     def reads(self, *, ambiguous: bool = True) -> dict[Transaction, list[Read]]:
-        """Those whose possible sources are all here, so that a part has no violation that the whole lacks."""
+        """Return each transaction's reads whose possible sources are all in this ledger.
+
+        The other reads are left out so that a part of a ledger has no violation that the whole lacks. Without
+        ``ambiguous``, reads with several possible sources are left out too.
+        """
         here = {None, *self.transactions}
         return {
             each: [
@@ -73,7 +86,7 @@ class Ledger:
         }
 
     def versions(self) -> Iterator[tuple[Transaction, Transaction, Any]]:
-        """Who appended before whom, and to which key. What nobody read comes behind all that was read."""
+        """Yield (earlier, later, key) for the known order of appends. An unread append follows all that were read."""
         here = set(self.transactions)
         chains = {key: [each for each in chain if each in here] for key, chain in self.lists.items()}
         seen = {key: set(chain) for key, chain in chains.items()}
@@ -84,7 +97,7 @@ class Ledger:
 
 
 class BadRead(Exception):
-    """A read that breaks every promise, whatever the order was."""
+    """Raised for a read that violates every promise, whatever the order of the transactions was."""
 
     def __init__(self, name: str, words: str, reader: Operation, *others: Operation) -> None:
         super().__init__(f"{answerer(reader)} {words}, {REASONS[name]}")
@@ -92,7 +105,10 @@ class BadRead(Exception):
 
 
 def ledger_of(model: Model, operations: Sequence[Operation]) -> Ledger:
-    """Raises BadRead, and HistoryError if the history does not tell who read from whom."""
+    """Make the ledger of a history.
+
+    Raises BadRead, and HistoryError if the history does not tell which write each read saw.
+    """
     if model.name == "append" or (is_transactional(model) and appends_only(operations)):
         return _Lists(operations).ledger()
     if model.name == "kv":
@@ -117,6 +133,8 @@ def _claim(owners: dict[Any, str | None], key: Any, operation: Operation) -> Non
 
 
 class _Registers:
+    """Makes the ledger of a history of registers."""
+
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
         self._model, self._exact, self._compared = model, True, 0
         self._programs: dict[Operation, list[Program]] = {}
@@ -181,7 +199,7 @@ class _Registers:
 
 
 def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
-    """Whether it appends, the key, and the element or the list."""
+    """Yield (whether it appends, key, element or list) for each append and each answered read of an operation."""
     told = operation.result if operation.known and operation.result is not None else operation.value
     for f, key, value in (told or ()) if operation.f == "txn" else [(operation.f, operation.key, told)]:
         if f not in READS:
@@ -193,6 +211,8 @@ def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
 
 
 class _Lists:
+    """Makes the ledger of a history of lists."""
+
     def __init__(self, operations: Sequence[Operation]) -> None:
         self._transactions = [Transaction(each, each.known, {}) for each in operations]
         self._makers: dict[tuple[Any, Any], Transaction] = {}
@@ -222,7 +242,7 @@ class _Lists:
         return Ledger([each for each in self._transactions if each.certain], lists)
 
     def _chain(self, key: Any, elements: tuple[Any, ...], reader: Operation) -> list[Transaction]:
-        """Who appended each of the elements, and has therefore committed."""
+        """Return the transaction that appended each element of a list that was read, and mark them as committed."""
         words, chain = reading(key, elements), []
         if len(set(elements)) < len(elements):
             raise BadRead(DUPLICATE, words, reader)

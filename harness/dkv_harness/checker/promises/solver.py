@@ -1,12 +1,14 @@
-"""Whether some order of commits keeps a promise.
+"""Searches for an order of commits that keeps a promise.
 
 Every promise asks for an order in which a transaction follows those that it read from, and in which no write that the
-reader had to see lies between a read and its source. They differ in what a reader has to see. Under snapshot isolation
-a transaction has two places in the order, its snapshot and its commit, and writers of one key must not overlap.
+reader had to see lies between a read and its source. The promises differ in what a reader has to see. Under snapshot
+isolation a transaction has two places in the order, its snapshot and its commit, and writers of one key must not
+overlap.
 
-The solver begins with the order of time and looks for what is wrong with it. Each fault is a demand that one of a few
-edges meets. One of them is chosen. If all would close a cycle, the search takes back the latest choice that has a
-part in these cycles. So valid means that an order was found and checked, and invalid that all choices were exhausted.
+The solver begins with the order of time and looks for what is wrong with it. Each defect is a *demand*, which any one
+of a few new edges would meet. The solver chooses one of these edges. If each of them would close a cycle, it takes back
+the latest choice that has a part in those cycles. So valid means that an order was found and checked, and invalid means
+that all choices were exhausted.
 """
 
 from __future__ import annotations
@@ -23,22 +25,27 @@ from dkv_harness.checker.promises.ledger import Ledger, Read, Transaction
 from dkv_harness.history.records import Validity
 
 CAUSAL_TRANSACTIONS_MAX = 50_000
-"""The causal pasts of so many take some 300 MB."""
+"""The most transactions that are judged for causal consistency. Their causal pasts take some 300 MB."""
 CHOICES_MAX = 50_000
-"""A reason has a bit for every choice that was made, so their memory grows with the square of this."""
+"""The most choices in one search. A reason has a bit for each, so memory grows with the square of this number."""
 RIVALS_MAX = 8
-"""So many writes between a read and its source are dealt with in one round. Moving them often moves the rest."""
+"""How many of the writes between a read and its source are moved in one round. That often moves the rest too."""
 
 
 class _Way(NamedTuple):
+    """One way to meet a demand: the edge to add, and the source that this gives the demand's read."""
+
     edge: Edge | None
     source: Transaction | None = None
 
 
 @dataclass(slots=True)
 class _Demand:
-    """One of the ``ways`` must be taken, as long as the choices in ``reason`` stand. With a ``read``, they choose its
-    source. ``added`` is the edge to take back with the choice, and ``bit`` stands for it in reasons."""
+    """A defect of the present order, which one of ``ways`` must mend as long as the choices in ``reason`` stand.
+
+    If there is a ``read``, the ways choose its source. Once a way is chosen, ``added`` is the edge to remove when the
+    choice is taken back, and ``bit`` stands for the choice in reasons.
+    """
 
     ways: list[_Way]
     reason: int
@@ -48,7 +55,7 @@ class _Demand:
 
 
 class Solver:
-    """Without ``ambiguous``, reads with several possible sources are left out. ``order`` is the last one tried."""
+    """The search for one promise. Without ``ambiguous``, reads with several possible sources are left out."""
 
     def __init__(self, ledger: Ledger, promise: Promise, *, ambiguous: bool = True) -> None:
         self._promise, self._transactions, self._reads = promise, ledger.transactions, ledger.reads(ambiguous=ambiguous)
@@ -72,7 +79,10 @@ class Solver:
         self.graph = Graph(times, edges)
 
     def _sessions(self) -> Iterator[tuple[Transaction, Transaction]]:
-        """Nothing follows an operation of unknown outcome, which may take effect at any later time."""
+        """Yield the pairs of transactions that must keep their order because they are of one process.
+
+        Nothing has to follow an operation of unknown outcome, because it may take effect at any later time.
+        """
         last: dict[tuple[int, Any], Transaction] = {}
         for each in self._transactions if self._promise in OF_SESSIONS else ():
             keys = dict.fromkeys([*each.writes, *(read.key for read in each.reads)] if self._promise in BY_KEY else [0])
@@ -84,11 +94,11 @@ class Solver:
                     last[session] = each
 
     def order(self) -> list[Transaction]:
-        """By their commits."""
+        """Return the transactions in the order of commits that was tried last."""
         return sorted(self._transactions, key=lambda each: self.graph.place[self._commit[each]])
 
     def solve(self, steps_max: int) -> Validity:
-        """Unknown if so many steps do not decide it."""
+        """Search for an order. The result is unknown if ``steps_max`` steps do not decide it."""
         if not self.graph.acyclic:
             return Validity.INVALID
         if self._promise is Promise.CAUSAL and len(self._transactions) > CAUSAL_TRANSACTIONS_MAX:
@@ -108,7 +118,7 @@ class Solver:
     # ---- choosing
 
     def _meet(self, demand: _Demand) -> bool:
-        """False if no change of earlier choices makes room for it."""
+        """Meet a demand, taking back earlier choices if necessary. Return False if that is impossible."""
         while not self._choose(demand):
             if not demand.reason:
                 return False
@@ -118,7 +128,10 @@ class Solver:
         return True
 
     def _take_back(self, bit: int) -> _Demand:
-        """Undo a choice and all that rest on it. The others stay, because in a long history they are far away."""
+        """Undo a choice and all choices that rest on it, and return its demand.
+
+        Other later choices stay, because in a long history they concern transactions far away.
+        """
         first = next(place for place in reversed(range(len(self._choices))) if self._choices[place].bit == bit)
         later, gone = self._choices[first:], bit
         del self._choices[first:]
@@ -137,7 +150,8 @@ class Solver:
 
     def _choose(self, demand: _Demand) -> bool:
         place = 0
-        while place < min(2, len(demand.ways)):  # Where no second way is open, the first is no choice.
+        # Look for two possible ways: if there is only one, taking it is not a choice.
+        while place < min(2, len(demand.ways)):
             edge = demand.ways[place].edge
             obstacle = self.graph.obstacle(edge) if edge else None
             if obstacle is None:
@@ -215,7 +229,7 @@ class Solver:
             yield _Demand(ways, reason | why | committed[reader] | committed[rival])
 
     def _possible_sources(self, reader: Transaction, read: Read) -> list[_Way]:
-        """The likeliest is the latest write that began before the read ended."""
+        """Return a way for each possible source, likeliest first: the latest write that began before the read ended."""
 
         def distance(source: Transaction | None) -> tuple[bool, int]:
             if source is None:
@@ -230,7 +244,7 @@ class Solver:
 
 
 class _Sight:
-    """Which earlier writes a transaction has to see. It learns of the transactions in the order of their commits."""
+    """Tracks which earlier writes each transaction has to see. Call ``learn`` in the order of commits."""
 
     def __init__(self, promise: Promise, numbers: dict[Transaction, int]) -> None:
         self._promise, self._numbers = promise, numbers
@@ -253,7 +267,7 @@ class _Sight:
             self._pasts[each] = past | 1 << self._numbers[each], reasons
 
     def reason(self, reader: Transaction, writer: Transaction, key: Any) -> int | None:
-        """The choices by which the reader has to see the writer. None if it need not."""
+        """Return the choices because of which the reader has to see the writer, or None if it need not."""
         reading, writing = reader.operation, writer.operation
         if self._promise is Promise.READ_YOUR_WRITES:
             own = writing.process == reading.process and writing.answered and writing.invoked < reading.invoked
@@ -272,7 +286,7 @@ def _end(each: Transaction) -> int:
 
 
 def _real_time(transactions: Sequence[Transaction]) -> Iterator[tuple[Transaction, Transaction]]:
-    """Who ended before who began, without the pairs that follow from others."""
+    """Yield the pairs in which the first ended before the second began, without those that follow transitively."""
     coming, latest = sorted(transactions, key=lambda each: -each.operation.returned), list[Transaction]()
     for each in transactions:
         while coming[-1].operation.returned < each.operation.invoked:
