@@ -1,1 +1,4 @@
-"""What happened in a run, as files that outlive it: operations, faults, nodes, the verdict; and others' histories."""
+"""The files that record a run (operations, faults, node samples, the verdict), and readers for other tools' histories.
+
+``events`` defines the history format, ``operations`` pairs its events, and ``files`` reads a history of any format.
+"""

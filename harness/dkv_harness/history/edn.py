@@ -1,11 +1,12 @@
-"""EDN, the notation of Jepsen's and Knossos' histories, read into Python values.
+"""Reads EDN, the notation of Jepsen's and Knossos' histories, into Python values.
 
-One regular expression cuts the text into tokens, a stack puts them together: no recursion, so that no file can exhaust
-it. Our own, because what PyPI has is either built on a parser generator and two orders of magnitude slower
-(edn-format), or unfinished. Invariant: what is not understood raises ``EdnError`` with its line; nothing is guessed.
+One regular expression cuts the text into tokens, and a stack puts them together. There is no recursion, so no file can
+exhaust Python's stack. Invariant: text that is not understood raises ``EdnError`` with its line; nothing is guessed.
 
-Keywords become ``Keyword``, symbols ``Symbol``, lists and vectors tuples, sets frozensets, maps dicts (frozen when they
-are keys or members), tagged literals ``Tagged``; ratios as float, characters as str.
+Keywords become ``Keyword``, symbols ``Symbol`` and tagged literals ``Tagged``. Lists and vectors become tuples, sets
+frozensets, ratios floats and characters strings. Maps become dicts, or frozensets where they are keys or members.
+
+No library is used, because those on PyPI are unfinished or, like edn-format, two orders of magnitude slower.
 """
 
 from __future__ import annotations
@@ -46,15 +47,15 @@ PREFIXES = frozenset({"open", "tag", "discard", "meta"})
 SHORT = 3
 CLOSERS = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 ROW_LEVELS = 3
-"""Around a value: the vector of all rows, a record's tag, and the row."""
+"""The levels of nesting around a value: the vector of all rows, a record's tag, and the row."""
 
 
 class EdnError(ValueError):
-    """What is wrong, and in which line."""
+    """Raised for text that is not valid EDN. The message has the line."""
 
 
 class Keyword(str):
-    """``:ok`` is ``Keyword("ok")``: equal to the plain string, so that tables of names serve both."""
+    """An EDN keyword: ``:ok`` is ``Keyword("ok")``. It equals the plain string, so one table of names serves both."""
 
     __slots__ = ()
 
@@ -63,21 +64,21 @@ class Keyword(str):
 
 
 class Symbol(str):
-    """A bare word."""
+    """An EDN symbol, which is a bare word."""
 
     __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Tagged:
-    """``#tag value``, uninterpreted."""
+    """An EDN tagged literal, ``#tag value``. The tag is not interpreted."""
 
     tag: str
     value: Any
 
 
 class Map(dict[Any, Any]):
-    """A map that knows the ``line`` it begins in, for messages."""
+    """An EDN map that remembers the ``line`` in which it begins, for error messages."""
 
     __slots__ = ("line",)
     line: int
@@ -85,7 +86,9 @@ class Map(dict[Any, Any]):
 
 @dataclass(slots=True)
 class _Frame:
-    """What is being read: a collection, or a prefix that takes the next value: ``#tag``, ``#_``, ``^``."""
+    """An entry of the parser's stack: an open collection, or a prefix (``#tag``, ``#_``, ``^``) that awaits its
+    value.
+    """
 
     opener: str
     line: int
@@ -93,9 +96,9 @@ class _Frame:
 
 
 def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[Any]:
-    """The top-level values of ``text``, one after another. Raises EdnError."""
+    """Yield the top-level values of ``text``. Raises EdnError."""
     stack: list[_Frame] = []
-    known: dict[str, Any] = {}  # short atoms and keywords repeat each other
+    known: dict[str, Any] = {}  # A cache, because short atoms and keywords recur.
     line, counted = 1, 0
     for found in TOKEN.finditer(text):
         kind = found.lastgroup
@@ -128,13 +131,14 @@ def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[A
 
 
 def _placed(stack: list[_Frame], value: Any) -> Iterator[Any]:
-    """Give ``value`` to whatever waits for it; a prefix passes it on, changed."""
+    """Apply the waiting prefixes to a finished value. Then add it to the open collection, or yield it at top level."""
     while stack:
         frame = stack[-1]
         if frame.opener in CLOSERS:
             frame.items.append(value)
             return
-        if frame.opener == "^" and not frame.items:  # the metadata; what it belongs to comes next
+        # This value is the metadata. The value that it describes comes next.
+        if frame.opener == "^" and not frame.items:
             frame.items.append(value)
             return
         stack.pop()
@@ -148,7 +152,7 @@ def _placed(stack: list[_Frame], value: Any) -> Iterator[Any]:
 
 
 def _qualified(value: Map, namespace: str) -> Map:
-    """``#:a{:b 1}`` is ``{:a/b 1}``."""
+    """Expand a namespaced map: ``#:a{:b 1}`` is ``{:a/b 1}``."""
     found = Map(
         (Keyword(f"{namespace}/{key}") if isinstance(key, Keyword) and "/" not in key else key, item)
         for key, item in value.items()
@@ -170,7 +174,7 @@ def _closed(stack: list[_Frame], token: str, line: int) -> Any:
         raise EdnError(f"line {line}: a map with a key that has no value")
     try:
         found = Map(zip(items[::2], items[1::2], strict=True))
-    except TypeError:  # a key that is a map, or has one in it
+    except TypeError:  # A key is a map, or contains one.
         found = Map((freeze(key), value) for key, value in zip(items[::2], items[1::2], strict=True))
     found.line = frame.line
     return found
@@ -215,7 +219,7 @@ def _string(token: str, line: int) -> str:
 
 
 def freeze(value: Any) -> Any:
-    """The same value, hashable: lists as tuples, maps as frozensets of pairs."""
+    """Return a hashable form of the value: lists as tuples, and maps as frozensets of pairs."""
     if isinstance(value, list | tuple):
         return tuple(map(freeze, value))
     if isinstance(value, dict):
@@ -226,7 +230,7 @@ def freeze(value: Any) -> Any:
 
 
 def written(value: Any) -> str:
-    """As a file has it, on one line."""
+    """Format a value as EDN, on one line."""
     if value is None or isinstance(value, bool):
         return {None: "nil", True: "true", False: "false"}[value]
     if isinstance(value, Keyword):

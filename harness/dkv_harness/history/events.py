@@ -1,9 +1,10 @@
-"""One history format: JSON lines, a header and then one event a line, in Jepsen's words.
+"""This project's history format: JSON lines, with a header and then one event a line, in Jepsen's terms.
 
-``invoke`` begins an operation, ``ok``, ``fail`` or ``info`` ends it: it happened with this result, it certainly did
-not, nobody knows. Invariant: a process does one thing at a time, and after an ``info`` it is never heard of again
-(Jepsen's rule: a client of unknown fate goes on under a new number). All times are of one clock, the harness's,
-monotonic, from the run's start.
+An ``invoke`` event begins an operation. One of three events ends it: ``ok`` (it happened, with this result), ``fail``
+(it certainly did not happen) or ``info`` (its outcome is unknown).
+
+Invariant (Jepsen's rule): a process does one operation at a time, and does no more after an ``info``. Its client goes
+on under a new process number. All times are seconds since the run's start, by the harness's monotonic clock.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ VERSION = 1
 
 
 class EventType(StrEnum):
-    """Jepsen's four."""
+    """Jepsen's four types of event."""
 
     INVOKE = "invoke"
     OK = "ok"
@@ -27,7 +28,7 @@ class EventType(StrEnum):
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
-    """The first line. ``workload``: which of the checker's models judges it (register, append, set, counter …)."""
+    """The first line of a history. ``workload`` names the checker's model that judges it, such as register or set."""
 
     format: str = FORMAT
     version: int = VERSION
@@ -37,15 +38,20 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """``f`` and what ``value`` is, on invoke → on ok:
+    """The invocation or completion of an operation.
 
-    read None → value | None (absent) · write value → value · cas [expected | None, new] → the same · delete None →
-    whether it was there (or None: not told) · append element → element · add element → element · increment by → by;
-    txn [[f key value] …], f being r, w or append → the same with what was read; reads of append and set give a list,
-    of counter an int. ``fail`` with error "CAS_MISMATCH" is an observation: the expected value was not there.
-    ``node``: who answered.
+    ``f`` names the operation, and ``node`` the node that answered. ``value`` depends on ``f``:
 
-    A run keeps hundreds of thousands. None has cycles, and a search for them (``gc``) would hold up clients for 60 ms.
+    - read: None, and on ok the result. That is None for an absent key, a list for a list or set, an int for a counter.
+    - write, append, add, increment: the value, element or amount.
+    - cas: [expected, new]. Expected is None if the key must be absent.
+    - delete: None, and on ok whether the key existed, or None if the store does not say.
+    - txn: [[f, key, value], …] where f is r, w or append. On ok the reads have their results.
+
+    A ``fail`` with the error "CAS_MISMATCH" is an observation: the key did not have the expected value.
+
+    A run keeps hundreds of thousands of events. They have no reference cycles, so the garbage collector does not track
+    them (``gc=False``): its search would hold up the clients for 60 ms.
     """
 
     process: int

@@ -1,7 +1,7 @@
-"""History files: ours written and read, others' recognised by what is in them, never by their names.
+"""Writes this project's history files, and reads those of any supported format.
 
-A run that still goes on, or died, leaves a last line that is cut: it is passed over. Any other line that cannot be read
-ends the reading with its number.
+The format is recognised by the content, never by the file's name. A run that is still going on, or that died, may leave
+an incomplete last line, which is ignored. Any other unreadable line is an error that names the line.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ENCODER = msgspec.json.Encoder()
 HEADERS = msgspec.json.Decoder(Header, strict=False)
 JSON_START = re.compile(r'\s*+\[?\s*+\{\s*+"')
 OWN = re.compile(r'\s*+\{[^{}\n]*"format"')
-"""Begins a file of ours; other JSON is in Jepsen's words."""
+"""Matches the header of this project's format. Any other JSON is taken to have Jepsen's fields."""
 COMMENT = re.compile(r"^[ \t]*+//.*$", re.MULTILINE)
 GZIP = b"\x1f\x8b"
 UNKNOWN = (
@@ -40,9 +40,11 @@ EDN_START = re.compile(r"[\s,]*+(?:;[^\n]*+\n[\s,]*+)*+(\^|#_|#[:A-Za-z\[{]|\[|\
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """``header`` is None for a format that has none; ``format``: its name, for people, and what was done to the rows.
+    """A history that was read from a file.
 
-    ``loose`` and ``processes``: see ``times.Ordered``. ``beginnings`` and ``sessions``: see ``intervals.Unfolded``.
+    ``format`` names the format for the user, and says whether the rows were sorted or simplified. ``header`` is None
+    for a format without one. ``times.Ordered`` explains ``loose`` and ``processes``, and ``intervals.Unfolded``
+    explains ``beginnings`` and ``sessions``.
     """
 
     format: str
@@ -55,7 +57,7 @@ class History:
 
 
 class Writer:
-    """Appends events as lines; what was written is with the operating system after ``flush``."""
+    """Writes a history file event by event."""
 
     def __init__(self, path: Path, header: Header) -> None:
         self._file: BinaryIO = path.open("wb")
@@ -63,7 +65,7 @@ class Writer:
         self._file.flush()
 
     def write(self, event: Event) -> None:
-        """Take one event; it may stay in this process' buffer."""
+        """Append an event. It may stay in this process's buffer until ``flush``."""
         self._file.write(ENCODER.encode(event) + b"\n")
 
     def flush(self) -> None:
@@ -71,12 +73,12 @@ class Writer:
         self._file.flush()
 
     def close(self) -> None:
-        """Flush and close; may be called twice."""
+        """Flush and close the file. A second call does nothing."""
         self._file.close()
 
 
 def write(path: Path, header: Header, events: Iterable[Event]) -> None:
-    """A whole history at once."""
+    """Write a whole history at once."""
     writer = Writer(path, header)
     try:
         for event in events:
@@ -86,12 +88,12 @@ def write(path: Path, header: Header, events: Iterable[Event]) -> None:
 
 
 def read(path: Path) -> History:
-    """Whatever format it is. Raises HistoryError, OSError."""
+    """Read a history file of any supported format. Raises HistoryError or OSError."""
     return parse(path.read_bytes())
 
 
 def parse(content: bytes) -> History:
-    """Recognise and read a history. Raises HistoryError. Nothing but white space is a history without operations."""
+    """Recognise the format and read the history. A blank file is an empty history. Raises HistoryError."""
     try:
         text = decoded(_unpacked(content))
     except NoText as error:
@@ -100,7 +102,7 @@ def parse(content: bytes) -> History:
         return History("empty", None, ())
     try:
         found = _recognised(text)
-        if found is None and COMMENT.search(text):  # the lines stay, for their numbers
+        if found is None and COMMENT.search(text):  # Comments are emptied, not removed, to keep the line numbers.
             found = _recognised(COMMENT.sub("", text))
     except RecursionError:  # The readers recurse over nothing but nested values.
         raise HistoryError(limits.TOO_DEEP) from None
@@ -111,7 +113,7 @@ def parse(content: bytes) -> History:
 
 def _recognised(text: str) -> History | None:
     if JSON_START.match(text):
-        if limits.long_line(text, limits.TOKEN_CHARACTERS_MAX) is not None:  # No token of JSON goes beyond its line.
+        if limits.long_line(text, limits.TOKEN_CHARACTERS_MAX) is not None:  # A JSON token never spans lines.
             limits.refuse_long_tokens(text)
         return _own(text) if OWN.match(text) else _foreign("JSON", jepsen.of_json(text), _as_json)
     if jepsen.is_plain(text):
@@ -123,7 +125,7 @@ def _recognised(text: str) -> History | None:
     limits.refuse_long_lines(text)
     if jepsen.is_log(text):
         history = _foreign("Jepsen log", list(jepsen.rows(text)))
-        if not history.events:  # maybe it tells them in a way that is not known here
+        if not history.events:  # The log may record operations in a form that is not known here.
             raise HistoryError("no line of this log tells of an operation, so there is nothing to judge")
         return history
     table = tables.rows(text)
@@ -151,7 +153,7 @@ def _history(name: str, header: Header | None, told: Ordered, done: str = "") ->
 
 
 def _unpacked(content: bytes) -> bytes:
-    """What gzip packed, as far as it goes."""
+    """Decompress the content if it is gzip. A truncated file gives as much as it has."""
     if not content.startswith(GZIP):
         return content
     try:

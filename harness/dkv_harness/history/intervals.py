@@ -1,7 +1,7 @@
-"""Histories with one row for each operation, turned into Jepsen's two.
+"""Turns a history with one row for each operation into one with two, an invocation and a completion, as Jepsen has.
 
-A row may tell when its operation began and ended. If it tells the end alone, the operation began at some moment after
-the previous one of its process had ended. Taking the earliest such moment never invents a violation.
+A row may give the times at which its operation began and ended. If it gives only the end, the operation began at some
+moment after the previous one of its process ended. The earliest such moment is taken, which never creates a violation.
 """
 
 from __future__ import annotations
@@ -28,15 +28,19 @@ NAMES = {synonym: name for name, synonyms in SYNONYMS.items() for synonym in syn
 UNITS = ("", "_s", "_ms", "_us", "_ns")
 OUTCOMES = {"ok": "ok", "success": "ok", "fail": "fail", "info": "info", "unknown": "info", "timeout": "info"}
 QUESTIONS = ("read", "get", "dequeue", "watch", "acquire", "delete")
-"""The value in the only row of such an operation is its answer."""
+"""The operations for which ``value``, in a row without ``result``, is the result and not an argument."""
 ENDLESS = 2**63 - 1
-"""Go's largest time, which is given to operations that never returned."""
+"""Go's largest time, which Porcupine's users give to operations that never returned."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unfolded:
-    """With ``closed``, only times tell the order, and operations that touch overlap. ``beginnings`` and ``sessions``
-    say whether the file tells when operations began, and which of them are of one client."""
+    """A history's rows as invocations and completions.
+
+    ``closed`` says that operations are closed intervals of time: only the times give the order, and operations that
+    touch overlap. ``beginnings`` says whether the file tells when operations began, and ``sessions`` whether it tells
+    which of them are of one client.
+    """
 
     rows: Sequence[Map]
     closed: bool = False
@@ -45,21 +49,21 @@ class Unfolded:
 
 
 def canonical(name: Any) -> str:
-    """The name of a column or field as it is called here: ``Call (ms)`` is ``start_ms``."""
+    """Return the standard name of a column or field. For example, ``Call (ms)`` becomes ``start_ms``."""
     plain = re.sub(r"[\W_]+", "_", str(name).lower()).strip("_")
     unit = next((unit for unit in UNITS[1:] if plain.endswith(unit)), "")
     return NAMES.get(plain.removesuffix(unit), plain.removesuffix(unit)) + unit
 
 
 def row_at(line: int, fields: dict[str, Any]) -> Map:
-    """A row that stands for one in that line of the file."""
+    """Make a row that error messages attribute to this line of the file."""
     row = Map(fields)
     row.line = line
     return row
 
 
 def unfolded(rows: Sequence[Map]) -> Unfolded:
-    """The same rows if they are events already. Raises HistoryError."""
+    """Split each row into two events, unless the rows are events already. Raises HistoryError."""
     if any(row.get("type") == "invoke" for row in rows):
         return Unfolded(rows)
     named = [row_at(row.line, {canonical(name): value for name, value in row.items()} | row) for row in rows]
@@ -95,7 +99,7 @@ def _halves(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
 
 
 def _has_keys(row: Map) -> bool:
-    """Whether the value may be Jepsen's [key value] or [[r key value] …], which an invocation has as well."""
+    """Whether a read's value may be Jepsen's [key value] or [[r key value] …], which its invocation needs too."""
     return row.get("f") in ("read", "get") and "key" not in row and isinstance(row.get("value"), tuple)
 
 

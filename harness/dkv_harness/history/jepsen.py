@@ -1,7 +1,9 @@
-"""Jepsen's and Knossos' histories, as rows of EDN, JSON (``rows``) or words (``lines``), turned into events of ours.
+"""Reads the histories of Jepsen and Knossos, and converts them into this project's events.
 
-Rows of a nemesis are left out; ``independent`` tuples become keys. Whatever could be read in two ways that lead to
-different verdicts is refused with a reason.
+First the text becomes *rows*, which are maps with Jepsen's fields: ``rows`` reads logs and ``history.txt``, ``of_edn``
+reads EDN, and ``of_json`` reads JSON. Then ``events`` converts the rows. The nemesis's rows are left out, and the
+tuples of ``jepsen.independent`` become keys. Anything that could be read in two ways with different verdicts is refused
+with a reason.
 """
 
 from __future__ import annotations
@@ -22,41 +24,37 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, HistoryError
 from dkv_harness.history.times import Ordered
 
-# Jepsen's histories as lines of words, ``process :type :f value``: its log, ``history.txt``, Knossos' old data.
-#
-# Two dialects of a failed cas: the old log (``jepsen.util - ``) is that of Jepsen's etcd test, which tells by it that
-# the expected value was not there, an observation. Everywhere else ``:fail`` only says that it did not happen, as in
-# the ``history.edn`` that lies beside these files: both have to lead to the same verdict.
+# ---- rows from lines of the form ``process :type :f value``: Jepsen's log, history.txt and Knossos' old data
 
 
 WORDS = r"(?P<process>-?\d+|:[\w.-]+)\s+:(?P<type>invoke|ok|fail|info)\s+(?P<rest>:[^\s,].*)$"
 PLAIN = re.compile(rf"\s*+(?P<bracket>\[?)\s*+{WORDS}")
 PREAMBLE = re.compile(r"(?:\s++|;[^\n]*+)*+")
 BEGINNING_CHARACTERS = 4096
-"""Of the first line, for recognising the format. A process, a type and a function take some tens."""
+"""How much of the first line is used to recognise the format. A process, a type and a function need some tens."""
 LOGGED = re.compile(rf"(?P<before>.*?\bjepsen\.(?:util|print)\b\s*(?P<mark>[-:]+)\s*)(?:\[ ?\d+ ?\]\s*)?{WORDS}")
 MOMENT = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d[.,]\d{3}")
 LOG = re.compile(r"^[^\S\n]*+INFO\b|\[[^\[\]\n]*+\]\s++jepsen\.\w", re.MULTILINE)
-"""A line that Jepsen logs, whatever it says."""
+"""Matches any line that Jepsen has logged."""
 TIMED_OUT = frozenset({"timed-out", "timeout", "timed_out"})
 NANOSECONDS = 10**9
 READS = frozenset({"read", "get", "r"})
 
 
 def is_plain(text: str) -> bool:
-    """Whether the first line that says anything is an operation, without a logger's words before it."""
+    """Whether the text is like history.txt: its first line with content is an operation, without a log prefix."""
     return PLAIN.match(_first(text)) is not None
 
 
 def is_log(text: str) -> bool:
-    """Whether Jepsen logged any of its lines."""
+    """Whether any line of the text is from Jepsen's log."""
     return LOG.search(text) is not None
 
 
 def rows(text: str) -> Iterator[Map]:
-    """The operations' lines; others (a log's, an exception's) are passed over. Raises HistoryError."""
+    """Yield a row for each line that has an operation, and skip all other lines. Raises HistoryError."""
     pattern = PLAIN if is_plain(text) else LOGGED
-    known: dict[str, Sequence[Any]] = {}  # lines repeat each other
+    known: dict[str, Sequence[Any]] = {}  # A cache, because lines recur.
     started: datetime | None = None
     for number, line in enumerate(text.splitlines(), 1):
         found = pattern.match(line)
@@ -87,7 +85,7 @@ def _first(text: str) -> str:
 
 
 def _words(rest: str) -> Sequence[Any]:
-    """``:f value`` and an error, which after a tab may be any text."""
+    """Parse the end of a line: ``:f value``, and perhaps an error. After a tab, the error may be any text."""
     parts = rest.split("\t", 2)
     if len(parts) < 3:
         return tuple(read_all(rest))
@@ -97,9 +95,14 @@ def _words(rest: str) -> Sequence[Any]:
 
 
 def _row(process: str, kind: str, words: Sequence[Any], *, told: bool) -> Map:
-    """Where the value should be, an operation that timed out has ``:timed-out``. ``told``: a failed cas saw something.
+    """Make the row of one line. An operation that timed out has ``:timed-out`` in place of its value.
 
-    Of a failed cas that timed out nobody knows more than of any other that did: it is of unknown outcome.
+    A failed cas has two meanings. The old log (``jepsen.util - ``) is that of Jepsen's etcd test, where it means a
+    mismatch and so is an observation. ``told`` is true for that log. Everywhere else ``:fail`` only says that the cas
+    did not happen. That is also its meaning in the ``history.edn`` beside these files, and both must give the same
+    verdict.
+
+    A cas or write that "failed" by timing out has an unknown outcome.
     """
     f, value, error = str(words[0]), *(*words[1:3], None, None)[:2]
     if isinstance(value, str) and value in TIMED_OUT:
@@ -112,7 +115,7 @@ def _row(process: str, kind: str, words: Sequence[Any], *, told: bool) -> Map:
     return Map({"process": number, "type": kind, "f": f, "value": value, "error": error})
 
 
-# Jepsen's rows, out of EDN or JSON.
+# ---- rows from EDN or JSON
 
 
 Row = Map
@@ -122,7 +125,7 @@ SPACE = re.compile(r"[\s,]*")
 
 
 def of_edn(text: str) -> list[Row]:
-    """Of a vector of maps, or of maps one after another. Raises HistoryError."""
+    """Return the rows of an EDN vector of maps, or of a series of maps. Raises HistoryError."""
     try:
         return [row for value in read_all(text) for row in _rows(value)]
     except EdnError as error:
@@ -130,7 +133,7 @@ def of_edn(text: str) -> list[Row]:
 
 
 def of_json(text: str) -> list[Row]:
-    """Of an array of objects, or of objects one after another. Raises HistoryError."""
+    """Return the rows of a JSON array of objects, or of a series of objects. Raises HistoryError."""
     rows: list[Row] = []
     position, line, end = 0, 1, len(text.rstrip())
     while position < end:
@@ -140,7 +143,7 @@ def of_json(text: str) -> list[Row]:
             value, position = DECODER.raw_decode(text, start)
         except ValueError as error:
             if rows and "\n" not in text[start:]:
-                break  # it was being written
+                break  # The last line is incomplete.
             raise HistoryError(f"line {line} is no JSON: {error}") from error
         rows += _rows(as_edn(value, line))
         line += text.count("\n", start, position)
@@ -148,7 +151,7 @@ def of_json(text: str) -> list[Row]:
 
 
 def as_edn(value: Any, line: int) -> Any:
-    """JSON's value as EDN's reader gives it."""
+    """Convert a JSON value into the types that the EDN reader gives."""
     if isinstance(value, list):
         return tuple(as_edn(item, line) for item in value)
     if isinstance(value, dict):
@@ -162,7 +165,7 @@ def as_edn(value: Any, line: int) -> Any:
 
 
 def _rows(value: Any) -> Iterator[Row]:
-    """Maps, however they are wrapped: in a vector, as a record (``#jepsen.history.Op{…}``)."""
+    """Yield the maps in a value, unwrapping vectors and records such as ``#jepsen.history.Op{…}``."""
     pending = [value]
     while pending:
         item = pending.pop()
@@ -181,15 +184,17 @@ MICRO_OPERATIONS = frozenset({"r", "w", "read", "write", "append"})
 
 
 def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, closed: bool = False) -> Ordered:
-    """Of the clients' rows, in the order in which they happened. ``written``: a value as the file has it. For
-    ``closed`` see ``times.ordered``. Raises HistoryError."""
+    """Convert the clients' rows into events, in the order in which they happened. Raises HistoryError.
+
+    ``written`` formats a key in the file's own notation. ``times.ordered`` explains ``closed``.
+    """
     for row in rows:
         if "type" not in row:
             raise HistoryError(f"line {row.line}: a row without type{NEEDED}: {dict(row)!r:.120}")
     nameless = [row for row in rows if "process" not in row]
     if nameless and len(nameless) < len(rows):
         raise HistoryError(f"line {nameless[0].line}: a row without process{NEEDED}: {dict(nameless[0])!r:.120}")
-    if nameless:  # then they are called otherwise, or there is one
+    if nameless:  # Then the field is called "client", or there is only one process.
         rows = [_with_process(row) for row in rows]
     who = [_number(row["process"]) for row in rows]
     for process, row in zip(who, rows, strict=True):
@@ -210,7 +215,7 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
         told = times.ordered(found, when, closed=closed)
     elif all(earlier <= later for earlier, later in pairwise(indices)):
         told = Ordered(found)
-    else:  # whoever numbered them knew their order
+    else:  # The recorder's indices are the best evidence of the order.
         told = Ordered([found[place] for place in sorted(range(len(found)), key=indices.__getitem__)], sorted=True)
     if nameless and not any("client" in row for row in nameless):
         _refuse_overlaps(told.events)
@@ -218,7 +223,7 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
 
 
 def _refuse_overlaps(these: Sequence[Event]) -> None:
-    """Of rows that do not say whose they are."""
+    """Raise HistoryError if operations overlap. Without processes, their ends could not be matched to them."""
     for earlier, later in pairwise(these):
         if earlier.type is later.type is EventType.INVOKE:
             raise HistoryError(
@@ -228,7 +233,7 @@ def _refuse_overlaps(these: Sequence[Event]) -> None:
 
 
 def _number(told: Any) -> Any:
-    """What spreadsheets and others make of whole numbers ("3", 3.0) is the number."""
+    """Convert "3" and 3.0, as spreadsheets write whole numbers, into 3. Other values stay as they are."""
     if isinstance(told, str) and told.strip().isdecimal():
         return int(told)
     return int(told) if isinstance(told, float) and told.is_integer() else told
@@ -241,15 +246,17 @@ def _with_process(row: Row) -> Row:
 
 
 def _is_client(process: Any, callers: Collection[Any]) -> bool:
-    """Numbers are clients, and names that invoke something; a nemesis only tells."""
+    """Whether a process is a client: a number, or a name that invokes operations and is not the nemesis."""
     if isinstance(process, bool) or process is None:
         return False
     return isinstance(process, int) or (process != NEMESIS and process in callers)
 
 
 def without_versions(these: Sequence[Event]) -> Sequence[Event]:
-    """The same events, unless each value is a [version value], as in Jepsen's test of etcd; then their values. Whoever
-    asks has no version yet: nil."""
+    """Strip the versions if every value is [version value], as in Jepsen's test of etcd.
+
+    That form is recognised by the invocations, whose version is nil. Any other history is returned as it is.
+    """
     asked = [event.value for event in these if event.type is EventType.INVOKE]
     reads = any(event.f in READS for event in these)
     if not reads or not all(isinstance(value, tuple) and len(value) == 2 and value[0] is None for value in asked):
@@ -261,18 +268,18 @@ def without_versions(these: Sequence[Event]) -> Sequence[Event]:
 
 
 class Form(Enum):
-    """What is in ``:value``."""
+    """The form of ``:value`` in a history's rows."""
 
     PLAIN = 0
     KEYED = 1
-    """[key value], of ``jepsen.independent``."""
+    """[key value], as ``jepsen.independent`` writes it."""
     MICRO = 2
-    """[[f key value]]: transactions of one micro-operation, so operations as others."""
+    """[[f key value]]: transactions of one micro-operation each, which are read as plain operations."""
     TRANSACTIONS = 3
 
 
 def _complete_reads(rows: Sequence[Row]) -> None:
-    """Give each ``[:r key]`` its nil, if that makes a history of transactions and no answer lacks its value."""
+    """Expand each ``[:r key]`` to ``[:r key nil]``, if the rows are transactions and no ok row is that short."""
     short = [row for row in rows if isinstance(value := row.get("value"), tuple) and any(map(_is_short_read, value))]
     if not short or any(row["type"] == EventType.OK for row in short):
         return
@@ -300,9 +307,9 @@ def _is_transaction(value: Any) -> bool:
 
 
 def _independent(rows: Sequence[Row]) -> bool:
-    """Whether every value has its key.
+    """Whether every value is a [key value] of ``jepsen.independent``.
 
-    A cas without keys is a pair too, so those tell only if their second part is a pair itself.
+    The value of a cas without a key is a pair too, so a cas counts only if its second part is a pair itself.
     """
     seen = False
     for row in rows:
@@ -320,7 +327,7 @@ def _independent(rows: Sequence[Row]) -> bool:
 
 
 class _Numbers:
-    """Processes as numbers; those with names get the numbers that come after."""
+    """Gives each process a number. Named processes get the numbers after the highest one in the file."""
 
     def __init__(self, processes: Iterable[Any]) -> None:
         self._next = 1 + max((process for process in processes if isinstance(process, int)), default=-1)
@@ -331,8 +338,10 @@ class _Numbers:
 
 
 class _Names:
-    """Keys as texts: a text is its own name, anything else is called as it is ``written``. The number 5 and the text
-    "5" are two keys."""
+    """Gives each key a distinct string. A string stays as it is, and other keys are formatted by ``written``.
+
+    The number 5 and the string "5" remain two keys.
+    """
 
     def __init__(self, written: Callable[[Any], str]) -> None:
         self._written = written
@@ -382,7 +391,7 @@ def _event(row: Row, process: Any, numbers: _Numbers, names: _Names, form: Form,
         f, key, value = value[0] if value else (f, key, value)
         f = {"r": "read", "w": "write"}.get(f, str(f))
     if kind is EventType.OK and f in READS and value is None and "value" not in row:
-        kind = EventType.INFO  # what it read was not recorded
+        kind = EventType.INFO  # The read's result was not recorded.
     return Event(
         process=numbers.of(process),
         type=kind,

@@ -19,8 +19,10 @@ LINE_CHARACTERS_MAX = 4 * TOKEN_CHARACTERS_MAX
 """For formats with a line for each event. A line holds several values, and a reply of dkv up to 32 MiB of them."""
 
 LEVELS_MAX = 100
-"""Of lists and maps within each other. Readers and checker follow a value by recursion, of which Python allows 1,000
-calls, and need up to four for a level."""
+"""How deeply lists and maps may be nested.
+
+The readers and the checker follow a value by recursion. Python allows 1,000 calls, and they need up to four a level.
+"""
 TOO_DEEP = f"a value is nested more than {LEVELS_MAX} levels deep, which is the limit. Record a hash or a text of it"
 
 WHOLE_TOKENS = re.compile(
@@ -35,7 +37,7 @@ WHOLE_TOKENS = re.compile(
 
 
 def refuse_long_tokens(text: str) -> None:
-    """For EDN and JSON, in which a whole history may be one line. Raises HistoryError."""
+    """Raise HistoryError if EDN or JSON has too long a token. Lines do not count: a whole history may be one."""
     place = 0
     while len(text) - place > TOKEN_CHARACTERS_MAX:
         found = WHOLE_TOKENS.match(text, place, place + TOKEN_CHARACTERS_MAX + 1)
@@ -45,13 +47,13 @@ def refuse_long_tokens(text: str) -> None:
 
 
 def refuse_long_lines(text: str) -> None:
-    """Raises HistoryError."""
+    """Raise HistoryError if a line is too long."""
     if (place := long_line(text, LINE_CHARACTERS_MAX)) is not None:
         raise _too_long(text, place, "a length of", LINE_CHARACTERS_MAX)
 
 
 def refuse_deep(values: Iterable[Any]) -> None:
-    """Raises HistoryError. It goes through all values, so it is asked only to explain a RecursionError."""
+    """Raise HistoryError if a value is nested too deeply. This is slow, so call it only to explain a RecursionError."""
     level = list(values)
     for _ in range(LEVELS_MAX + 1):
         nested = [value for value in level if isinstance(value, dict | list | tuple)]
@@ -62,7 +64,7 @@ def refuse_deep(values: Iterable[Any]) -> None:
 
 
 def long_line(text: str, characters_max: int) -> int | None:
-    """Where the first line begins that is longer; None if there is none."""
+    """Return where the first line of more than ``characters_max`` characters begins, or None if there is none."""
     place = 0
     while len(text) - place > characters_max:
         end = text.rfind("\n", place, place + characters_max + 1)

@@ -1,8 +1,8 @@
-"""JSON lines as events, decoded a block at a time by whoever goes through them.
+"""Presents a text of JSON lines as a sequence of events, which are decoded a block at a time when they are needed.
 
-A million operations are 180 MB of text, and three times as much as events. The checker looks at each event once, so it
-is quicker to decode them again than to keep them. Invariant: all that is wrong with a line is told before the first
-event.
+A million operations are 180 MB of text, and three times as much as decoded events. The checker looks at each event
+once, so it is quicker to decode them again than to keep them. Invariant: a malformed line is reported before the first
+event is handed out.
 """
 
 from __future__ import annotations
@@ -21,27 +21,26 @@ from dkv_harness.history.operations import HistoryError
 
 T = TypeVar("T")
 
-EVENTS = msgspec.json.Decoder(Event, strict=False)  # Spreadsheets and scripts make texts of numbers.
+EVENTS = msgspec.json.Decoder(Event, strict=False)  # Not strict: spreadsheets and scripts turn numbers into strings.
 BLOCK_CHARACTERS = 64 * 1024
-"""The events of a block stay in the processor's cache."""
+"""Small enough that the events of a block stay in the processor's cache."""
 
 
 def end_of_line(text: str, place: int) -> int:
-    """Where the next line begins."""
+    """Return the position at which the line after ``place`` begins."""
     return text.find("\n", place) + 1 or len(text)
 
 
 def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -> list[T]:
-    """One for each line between two places. Empty lines are passed over, and so is a last one that was cut. Raises
-    HistoryError."""
+    """Decode each line between two positions. Skips empty lines and an incomplete last one. Raises HistoryError."""
     block = text[start:end]
     try:
         found = decoder.decode_lines(block)
-        # It would also take two that share a line, and one that has several.
+        # decode_lines also accepts two records on one line, and one record on several.
         if block.endswith("\n") and len(found) == block.count("\n") == block.count("}\n{") + 1:
             return found
     except msgspec.MsgspecError:
-        pass  # It does not say in which line.
+        pass  # The error does not name the line, so the loop below finds it.
     found, lines = [], block.split("\n")
     for number, line in enumerate(lines, 1):
         try:
@@ -55,7 +54,10 @@ def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -
 
 
 class Events(Sequence[Event]):
-    """Those of a text from ``start`` on. Raises HistoryError. ``in_order``: their times never go back."""
+    """The events of a text from position ``start`` on. The constructor raises HistoryError for a malformed line.
+
+    ``in_order`` says that their times never go back.
+    """
 
     def __init__(self, text: str, start: int) -> None:
         self._text, self._starts, self._counts = text, [start], [0]

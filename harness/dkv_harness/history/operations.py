@@ -1,8 +1,10 @@
-"""Events put together: an operation is an invocation and how it ended.
+"""Pairs a history's events into operations: an invocation together with its completion.
 
-Order is the order of events, as one recorder wrote them; times are for people. An operation without an end, or that
-ended ``info``, is of unknown outcome: it may take effect at any moment after its invocation. Invariant: a history that
-breaks Jepsen's rule (a process does one thing at a time) is refused, because any reading of it would be a guess.
+What happened before what is given by the order of the events, as one recorder wrote them. Times serve only for display.
+An operation without a completion, or with an ``info``, has an unknown outcome: it may take effect at any moment after
+its invocation.
+
+Invariant: a history in which a process does two operations at once is refused, because pairing it would be a guess.
 """
 
 from __future__ import annotations
@@ -14,20 +16,21 @@ from typing import Any, Final
 from dkv_harness.history.events import Event, EventType
 
 NEVER: Final = 1 << 60
-"""The position of a return that never came: after everything."""
+"""The position of a return that never came, which is after every event."""
 MISMATCH: Final = "CAS_MISMATCH"
-"""The error of a failed cas that is an observation: the expected value was not there."""
+"""The error of a failed cas that is an observation: the key did not have the expected value."""
 
 
 class HistoryError(Exception):
-    """The history cannot be understood, so that no verdict can be given. ``str``: where and why."""
+    """Raised if a history cannot be understood, so that there is no verdict. The message says where and why."""
 
 
 @dataclass(slots=True, eq=False, init=False)
 class Operation:
-    """``invoked`` and ``returned``: positions in the order of events (``NEVER``: of unknown outcome).
+    """One operation of a client, from its invocation to its completion.
 
-    ``value``: what was asked; ``result``: what was told (None unless ``type`` is ok).
+    ``invoked`` and ``returned`` are positions in the order of events. ``returned`` is ``NEVER`` if the outcome is
+    unknown. ``value`` is the argument, and ``result`` the answer, which is None unless ``type`` is ok.
     """
 
     process: int
@@ -58,23 +61,23 @@ class Operation:
         node: str | None = None,
         error: str | None = None,
     ) -> None:
-        # The one that a dataclass makes would stay interpreted in the compiled form.
+        # Written out, because mypyc does not compile the ``__init__`` that a dataclass generates.
         self.process, self.f, self.key, self.value = process, f, key, value
         self.invoked, self.invoke_s, self.returned, self.return_s = invoked, invoke_s, returned, return_s
         self.type, self.result, self.node, self.error = type, result, node, error
 
     @property
     def known(self) -> bool:
-        """It certainly happened."""
+        """Whether the operation certainly took effect."""
         return self.type is EventType.OK
 
     @property
     def answered(self) -> bool:
-        """Its end tells something about the data: it happened, or its comparison failed."""
+        """Whether the completion says something about the data: the operation succeeded, or its comparison failed."""
         return self.known or (self.type is EventType.FAIL and self.error == MISMATCH and self.f in ("cas", "txn"))
 
     def as_dict(self) -> dict[str, Any]:
-        """For ``records.Check.operations``."""
+        """Return the operation in the form of ``records.Check.operations``."""
         return {
             "process": self.process,
             "f": self.f,
@@ -91,17 +94,16 @@ class Operation:
 
 @dataclass(slots=True)
 class Pairing:
-    """Feed events in their order; ``operations`` grows by each invocation and is filled in by its completion."""
+    """Pairs events as they arrive. An invocation adds an entry to ``operations``, and its completion fills it in."""
 
     operations: list[Operation] = field(default_factory=list)
     events: int = 0
     _open: dict[int, Operation] = field(default_factory=dict)
     _names: dict[str, str] = field(default_factory=dict)
-    """Each once. A decoder makes a new text of each name, and they would be a third of an operation's memory."""
+    """Interned names and keys. The decoder makes a new string each time, which would be a third of the memory."""
 
     def feed(self, event: Event) -> Operation | None:
-        """The operation that this event begins or ends; None for one that belongs to no operation. May raise
-        HistoryError."""
+        """Add the next event, and return the operation that it begins or ends, if any. Raises HistoryError."""
         position = self.events
         self.events += 1
         kind = event.type
@@ -110,7 +112,7 @@ class Pairing:
         operation = self._open.pop(event.process, None)
         if operation is None:
             if kind is EventType.INFO:
-                return None  # a remark of one who is not a client
+                return None  # A remark by a process that is not a client.
             raise HistoryError(f"event {position + 1}: process {event.process} ends an operation that it never began")
         if event.f != operation.f:
             raise HistoryError(
@@ -144,7 +146,7 @@ class Pairing:
 
 
 def pair(events: Iterable[Event]) -> list[Operation]:
-    """All operations, in the order of their invocations. Raises HistoryError."""
+    """Return the operations of a whole history, in the order of invocation. Raises HistoryError."""
     pairing = Pairing()
     for event in events:
         pairing.feed(event)

@@ -19,7 +19,7 @@ RETURNS = {"false": False, "0": False, "call": False, "true": True, "1": True, "
 
 
 def rows(records: Sequence[Map]) -> list[Map] | None:
-    """None if these are not Porcupine's. Raises HistoryError."""
+    """Return a row for each operation, or None if the records are not Porcupine's. Raises HistoryError."""
     names = set(_fields(records[0])) if records else set()
     if names & {"f", "op", "type"} or not ({"input", "call"} <= names or {"kind", "id"} <= names):
         return None

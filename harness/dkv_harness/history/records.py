@@ -1,6 +1,6 @@
-"""What else a run leaves behind, a file each: faults.jsonl, nodes.jsonl, logs.jsonl, verdict.json.
+"""The records that a run writes besides its history: faults.jsonl, nodes.jsonl, logs.jsonl and verdict.json.
 
-Times are of the same clock as the history's, so that everything can be drawn on one axis.
+Their times are by the same clock as the history's, so that everything can be drawn on one axis.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import msgspec
 
 
 class Phase(StrEnum):
-    """Of a fault's life: it is planned, set, seen to work, taken back."""
+    """A step in a fault's life: it is injected, probed to see whether it works, and healed."""
 
     INJECT = "inject"
     PROBE = "probe"
@@ -20,10 +20,10 @@ class Phase(StrEnum):
 
 
 class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A line of faults.jsonl. ``fault``: its number in the plan. ``began_s`` to ``ended_s``: how long the phase took.
+    """A line of faults.jsonl: one phase of one fault, which took from ``began_s`` to ``ended_s``.
 
-    ``fired``: for a probe, whether the fault was seen to work (None: cannot be seen). ``links``: directed pairs that
-    are cut or slowed.
+    ``fault`` is the fault's number in the plan. ``links`` has the directed links that are cut or slowed. For a probe,
+    ``fired`` says whether the fault was seen to work, and is None if that cannot be observed.
     """
 
     fault: int
@@ -56,12 +56,16 @@ class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A line of nodes.jsonl: one node at one moment, as it says itself. ``role`` "" : it did not answer.
+    """A line of nodes.jsonl: the status that one node reported at one moment.
 
-    ``process``: running, paused, dead. ``last``: index of its newest log entry. ``term_at``: of entries, where a system
-    tells. ``digest`` belongs to ``applied``. ``vote``: whom it voted for in ``term``. ``settled``: what it says of
-    term, vote and log is on its disk. ``pid``: its process, where a system tells. ``identity``: under which it votes;
-    a node that has lost its data gets another. ``damage``: what it says is wrong with its files, while it waits.
+    - ``process``: running, paused or dead. ``pid`` is its process id, if the system reports one.
+    - ``role``: empty if the node did not answer.
+    - ``last``: the index of the newest log entry.
+    - ``digest``: a hash of the data at the index ``applied``.
+    - ``vote``: the node that it voted for in ``term``.
+    - ``settled``: whether the reported term, vote and log are on its disk.
+    - ``identity``: the identity under which it votes. A node that has lost its data gets a new one.
+    - ``damage``: what the node reports to be wrong with its files, while it waits to be repaired.
     """
 
     time_s: float
@@ -84,15 +88,15 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 MESSAGES = "messages.log"
-"""What a Maelstrom program sent and got. Each line is a time of day, a blank and the message."""
+"""The log of the messages that a Maelstrom program sent and received. A line has a time of day and a message."""
 LOG_NAMES = ("stderr.log", "stdout.log", MESSAGES)
 """The files in a node's folder whose lines the reports show."""
 LOG_LOOK_S = 0.02
-"""Between two looks at their sizes, and so the precision for a line that names no time itself."""
+"""How often the sizes of the logs are polled. That is the precision for a log line without a time of its own."""
 
 
 class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
-    """A line of logs.jsonl: the logs that have grown since the look before, which was ``waited_s`` earlier."""
+    """A line of logs.jsonl: the sizes of the logs that have grown since the previous poll, ``waited_s`` earlier."""
 
     time_s: float
     wall_s: float
@@ -103,7 +107,7 @@ class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Validity(StrEnum):
-    """A verdict's three values; the exit codes 0, 1, 2 of ``check`` and ``chaos``."""
+    """The three values of a verdict. ``check`` and ``chaos`` exit with 0, 1 and 2 for them."""
 
     VALID = "valid"
     INVALID = "invalid"
@@ -111,13 +115,14 @@ class Validity(StrEnum):
 
 
 NOT_APPLICABLE = "not applicable"
-"""A key of ``Check.detail``."""
+"""The key in ``Check.detail`` that has the reason why a check was not run."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One thing that was judged. ``sentence``: what went wrong, for a person; "" if nothing did.
+    """The result of one check of a run.
 
-    ``key``, ``time_s`` and ``operations`` (the minimal sub-history, as of ``Operation.as_dict``) say where to look.
+    ``sentence`` tells the user what went wrong, and is empty if nothing did. ``key``, ``time_s`` and ``operations`` say
+    where to look. ``operations`` are the few that prove the violation, in the form of ``Operation.as_dict``.
     """
 
     name: str
@@ -130,7 +135,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def why_not_run(self) -> str:
-        """The reason of a check that was left out or does not apply, which is valid in name only; else ""."""
+        """Why the check was left out or does not apply, or "" if it ran. A check that did not run counts as valid."""
         return str(self.detail.get(NOT_APPLICABLE, ""))
 
 
@@ -139,7 +144,7 @@ DISK_MODEL = "disk model"
 
 
 class Assumption(msgspec.Struct, frozen=True, kw_only=True):
-    """What must hold for the run to mean anything; apart from the verdict."""
+    """A condition that must hold for the run to be meaningful. It is reported separately from the checks."""
 
     name: str
     held: bool
@@ -147,7 +152,7 @@ class Assumption(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """verdict.json. Invalid if any check is; else unknown if any is; else valid."""
+    """The content of verdict.json. It is invalid if any check is, else unknown if any check is, else valid."""
 
     validity: Validity
     sentence: str

@@ -1,4 +1,4 @@
-"""How a history writes operations on a store of many keys, read into one form: compare, then, else."""
+"""Reads every operation of the store model into one form, a ``Request``: compare, then, else."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ COMMANDS = {"r": "r", "read": "r", "get": "r", "w": "w", "write": "w", "put": "w
 COMMANDS |= {"scan": "scan", "delete-prefix": "delete-prefix"}
 RELATIONS = ("=", "!=", "<", ">")
 LOST = {"lost": True}
-"""The result of a read that found a value and cannot tell which."""
+"""The result of a read that found a value but did not return it."""
 UNTOLD = object()
 """The result of a command that was not answered."""
 Show = Callable[[Any], str]
 
 
 class Command(NamedTuple):
-    """``value`` is what a write writes and what any other command returned. The ``key`` of a scan is its range."""
+    """One command of a branch. ``value`` is the value to write, or else the result. A scan's ``key`` is its range."""
 
     f: str
     key: Any
@@ -29,7 +29,7 @@ class Command(NamedTuple):
 
 
 class Request(NamedTuple):
-    """``succeeded`` tells which branch ran, and is None if there was no answer."""
+    """An operation as a conditional transaction. ``succeeded`` tells which branch ran, or is None without an answer."""
 
     compare: Sequence[Sequence[Any]]
     then: Sequence[Command]
@@ -38,7 +38,7 @@ class Request(NamedTuple):
 
 
 def request_of(operation: Operation) -> Request:
-    """Raises HistoryError."""
+    """Convert an operation into a ``Request``. Raises HistoryError if it is malformed."""
     try:
         return _request(operation)
     except HistoryError as error:
@@ -127,7 +127,7 @@ def _items(page: Any) -> Sequence[Any]:
 
 
 def phrase(operation: Operation, shown: Show) -> str | None:
-    """An operation on several keys in one line, with the branch that ran. None for any other operation."""
+    """Format an operation on several keys in one line, with the branch that ran. Return None for other operations."""
     if operation.f in WIDE:
         with suppress(HistoryError):  # Other models give these names a meaning of their own.
             return _phrase(_request(operation), shown)
@@ -148,7 +148,7 @@ def _phrase(request: Request, shown: Show) -> str:
 
 
 def comparison(told: Sequence[Any], shown: Show) -> str:
-    """``a = 1``, ``a exists``."""
+    """Format a comparison, as in ``a = 1`` or ``a exists``."""
     key, relation, operand = told
     name = "the value" if key is None else shown(key)
     if operand is None:

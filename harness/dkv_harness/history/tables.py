@@ -1,4 +1,4 @@
-"""Histories as CSV: a header that names the columns, then a row for each event or operation."""
+"""Reads histories in CSV: a header that names the columns, then a row for each event or operation."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from dkv_harness.history.operations import HistoryError
 
 DELIMITERS = ",;\t|"
 TITLE_LINES_MAX = 10
-"""A title and remarks may stand above the header."""
+"""The header must be among this many first lines. A title and remarks may stand above it."""
 HEADER_CHARACTERS_MAX = 16 * 1024
-"""Room for a thousand columns. A longer line is not searched for their names."""
+"""Enough for a thousand columns. A longer line is not taken for a header."""
 WORDS = {"": None, "nil": None, "null": None, "none": None, "true": True, "false": False}
 MARKERS = ("na", "n/a", "#n/a", "nan", "-", "\\n")
-"""Programs write these for a missing value, but they may be values as well."""
+"""Cells that are refused as ambiguous: programs write them for a missing value, but they may also be values."""
 
 
 def rows(text: str) -> list[Map] | None:
-    """None if the text has no header of a history. Raises HistoryError."""
+    """Return the rows of a CSV text, or None if it has no header of a history. Raises HistoryError."""
     lines = text.split("\n", TITLE_LINES_MAX)
     for skipped, line in enumerate(lines[:TITLE_LINES_MAX]):
         for delimiter in DELIMITERS if len(line) <= HEADER_CHARACTERS_MAX else "":
@@ -40,7 +40,7 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
     if not {"value", "result"} & set(names):
         raise HistoryError(f"line {above}: no column is called value or result")
     found, reader = [], csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
-    limit_before = csv.field_size_limit(limits.TOKEN_CHARACTERS_MAX)  # The module's own is less than a value of dkv.
+    limit_before = csv.field_size_limit(limits.TOKEN_CHARACTERS_MAX)  # The default is less than dkv's largest value.
     try:
         for cells in reader:
             cells, line = [cell.strip() for cell in cells], above + reader.line_num
@@ -74,7 +74,7 @@ def _cell(name: str, cell: str, line: int) -> Any:
     if cell.lower() in WORDS:
         return WORDS[cell.lower()]
     if name in ("process", "index", "value", "result") and re.fullmatch(r"-?\d+\.0+", cell):
-        # A column with empty cells becomes one of floats in pandas.
+        # pandas writes a column of integers as floats if it has empty cells.
         return int(cell.partition(".")[0])
     if name not in ("value", "result"):
         return cell

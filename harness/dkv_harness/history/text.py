@@ -1,8 +1,8 @@
-"""What a user's file says, however it was saved: the one way from bytes to text for histories and for a run's files.
+"""Decodes a user's file into text, however it was saved. Histories and a run's files are all read through here.
 
-Editors, PowerShell and spreadsheets put a byte order mark before a text, save it as UTF-16 or end its lines as Windows
-does. All of that is marked in the file itself, so it is understood. A legacy code page is not: then the same byte is a
-letter here and another one there, and the file is refused with what to do.
+Editors, PowerShell and spreadsheets add a byte order mark, save as UTF-16, or use Windows line endings. The file itself
+shows all of that, so it is accepted. A legacy code page cannot be recognised, because the same byte is a different
+letter in each. Such a file is refused, with advice.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import codecs
 
 MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # begins as UTF-16's does
+    (codecs.BOM_UTF32_LE, "utf-32"),  # First, because it begins with UTF-16's mark.
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -19,11 +19,14 @@ LETTER_BYTES_MAX = 4
 
 
 class NoText(ValueError):
-    """Why the bytes cannot be read, and what to do."""
+    """Raised for bytes that cannot be decoded. The message says why, and what to do."""
 
 
 def decoded(content: bytes) -> str:
-    """With the line ends of Unix. A file that is still written, or was cut, may end within a letter. Raises NoText."""
+    """Return the text with Unix line endings. Raises NoText.
+
+    An incomplete last character is dropped, because the file may have been cut or may still be written.
+    """
     encoding = next((name for mark, name in MARKS if content.startswith(mark)), None) or _unmarked(content)
     try:
         text = content.decode(encoding)
@@ -36,12 +39,12 @@ def decoded(content: bytes) -> str:
 
 
 def clean(content: bytes) -> bytes:
-    """The same in UTF-8, for readers that take bytes. Raises NoText."""
+    """Return the decoded text as UTF-8, for parsers that take bytes. Raises NoText."""
     return decoded(content).encode()
 
 
 def _unmarked(content: bytes) -> str:
-    """UTF-16 without its mark shows by its zeros: all that is read here begins with two characters of ASCII."""
+    """Guess the encoding without a byte order mark. Our files begin with ASCII, so zero bytes reveal UTF-16."""
     if content[1:2] == content[3:4] == b"\0" and content[:1] != b"\0":
         return "utf-16-le"
     if content[:1] == content[2:3] == b"\0" and content[1:2] != b"\0":

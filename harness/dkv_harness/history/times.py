@@ -1,8 +1,8 @@
-"""When each row of a history happened, and the order that this gives.
+"""Reads the times of a history's rows, and puts the events into the order of these times.
 
-Histories are put together from clients' logs, sorted by other columns, or written when an operation ends. Then the
-order of the rows is not that of the events, and whoever believed it would judge another history. Rows that do stand in
-the order of their times are left as they are: their recorder knew more than the times tell where those are equal.
+A history may have been merged from clients' logs, sorted by another column, or written as operations ended. Then the
+order of the rows is not the order of the events, and trusting it would judge a different history. Rows that are already
+in the order of their times stay as they are, because their recorder knew the order even where times are equal.
 """
 
 from __future__ import annotations
@@ -21,13 +21,15 @@ from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import HistoryError
 
 SCALES = {"time_s": 1.0, "time_ms": 1e-3, "time_us": 1e-6, "time_ns": 1e-9, "time": None, "timestamp": None}
-"""The names under which rows tell their times, and the unit in seconds; None: whatever the numbers look like."""
+"""The fields that may hold a row's time, each with its unit in seconds. None means that the unit is guessed."""
 UNITS = (1.0, 1e-3, 1e-6, 1e-9)
 DAYS_OF_OURS_S = (1e9, 4.1e9)
-"""Since 1970: from 2001 to 2099."""
+"""The range of times that are taken for Unix times: from 2001 to 2099."""
 NANOSECONDS_MIN = 1_000_000
-"""Whole numbers are nanoseconds, as Jepsen has them. But hardly a history ends within a millisecond: where all are
-smaller, nobody can tell the unit, and they only tell the order."""
+"""Integer times are taken for nanoseconds, as in Jepsen, if the largest is at least this.
+
+Hardly a history ends within a millisecond. So smaller times have an unknown unit, and only give the order.
+"""
 NUMBER = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?\s*\Z")
 INSTANT = re.compile(r"\s*(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d)?)(?:[.,](\d{1,9}))?\s*(Z|[+-]\d\d(?::?\d\d)?)?\s*\Z")
 SECOND_NS = 10**9
@@ -38,9 +40,11 @@ Moment = int | float
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """``sorted``: the events had stood in another order. ``loose``: where equal times leave more than one order, the
-    same events with nothing between clients but what the times prove; each operation has a process of its own there,
-    whose real one is in ``processes``."""
+    """Events in the order in which they happened. ``sorted`` says that the file had them in another order.
+
+    If equal times leave more than one order, ``loose`` has the same events with only the order that the times prove.
+    There each operation has a process of its own, and ``processes`` maps that to the real process.
+    """
 
     events: Sequence[Event]
     sorted: bool = False
@@ -48,11 +52,11 @@ class Ordered:
     processes: Mapping[int, int] = field(default_factory=dict)
 
 
-# ---- what rows tell
+# ---- reading times
 
 
 def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
-    """Of each row: when, in whatever unit and None if it does not say; and in seconds. Raises HistoryError."""
+    """Return the rows' times twice: in the file's own unit (None if missing), and in seconds. Raises HistoryError."""
     name = next((name for name in SCALES if any(row.get(name) is not None for row in rows)), None)
     if name is None:
         return [None] * len(rows), [0.0] * len(rows)
@@ -65,7 +69,7 @@ def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
 
 
 def _moment(row: Map, name: str) -> tuple[str, Moment | None]:
-    """And in which of the forms that cannot be compared with each other."""
+    """Return the form of a row's time, and the time. Times of different forms cannot be compared."""
     told = row.get(name)
     if told is None:
         return "", None
@@ -88,7 +92,7 @@ def _number(told: str) -> Moment:
 
 
 def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
-    """In nanoseconds since 1970, which is more than Python's own times can tell apart."""
+    """Return the form of an ISO 8601 time, and its nanoseconds since 1970. ``datetime`` has only microseconds."""
     day, clock, fraction, zone = found.groups()
     try:
         whole = datetime.fromisoformat(f"{day}T{clock}{zone or ''}")
@@ -100,7 +104,7 @@ def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
 
 
 def _seconds(told: Sequence[Moment | None], scale: float | None) -> list[float]:
-    """Of times that count from 1970: since the first of them."""
+    """Convert times into seconds. Unix times are counted from the earliest of them."""
     known = [moment for moment in told if moment is not None]
     start, most = min(known), max(known)
     if scale is None:
@@ -112,17 +116,20 @@ def _seconds(told: Sequence[Moment | None], scale: float | None) -> list[float]:
 
 
 def _since_1970(start: Moment, most: Moment, unit: float) -> bool:
-    """Two days at most: what begins a second after its own start and goes on for long has nanoseconds."""
+    """Whether these are Unix times in this unit.
+
+    They must span only a few days. Otherwise they are more likely nanoseconds since the start of a long run.
+    """
     return DAYS_OF_OURS_S[0] <= start * unit <= DAYS_OF_OURS_S[1] and (most - start) * 10_000 <= start
 
 
-# ---- the order
+# ---- ordering events
 
 
 def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: bool = False) -> Ordered:
-    """In the order of ``when``, the moment of each. Raises HistoryError if that cannot be told.
+    """Sort the events by their times in ``when``. Raises HistoryError if that is necessary and some have no time.
 
-    With ``closed`` the order of the rows says nothing of different clients, even where their times are equal.
+    With ``closed``, the order of the rows says nothing about different clients, even where their times are equal.
     """
     known = [moment for moment in when if moment is not None]
     if not closed and all(earlier <= later for earlier, later in pairwise(known)):
@@ -143,9 +150,11 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
 
 
 def _at_once(tick: list[Event]) -> tuple[list[Event], bool]:
-    """Events of one moment, so that operations of different clients overlap in it: first what begins, last what ends.
-    Between them are clients that end one operation and begin the next. Two of those cannot both overlap with the
-    other's: then the order is not decided."""
+    """Order the events of one moment so that different clients overlap, and say whether the order is ambiguous.
+
+    Invocations come first and completions last. Between them stand the clients that end one operation and begin the
+    next. With two such clients no order lets all their operations overlap, so the order is ambiguous.
+    """
     if len(tick) == 1:
         return tick, False
     ended: set[int] = set()
