@@ -1,1 +1,4 @@
-"""``top`` and ``ui`` show a running cluster: ``Monitor`` asks it, ``Timeline`` makes a ``Dashboard``, they draw it."""
+"""The live views of a running cluster: ``top`` in the terminal (``screen``), and ``ui`` in a browser (``server``).
+
+``Monitor`` polls the cluster, ``Timeline`` turns each poll into a ``Dashboard``, and both views draw that.
+"""

@@ -19,7 +19,11 @@ NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
 
 class Condition(StrEnum):
-    """How a node is, which decides its colour. An impaired one was set aside on purpose, or serves with a trouble."""
+    """A node's condition, which decides its colour.
+
+    An impaired node was paused or stopped on purpose, or has a trouble but still serves, or only waits for a leader or
+    for its vote.
+    """
 
     WELL = "well"
     IMPAIRED = "impaired"
@@ -27,10 +31,13 @@ class Condition(StrEnum):
 
 
 class Card(msgspec.Struct, frozen=True):
-    """A node. ``state``: of its process; ``role``: in words, also if it has none; ``gossip``: how the others see it.
+    """What the dashboard shows of one node.
 
-    The indexes, of its log: where it begins, what the last checkpoint holds, what is applied, committed, appended.
-    ``leads``: the cluster, or one of its groups; a leader of an older term does not. ``trouble``: its worst, in a word.
+    - ``state``: the state of its process. ``gossip``: its state as the other nodes see it.
+    - ``role``: its role in Raft, or why none is known.
+    - ``first``, ``checkpoint``, ``applied``, ``commit``, ``last``: indexes of its log.
+    - ``leads``: whether it leads the cluster or one of its groups. A leader of an older term does not count.
+    - ``trouble``: its worst trouble, in a word or two.
     """
 
     name: str
@@ -54,7 +61,7 @@ class Card(msgspec.Struct, frozen=True):
 
 
 class Wire(msgspec.Struct, frozen=True):
-    """A directed link. ``up``: whether the sender has a connection."""
+    """A directed link between two nodes. ``up`` says whether the sender has a connection."""
 
     source: str
     target: str
@@ -66,9 +73,10 @@ class Wire(msgspec.Struct, frozen=True):
 
 
 class Dashboard(msgspec.Struct, frozen=True):
-    """``at_s``: when; ``since_s``: since when somebody looks. ``happenings``: oldest first.
+    """Everything that is shown at the time ``at_s``.
 
-    ``broken``: cut and slowed links in words.
+    ``since_s`` is when the monitoring began. ``broken`` describes the cut and slowed links. ``happenings`` is the feed,
+    oldest first.
     """
 
     at_s: float
@@ -86,11 +94,11 @@ class Dashboard(msgspec.Struct, frozen=True):
     disagreements: tuple[str, ...] = ()
     placement: Placement | None = None
     adapted: bool = False
-    """The nodes are another system's, so nothing is known of their links, their clients and their data."""
+    """Whether the nodes are another system's. Then nothing is known of their links, their clients and their data."""
 
 
 def answer(look: Look, writes: Pace) -> str:
-    """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
+    """Return the headline, as in ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
 
     A commit is one entry of the log, which may hold the writes of many clients.
     """
@@ -103,12 +111,12 @@ def answer(look: Look, writes: Pace) -> str:
 
 
 def state(look: Look) -> str:
-    """``healthy``, ``degraded``, …; ``nothing`` where no cluster runs."""
+    """Return the cluster's health as a word, such as ``healthy``, or ``nothing`` if no cluster runs."""
     return health(look.survey).value if look.survey.members else "nothing"
 
 
 def cards(look: Look) -> tuple[Card, ...]:
-    """In the order of the survey."""
+    """Return a card for each node, in the order of the survey."""
     return tuple(_card(look, member) for member in look.survey.members)
 
 
@@ -143,7 +151,7 @@ def _card(look: Look, member: Member) -> Card:
 
 
 def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
-    """And the trouble that is the reason, unless the node's state or role says it."""
+    """Return a node's condition, and the trouble that causes it unless the node's state or role shows the cause."""
     if member.state in (State.PAUSED, State.STOPPED):
         return Condition.IMPAIRED, ""
     if member.status is None:
@@ -151,7 +159,7 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
         return Condition.WELL, ""
-    # Where nobody leads, the nodes that wait for a leader must not look like those that are the cause.
+    # Without a leader, the nodes that merely wait for one must not look like the nodes that are the cause.
     waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
     failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
     return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
@@ -164,7 +172,7 @@ def _silence(member: Member) -> str:
 
 
 def wires(look: Look) -> tuple[Wire, ...]:
-    """Every ordered pair of nodes."""
+    """Return the link for every ordered pair of nodes."""
     names, found = look.survey.names, []
     for source in names:
         status = look.statuses.get(source)
@@ -188,12 +196,12 @@ def wires(look: Look) -> tuple[Wire, ...]:
 
 
 def rate(per_s: float) -> str:
-    """``1.2 k/s``, ``12/s``, ``0.4/s``. The page's script rounds alike."""
+    """Format a rate, as in ``1.2 k/s``, ``12/s`` or ``0.4/s``. The page's script rounds in the same way."""
     return f"{per_s / 1000:.1f} k/s" if per_s >= 1000 else f"{per_s:.{1 if 0 < per_s < 10 else 0}f}/s"
 
 
 def duration(seconds: float) -> str:
-    """``0.42 ms``, ``4.1 ms``, ``310 ms``, ``2.5 s``."""
+    """Format a duration, as in ``0.42 ms``, ``4.1 ms``, ``310 ms`` or ``2.5 s``."""
     if seconds >= 1:
         return f"{seconds:.1f} s"
     milliseconds = seconds * 1000

@@ -1,6 +1,6 @@
-"""A ``Look`` is what ``Monitor`` found in one round of asking a cluster; ``Timeline`` makes a dashboard of it.
+"""The result of one poll of a cluster (``Look``), and what follows from successive polls: events and leaderships.
 
-Pure. Its answers are a moment old at most: only each node's status is asked for every time.
+Pure. All times are those of the polls, by the harness's clock.
 """
 
 from __future__ import annotations
@@ -27,10 +27,14 @@ from dkv_harness.live.meters import Meters
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """``at_s``: seconds since 1970, by the harness's clock. By node: who has not answered is in none of the mappings.
+    """What ``Monitor`` found in one poll, at ``at_s`` seconds since 1970.
 
-    ``supervisor``: its process id; another one means another life of the cluster. ``can_cut``: the nodes have fault
-    ports. ``ends``: when the node's process ended last, if it did. Without members: no cluster runs.
+    Each node's status is fetched at every poll, and the other answers may be a second or two old. The mappings are by
+    node, and lack the nodes that have not answered. If the survey has no members, no cluster runs.
+
+    - ``supervisor``: the supervisor's process id. A different one means that the cluster was started anew.
+    - ``ends``: when each node's process last ended, if it did.
+    - ``can_cut``: whether the nodes have fault ports, through which links can be cut.
     """
 
     at_s: float
@@ -43,18 +47,17 @@ class Look:
     ends: Mapping[str, float] = field(default_factory=dict)
     can_cut: bool = False
     adapted: bool = False
-    """The nodes are another system's, and tell only their roles, terms and indexes."""
+    """Whether the nodes are another system's, which report only their roles, terms and indexes."""
 
 
-# What changed between two looks: sentences for the feed, marks for the lanes.
-#
-# Pure. Times are those of the looks, by the harness's clock.
+# ---- what changed between two polls
 
 
 class Happening(msgspec.Struct, frozen=True):
-    """``kind``: what a process became (running, paused, …), or leader, members, shards, links, trouble, watch.
+    """An event for the feed, which is also marked on its node's lane of the timeline.
 
-    ``node``: "" for many.
+    ``kind`` is a process's new state (running, paused, …), or leader, members, shards, links, trouble or watch.
+    ``node`` is empty if the event is not about one node.
     """
 
     at_s: float
@@ -64,7 +67,7 @@ class Happening(msgspec.Struct, frozen=True):
 
 
 def happenings(before: Look | None, after: Look) -> list[Happening]:
-    """Oldest first. ``before``: None if nobody had looked yet."""
+    """Return the events between two polls, oldest first. ``before`` is None at the first poll."""
     at_s, now = after.at_s, after.survey
     if not now.members:
         return [Happening(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
@@ -90,7 +93,7 @@ def _of_member(was: Member | None, now: Member, at_s: float) -> list[Happening]:
 
 
 def _of_voters(before: Look, after: Look) -> list[Happening]:
-    """Only from leader to leader: without one, voters are a guess."""
+    """Return the changes of voters, if both polls found a leader. Without a leader the voters are only a guess."""
     if before.survey.leader is None or after.survey.leader is None:
         return []
     old, new = before.survey.voters, after.survey.voters
@@ -99,18 +102,19 @@ def _of_voters(before: Look, after: Look) -> list[Happening]:
     return [Happening(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
 
 
-# Who led when: leaderships in the order of their terms, and the gaps between them.
-#
-# Pure. A leadership lasts until its process ended, or until its followers heard of it last, which they tell: a gap
-# begins to within a heartbeat. It ends with the first look that finds another leader.
+# ---- leaderships, and the gaps between them
 
 
 KEPT_S = 120.0
-"""What the lanes show."""
+"""How far back the timeline reaches."""
 
 
 class Reign(msgspec.Struct, frozen=True):
-    """``until_s``: when it was last seen or heard. ``missed``: a look since then found no leader."""
+    """The time for which one node led in one term.
+
+    ``until_s`` is when the leader was last seen, when its followers last heard from it, or when its process ended. So
+    the start of a gap is known to within a heartbeat. ``missed`` says that a later poll found no leader.
+    """
 
     leader: str
     term: int
@@ -120,7 +124,11 @@ class Reign(msgspec.Struct, frozen=True):
 
 
 class Gap(msgspec.Struct, frozen=True):
-    """Time without a leader. ``open``: there is none yet. Not ``seen``: no look fell into it, so it was shorter."""
+    """A time without a leader, which ends with the first poll that finds one.
+
+    ``open`` says that there is no leader yet. If the gap was not ``seen``, no poll fell into it, so it was shorter than
+    its bounds say.
+    """
 
     since_s: float
     until_s: float
@@ -129,7 +137,7 @@ class Gap(msgspec.Struct, frozen=True):
 
 
 def reigned(reigns: tuple[Reign, ...], look: Look) -> tuple[Reign, ...]:
-    """With what one more look found; what ended before the lanes begin is forgotten."""
+    """Return the leaderships updated by one more poll, without those that ended before the timeline begins."""
     before, last = reigns[:-1], reigns[-1] if reigns else None
     latest: tuple[Reign, ...]
     leader = look.survey.leader
@@ -146,7 +154,7 @@ def reigned(reigns: tuple[Reign, ...], look: Look) -> tuple[Reign, ...]:
 
 
 def gaps(reigns: tuple[Reign, ...], now_s: float) -> tuple[Gap, ...]:
-    """Between leaderships, and since the last one if nobody leads."""
+    """Return the gaps between the leaderships, and the open gap after the last one if there is no leader."""
     found = [Gap(was.until_s, now.since_s, was.missed) for was, now in pairwise(reigns)]
     if reigns and reigns[-1].missed:
         found.append(Gap(reigns[-1].until_s, now_s, open=True))
@@ -154,7 +162,7 @@ def gaps(reigns: tuple[Reign, ...], now_s: float) -> tuple[Gap, ...]:
 
 
 def _last_sign_s(reign: Reign, look: Look) -> float:
-    """When it was seen last, or heard by a node that still follows it, or ended."""
+    """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended."""
     heard = [
         look.at_s - (status.leader_contact_s or 0.0)
         for status in look.statuses.values()

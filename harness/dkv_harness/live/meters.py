@@ -1,7 +1,7 @@
-"""What clients get, by the nodes' own counters: the difference between two readings of ``/metrics``.
+"""Computes the rates and latencies of clients' requests from two readings of each node's ``/metrics``. Pure.
 
-Pure. Quantiles come from buckets that double, so a p99 is right within a factor of two, and mostly much better: within
-a bucket the durations are taken as spread evenly.
+Quantiles come from histogram buckets whose bounds double. So a p99 is right within a factor of two, and mostly much
+closer, because it is interpolated within its bucket.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ import msgspec
 
 Key = TypeVar("Key")
 Buckets = Mapping[float, float]
-"""Upper bound in seconds → how many durations were at or below it."""
+"""A cumulative histogram: upper bound in seconds → how many durations were at or below it."""
 
 OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards"})
-"""Routes that the harness itself asks: no clients' traffic."""
+"""The routes that the harness itself calls, which do not count as clients' traffic."""
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _REQUESTS = "dkv_http_requests_total{"
 _DURATIONS = "dkv_http_request_duration_seconds_bucket{"
@@ -29,7 +29,7 @@ _COMMITS = "dkv_raft_commit_duration_seconds_bucket{"
 
 @dataclass(frozen=True, slots=True)
 class Meters:
-    """One node's counters at a moment. ``requests``: (route, method, code) → how many; ``durations``: by route."""
+    """One reading of a node's counters. ``requests`` is by (route, method, status code), and ``durations`` by route."""
 
     at_s: float
     requests: Mapping[tuple[str, str, str], float] = field(default_factory=dict)
@@ -38,7 +38,7 @@ class Meters:
 
 
 class Pace(msgspec.Struct, frozen=True):
-    """How many a second, and how long they took; None where nothing was counted."""
+    """A rate and its latencies. The latencies are None if nothing was counted."""
 
     per_s: float = 0.0
     p50_s: float | None = None
@@ -46,7 +46,7 @@ class Pace(msgspec.Struct, frozen=True):
 
 
 class Answers(msgspec.Struct, frozen=True):
-    """Of one method with one status code."""
+    """The rate of the replies to one method that have one status code."""
 
     method: str
     code: str
@@ -62,14 +62,14 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Traffic(msgspec.Struct, frozen=True):
-    """``writes``: entries committed, from their proposal to their commit."""
+    """The traffic of the whole cluster. ``writes`` counts committed entries, timed from proposal to commit."""
 
     writes: Pace = Pace()
     routes: tuple[Route, ...] = ()
 
 
 def read(text: str, at_s: float) -> Meters:
-    """Prometheus' text format, as far as it is about clients."""
+    """Parse the metrics about clients' requests and commits out of Prometheus' text format."""
     requests: dict[tuple[str, str, str], float] = {}
     durations: dict[str, dict[float, float]] = {}
     commits: dict[float, float] = {}
@@ -90,7 +90,7 @@ def read(text: str, at_s: float) -> Meters:
 
 
 def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffic:
-    """Between two readings of each node that has both."""
+    """Return the traffic between two readings, summed over the nodes that are in both."""
     rates: defaultdict[tuple[str, str, str], float] = defaultdict(float)
     durations: dict[str, Counter[float]] = {}
     commits: Counter[float] = Counter()
@@ -111,13 +111,16 @@ def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffi
 
 
 def grown(before: Mapping[Key, float], after: Mapping[Key, float]) -> dict[Key, float]:
-    """How much each counter went up; one that went down began anew with its process."""
+    """Return by how much each counter went up. If one went down, the process was restarted and all began at zero."""
     restarted = any(after.get(key, 0.0) < count for key, count in before.items())
     return {key: count if restarted else count - before.get(key, 0.0) for key, count in after.items()}
 
 
 def quantile(buckets: Buckets, share: float) -> float | None:
-    """The duration that ``share`` of all stayed below; None of nothing. The last bucket is endless: its lower bound."""
+    """Return the duration below which ``share`` of all durations lie, or None if there are none.
+
+    The last bucket has no upper bound, so a quantile in it is reported as its lower bound.
+    """
     total = max(buckets.values(), default=0.0)
     if not total:
         return None

@@ -1,7 +1,7 @@
-"""``Monitor`` looks at a running cluster again and again, as cheaply as it can, for ``top`` and ``ui``.
+"""``Monitor`` polls a running cluster for ``top`` and ``ui``, as cheaply as it can.
 
-It asks for ``/status`` each time and for the rest every second or two, on connections that are kept. It never waits
-long for a node: the last answer counts for a moment, and a paused node is not asked at all.
+It asks for ``/status`` at every poll and for the rest every second or two, on connections that it keeps open. It never
+waits long for a node: the node's last answer stays valid for a moment, and a paused node is not asked at all.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ from dkv_harness.live.timeline import Timeline
 
 LOOK_S = 0.5
 HUNT_S, HUNT_MAX_S = 0.05, 5.0
-"""Between two looks while nobody leads, so that the gap is measured well; not for ever."""
+"""The interval of polls while there is no leader, so that the gap is measured well, and for how long at most."""
 WAIT_S = 0.3
-"""For the slowest answer to a look, but to the first."""
+"""How long a poll waits for the slowest node. The first poll waits for all of them."""
 REAP_S = 0.01
-"""For the supervisor to notice the same end, and tell us how it came."""
+"""After a node's process has ended, the supervisor gets this long to notice it too and learn the exit code."""
 SHOW_S = 1.0
-"""Between two dashboards if nothing happens."""
+"""The interval between two dashboards if nothing happens."""
 
 Adapted = Callable[[RunDir], AskStatus | None]
-"""How to ask the nodes of the cluster that is in this directory now; None if they are dkv's."""
+"""Returns the function that asks a node of the cluster in this directory, or None if the nodes are dkv's."""
 
 
 class Monitor:
-    """``close`` it at the end."""
+    """Polls the cluster of a run directory. Call ``close`` at the end."""
 
     def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None) -> None:
         self._run_dir, self._adapter = run_dir, adapter
@@ -50,11 +50,11 @@ class Monitor:
         self._alarm = asyncio.Event()
         self._ends: dict[str, float] = {}
         self._pool = ThreadPoolExecutor(NODES_MAX)
-        self._patience_s: float | None = None  # at first as much as they need: no node has answered yet
-        self._epoch_s = time.time() - time.monotonic()  # so that no step of the clock gets between two looks
+        self._patience_s: float | None = None  # The first poll has no older answers to fall back on, so it waits.
+        self._epoch_s = time.time() - time.monotonic()  # Times are monotonic, so a step of the wall clock does no harm.
 
     async def look(self) -> Look:
-        """How everything stands now. Without a cluster: a look without members."""
+        """Poll the cluster once. If no cluster runs, the result has no members."""
         loop = asyncio.get_running_loop()
         try:
             facts = await loop.run_in_executor(self._pool, ask, self._run_dir, "state")
@@ -71,14 +71,14 @@ class Monitor:
         return self._composed(facts["pid"], nodes, states)
 
     async def rest(self, pause_s: float) -> None:
-        """Until the next look is due, or until a node's process ends: who leads next is known very soon after."""
+        """Wait until the next poll is due, or until a node's process ends, so that a failover is seen at once."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._alarm.wait(), pause_s)
             await asyncio.sleep(REAP_S)
         self._alarm.clear()
 
     def close(self) -> None:
-        """Hang up; a thread that still waits for a node ends with its patience."""
+        """Close the connections. A thread that still waits for a node ends at its timeout."""
         self._keep_pollers(())
         self._pool.shutdown(wait=False, cancel_futures=True)
 
@@ -90,7 +90,7 @@ class Monitor:
         self._alarm.set()
 
     def _keep_pollers(self, nodes: Iterable[dict[str, Any]]) -> None:
-        """One for each process: a node that was started again has nothing to do with what it said before."""
+        """Keep one poller for each process. A restarted node gets a new one, because its old answers no longer hold."""
         kept = {}
         for node in nodes:
             poller = self._pollers.pop(node["name"], None)
@@ -135,7 +135,7 @@ class Monitor:
 
 
 async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> AsyncGenerator[Dashboard]:
-    """For ever: one a second, and one at once when something happened."""
+    """Yield a dashboard every second, and one at once when something has happened. This never ends."""
     monitor, timeline = Monitor(run_dir, adapter), Timeline()
     shown: Dashboard | None = None
     try:
@@ -150,7 +150,7 @@ async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> Asyn
 
 
 def _is_electing(dashboard: Dashboard) -> bool:
-    """Nobody leads, and not for long."""
+    """Whether the cluster has been without a leader for less than ``HUNT_MAX_S``."""
     return any(gap.open and gap.until_s - gap.since_s < HUNT_MAX_S for gap in dashboard.gaps[-1:])
 
 

@@ -1,6 +1,6 @@
 """A ``Poller`` keeps the last answers of one node's process for ``Monitor``, and asks again when they are due.
 
-It asks in a thread of its own, so a node that stands still holds up no other.
+It asks in a thread, so a node that hangs holds up no other.
 """
 
 from __future__ import annotations
@@ -23,18 +23,20 @@ from dkv_harness.live.meters import Meters
 
 ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
-"""Path → how old its last answer may get. A scrape costs a node 4 ms, the others well below one."""
+"""Path → how old its last answer may get. ``/metrics`` costs a node 4 ms, and the others well below 1 ms."""
 STANDS_S = 1.5
-"""How long a node that has stopped answering is shown with its last status: a busy machine is no failure."""
+"""How long a silent node is still shown with its last status, so that a busy machine does not look like a failure."""
 
 AskStatus = Callable[[str], NodeStatus | None]
-"""Asks the node of this name through an adapter, and blocks meanwhile."""
+"""Asks the node of this name for its status through an adapter. It blocks."""
 
 
 class Poller:
-    """``node``: the supervisor's facts. ``links``: what it does to its links. ``on_end``: hears that it has ended.
+    """Polls one process of a node.
 
-    A node of another system is asked by ``ask_status``, and for nothing else.
+    ``node`` is the supervisor's description of the node. ``on_end`` is called when the process ends. A node of another
+    system is asked only for its status, through ``ask_status``. The attribute ``links`` has the faults that the node
+    injects into its links.
     """
 
     def __init__(
@@ -52,7 +54,7 @@ class Poller:
         self.digest: Digest | None = None
         self.links: dict[str, Any] = {}
         self.usage: tuple[int, float] | None = None
-        """Resident bytes, and per cent of one core."""
+        """The resident memory in bytes, and the processor use in per cent of one core."""
         self._status: NodeStatus | None = None
         self._heard_s = 0.0
         self._asked_s: dict[str, float] = {}
@@ -61,16 +63,16 @@ class Poller:
         self._answer: asyncio.Future[None] | None = None
         self._on_end = on_end
         self._unwatch = None if self.pid is None else watch(self.pid, self._hear_end)
-        """None: the process has ended."""
+        """Stops watching the process. None once the process has ended."""
 
     def status(self, now_s: float) -> NodeStatus | None:
-        """The last one, unless it is too old or the process has ended."""
+        """Return the last status, unless it is too old or the process has ended."""
         if self._status is None or self._unwatch is None or (age_s := now_s - self._heard_s) >= STANDS_S:
             return None
         return msgspec.structs.replace(self._status, leader_contact_s=(self._status.leader_contact_s or 0.0) + age_s)
 
     def ask(self, pool: Executor, now_s: float) -> asyncio.Future[None] | None:
-        """Begin to ask for all that is due; None while it has not answered the last time."""
+        """Start the requests that are due, and return their future. Return None while the previous ones still run."""
         if self._answer is not None and not self._answer.done():
             return None
         self._answer = asyncio.get_running_loop().run_in_executor(pool, self._ask, now_s)
@@ -103,7 +105,7 @@ class Poller:
             self._weigh()
 
     def _get(self, address: str, paths: list[str], credentials: Credentials, now_s: float) -> None:
-        """After the first request without an answer nothing more is asked."""
+        """Fetch the paths in turn, and stop at the first that gets no answer."""
         with suppress(Unanswered):
             for path in paths:
                 reply = exchange(address, "GET", path, timeout_s=ANSWER_S, credentials=credentials, kept=self._kept)
@@ -126,7 +128,7 @@ class Poller:
             self.links = body_of(reply).get("links", {})
 
     def _weigh(self) -> None:
-        """Memory, and the processor's share since the last time."""
+        """Measure the process's memory, and its processor use since the last call."""
         try:
             if self._process is None:
                 self._process = psutil.Process(self.pid)

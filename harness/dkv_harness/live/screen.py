@@ -30,18 +30,16 @@ from dkv_harness.live.meters import Route
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.terminal import counted
 
-# The terminal's table of nodes: a row each, with its log and its leaderships drawn beside its facts.
-#
-# Pure. Colours are those of terms, so a node that lags behind keeps its old one.
+# ---- the table of nodes: a row for each, with its log and its leaderships drawn beside its figures
 
 
 TERM_STYLES = ("cyan", "blue", "green", "bright_blue")
-"""Nothing like red or yellow: those say how a node stands."""
+"""Each term has a colour, so a node that lags behind stands out. Red and yellow are kept for a node's condition."""
 CONDITION_STYLE = {Condition.IMPAIRED: "yellow", Condition.FAILING: "red"}
 MARKS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
-"""What happened to a process, in its lane."""
+"""The sign that marks each event of a process in the node's lane of the timeline."""
 WIDE = 96
-"""Columns from which there is room for a node's log."""
+"""From this width of the terminal on, there is room to draw each node's log."""
 LOG, LANE_MIN = 14, 12
 NONE = "–"
 _Cell = Callable[[Card], str]
@@ -62,7 +60,7 @@ _NUMBERS = frozenset({"term", "lag", "applied", "cpu"})
 
 
 def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
-    """A head, a row a node, and the times without a leader."""
+    """Return the table's lines: a header, a row for each node, and the recent gaps without a leader."""
     shown = dashboard.cards[:rows_max]
     facts = _FACTS if width >= WIDE else _NARROW
     cells = {title: [visible(cell(card)) for card in shown] for title, cell in facts.items()}
@@ -85,12 +83,12 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
 
 
 def visible(text: str) -> str:
-    """Nothing that a terminal would obey: names and reasons come from whoever gossips. As long as before."""
+    """Replace each control character by one visible sign. Names and reasons come from gossip and cannot be trusted."""
     return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in text)
 
 
 def term_style(term: int) -> str:
-    """The colour of a term."""
+    """Return the colour of a term."""
     return TERM_STYLES[term % len(TERM_STYLES)]
 
 
@@ -100,7 +98,10 @@ def _set(title: str, text: str, sizes: dict[str, int]) -> str:
 
 
 def _log(dashboard: Dashboard, card: Card, size: int) -> Text:
-    """All on one axis of indexes: ``█`` applied, ``▒`` committed, ``░`` appended; ``▌``: the checkpoint ends."""
+    """Draw a node's log on an axis that all nodes share: ``█`` applied, ``▒`` committed, ``░`` appended.
+
+    ``▌`` marks the checkpoint.
+    """
     if card.term is None:
         return Text(" " * size)
     low = min(other.first for other in dashboard.cards if other.term is not None)
@@ -137,7 +138,7 @@ def _gaps(dashboard: Dashboard) -> list[Text]:
 
 
 def _length(gap: Gap) -> str:
-    """A gap that no look fell into was shorter than what lies between two looks."""
+    """Format a gap's length. A gap that no poll fell into is shown with ``<``, because only its bound is known."""
     return f"{'' if gap.seen else '< '}{duration(gap.until_s - gap.since_s)}"
 
 
@@ -145,14 +146,11 @@ def _shown(number: float | None, unit: str = "") -> str:
     return NONE if number is None else f"{number:.0f}{unit}"
 
 
-# A dashboard as lines of a terminal, as many and as wide as there is room for.
-#
-# Pure. What matters most stands highest and is the last to go: the answer, the nodes, who disagrees; the feed takes
-# the rows that are left.
+# ---- the whole frame
 
 
 HEALTH_STYLE = {"healthy": "bold green", "degraded": "bold yellow"}
-"""All others are red."""
+"""Any other health is red."""
 DIM, BAD, LINKS = "dim", "bold red", "bold magenta"
 KIND_STYLE = {
     "killed": "red",
@@ -164,15 +162,19 @@ KIND_STYLE = {
 }
 ROUTES_MAX, OPINIONS_MAX, BROKEN_MIN = 4, 3, 2
 AROUND = 12
-"""Rows that are kept for everything but the nodes."""
+"""The rows that are reserved for everything but the nodes."""
 BELOW_GROUPS = 10
-"""Rows that are kept for the head and legend of the groups and for what follows them."""
+"""The rows that are reserved for the header and legend of the groups, and for what follows them."""
 MOVES_MAX = 2
 FOOT = "q ends · `dkv-harness ui` shows the same as a page, with controls"
 
 
 def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
-    """At most ``height`` lines of at most ``width`` cells, the last of which says how to get away."""
+    """Lay out a dashboard in at most ``height`` lines of ``width`` cells. The last line says how to quit.
+
+    What matters most stands highest and is cut last: the headline, the nodes, their disagreements. The feed takes the
+    rows that are left.
+    """
     style = HEALTH_STYLE.get(dashboard.health, BAD)
     lines = [Text(line, style) for line in folded(dashboard.headline, width)]
     broken = [line for told in dashboard.broken for line in wrap(told, width)]
@@ -192,7 +194,7 @@ def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
 
 
 def folded(text: str, width: int) -> Iterator[str]:
-    """Broken at its dots, where it is too long, and between words, where that is not enough."""
+    """Break a long headline into lines at its dots, and between words where that is not enough."""
     line = ""
     for part in text.split(" · "):
         if line and cell_len(line) + cell_len(part) + 3 > width:
@@ -204,7 +206,7 @@ def folded(text: str, width: int) -> Iterator[str]:
 
 
 def _groups(dashboard: Dashboard, rows_max: int) -> list[Text]:
-    """Where not all of them have room, those without a leader and the weakest are shown."""
+    """Return the lines about the groups. If not all fit, those without a leader and the weakest are shown."""
     if (shown := dashboard.placement) is None:
         return []
     head, *rows = placement.lines(shown, (card.name for card in dashboard.cards))
@@ -242,7 +244,7 @@ def _opinions(dashboard: Dashboard, width: int) -> list[Text]:
 
 
 def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:
-    """Newest first, each behind its time."""
+    """Yield the lines of the feed, newest first, each event with its time."""
     for happening in reversed(dashboard.happenings):
         at = clock(happening.at_s)
         for line in wrap(happening.text, max(1, width - len(at) - 2)):
@@ -251,18 +253,18 @@ def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:
 
 
 def clock(at_s: float) -> str:
-    """Time of day, here."""
+    """Format a time as the local time of day."""
     return datetime.fromtimestamp(at_s).strftime("%H:%M:%S")
 
 
 SIZE = (100, 30)
-"""Of a frame where there is no terminal."""
+"""The size of a frame if there is no terminal."""
 COUNTED_S = 2.5
-"""By then every node's counters were read twice."""
+"""How long ``top --once`` waits, so that every node's counters have been read twice."""
 
 
 def top(run_dir: RunDir, view: View, adapter: Adapted, *, once: bool) -> None:
-    """One frame, or one a second until q or Ctrl-C."""
+    """Run ``dkv-harness top``: print one frame, or redraw every second until q or Ctrl-C."""
     if once and run_dir.supervisor_pid() is None:
         raise Refused(f"no cluster is running in {run_dir.path}: `dkv-harness up` starts one")
     if not once and not view.as_json and not sys.stdout.isatty():
@@ -272,7 +274,7 @@ def top(run_dir: RunDir, view: View, adapter: Adapted, *, once: bool) -> None:
 
 
 async def _once(shown: AsyncGenerator[Dashboard], view: View) -> None:
-    """As soon as there are two readings of the counters."""
+    """Print one frame, as soon as there are two readings of the counters to compute rates from."""
     async with aclosing(shown):
         first = await anext(shown)
         dashboard = await anext(later async for later in shown if later.at_s - first.at_s > COUNTED_S)
@@ -311,7 +313,7 @@ async def _print(shown: AsyncGenerator[Dashboard]) -> None:
 
 @contextmanager
 def _keys(ended: asyncio.Event) -> Iterator[None]:
-    """q sets ``ended``, without Enter."""
+    """Within the block, pressing q sets ``ended``, without Enter."""
     if not sys.stdin.isatty():
         yield
         return

@@ -23,21 +23,24 @@ from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.report.page import embedded
 
-# Who may speak to the page's server: the page that it served, in this machine's browser.
-#
-# Anybody's web page, open in the same browser, can send requests to 127.0.0.1, and these can kill nodes. So: ``Host``
-# must be this machine's own address, or a stranger's name that was pointed at 127.0.0.1 (DNS rebinding) would make
-# its page one of the same origin, which may read ours, token and all; ``Origin`` must be ours for whatever changes
-# something; and that needs the random token of the page, which no other origin can read.
+# ---- which requests are accepted
 
 
 TOKEN_HEADER = "X-DKV-Token"
 LOCAL = re.compile(r"(127(\.\d{1,3}){3}|localhost|\[::1\])(:\d{1,5})?", re.ASCII | re.IGNORECASE)
-"""A loopback name with any port: the browser names its own end of a forwarded one, which this server cannot know."""
+"""Matches a loopback host with any port. With port forwarding, the browser names a port that the server cannot know."""
 
 
 def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
-    """Why this request is not answered; None if it is."""
+    """Return why a request is refused, or None if it is accepted.
+
+    Any web page that is open in the same browser can send requests to 127.0.0.1, and requests here can kill nodes. So:
+
+    - ``Host`` must be a loopback address. Otherwise a foreign name that resolves to 127.0.0.1 (DNS rebinding) would
+      give a foreign page our origin, and that page could read ours, with its token.
+    - A request that changes something must have our ``Origin``, and the page's random token, which no other origin can
+      read.
+    """
     host = headers.get("Host", "")
     if not LOCAL.fullmatch(host):
         return "this page is served as 127.0.0.1 or localhost only: from another machine, forward a port (ssh -L)"
@@ -50,22 +53,21 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
     return None
 
 
-# The page: one HTML file with everything in it. It asks nothing of any network but of who served it.
-#
-# Pure. Invariant: what nodes say reaches the document as JSON, never as markup.
+# ---- the page
 
 
 SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "lanes.js", "news.js", "page.js")
-"""In this order: the last one begins."""
+"""The scripts are joined in this order. The last one starts the page."""
 ASSETS = ("page.html", "page.css", *SCRIPTS)
 LOGO = "logo.svg"
-"""The project's own, out of ``dkv/docs``."""
+"""The project's logo, from ``dkv/docs``."""
 
 
 class First(msgspec.Struct, frozen=True, rename={"dashboard": "scene"}):
-    """What the page knows before it hears anything. ``options``: of ``dkv-harness``, in the command lines it shows.
+    """The data that is embedded in the page, so that it can draw before the stream begins.
 
-    ``token``: for its requests. ``server``: a name for this life of the server.
+    ``options`` are the options of ``dkv-harness`` for the command lines that the page shows. ``token`` authorizes its
+    requests. ``server`` is a random name of this server process, by which the page notices a restart.
     """
 
     dashboard: Dashboard
@@ -75,8 +77,11 @@ class First(msgspec.Struct, frozen=True, rename={"dashboard": "scene"}):
 
 
 def render(first: First, nonce: str, assets: Mapping[str, str]) -> str:
-    """``nonce``: only style and script that carry it are the page's own. ``assets``: ASSETS and LOGO, each
-    with what is in it."""
+    """Return the page as one HTML document that loads nothing from elsewhere.
+
+    Invariant: text from the nodes reaches the document as JSON, never as markup. The browser runs only the style and
+    script that carry ``nonce``. ``assets`` has the content of each file in ASSETS, and of LOGO.
+    """
     parts = {
         "nonce": nonce,
         "style": assets["page.css"],
@@ -89,7 +94,7 @@ def render(first: First, nonce: str, assets: Mapping[str, str]) -> str:
 
 
 def policy(nonce: str) -> str:
-    """Content-Security-Policy: nothing from elsewhere, and no other page may put this one into a frame."""
+    """Return the Content-Security-Policy: load nothing from elsewhere, and let no other page frame this one."""
     own = f"'nonce-{nonce}'"
     return (
         f"default-src 'none'; script-src {own}; style-src {own}; img-src data:; connect-src 'self'; "
@@ -97,10 +102,7 @@ def policy(nonce: str) -> str:
     )
 
 
-# What can be done from the page: verbs of ``dkv-harness``, run as they are shown.
-#
-# Each is a process of its own, so that a click does exactly what its command line does, and a verb that waits for a
-# node holds nobody up.
+# ---- the commands that can be clicked
 
 
 NODES = {
@@ -114,11 +116,11 @@ NODES = {
     "cut": (2,),
     "heal": (0, 2),
 }
-"""Verb → how many nodes it may be given."""
+"""The subcommands of ``dkv-harness`` that the page may run, each with how many nodes it may be given."""
 
 
 class Command(msgspec.Struct, frozen=True):
-    """``nodes``: their names. ``group`` says which leadership ``transfer`` is about."""
+    """A clicked command: a subcommand, the names of its nodes, and for ``transfer`` perhaps a group."""
 
     verb: str
     nodes: tuple[str, ...] = ()
@@ -126,14 +128,14 @@ class Command(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What the verb said. ``done``: whether it was done."""
+    """The reply to a command: whether it succeeded, and its output or error."""
 
     done: bool
     told: tuple[str, ...]
 
 
 def check(command: Command, names: Collection[str]) -> None:
-    """UsageError unless it is one of ours on nodes that exist: whatever is sent becomes no other command line."""
+    """Raise UsageError unless the command is in ``NODES`` and its nodes exist, so that no other command can be run."""
     if len(command.nodes) not in NODES.get(command.verb, ()) or (
         command.group is not None and command.verb != "transfer"
     ):
@@ -143,7 +145,10 @@ def check(command: Command, names: Collection[str]) -> None:
 
 
 async def do(run_dir: RunDir, command: Command) -> Result:
-    """Run the verb, to its end."""
+    """Run a command in a process of its own, and wait for it.
+
+    That way a click does exactly what the command line does, and a command that waits for a node holds up nothing else.
+    """
     words = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", command.verb, *command.nodes]
     if command.group is not None:
         words += ["--group", str(command.group)]
@@ -164,13 +169,13 @@ async def do(run_dir: RunDir, command: Command) -> Result:
 
 HOST = "127.0.0.1"
 RETRY_MS = 1000
-"""After which a browser that lost us tries again."""
+"""How long a browser that has lost the stream waits before it reconnects."""
 FAREWELL_S = 0.5
-"""For last answers; streams are ended before."""
+"""How long a shutdown waits for the last replies. The streams are ended before."""
 
 
 class Broadcast:
-    """The latest dashboard, for all browsers. A browser that is slow misses some, and holds up no other."""
+    """Hands the latest dashboard to all browsers. A slow browser misses some, and holds up no other."""
 
     def __init__(self, dashboard: Dashboard) -> None:
         self.dashboard = dashboard
@@ -178,20 +183,20 @@ class Broadcast:
         self._changed = asyncio.Condition()
 
     async def show(self, dashboard: Dashboard | None) -> None:
-        """The next one; None ends all streams."""
+        """Publish the next dashboard. None ends all streams."""
         async with self._changed:
             self.dashboard, self.closed = dashboard or self.dashboard, dashboard is None
             self._changed.notify_all()
 
     async def after(self, dashboard: Dashboard) -> Dashboard | None:
-        """The latest dashboard that is not this one; None at the end."""
+        """Wait for a dashboard newer than this one, and return the latest. Return None once the broadcast is closed."""
         async with self._changed:
             await self._changed.wait_for(lambda: self.closed or self.dashboard is not dashboard)
             return None if self.closed else self.dashboard
 
 
 class Server:
-    """One page's server, for as many browsers as come. ``options``: in the command lines that the page shows."""
+    """The HTTP server of the page, for any number of browsers. ``First`` explains ``options``."""
 
     def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
         self._run_dir, self._broadcast, self._options = run_dir, broadcast, options
@@ -206,7 +211,7 @@ class Server:
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=FAREWELL_S)
 
     async def start(self, host: str, port: int) -> str:
-        """Listen; the page's address. Refused if the port is taken."""
+        """Start listening, and return the page's URL. Raises Refused if the port is taken."""
         await self._runner.setup()
         try:
             await web.TCPSite(self._runner, host, port).start()
@@ -217,7 +222,7 @@ class Server:
         return f"http://{name}:{port}/"
 
     async def stop(self) -> None:
-        """End the streams first, or the server would wait for them."""
+        """Stop the server. The streams are ended first, or the server would wait for them."""
         await self._broadcast.show(None)
         await self._runner.cleanup()
 
@@ -235,7 +240,7 @@ class Server:
         return web.Response(text=render(first, nonce, self._assets), content_type="text/html", headers=headers)
 
     async def _dashboards(self, request: web.Request) -> web.StreamResponse:
-        """Server-Sent Events: the latest dashboard, and each one after it."""
+        """Stream the latest dashboard and each later one as Server-Sent Events."""
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         await response.prepare(request)
         dashboard: Dashboard | None = self._broadcast.dashboard

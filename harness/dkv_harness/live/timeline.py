@@ -1,6 +1,8 @@
-"""``Timeline`` makes a ``Dashboard`` of each look. From earlier looks it has rates, leaderships and the feed.
+"""``Timeline`` turns each poll into a ``Dashboard``, and adds what only earlier polls can tell. Pure.
 
-Pure: no clock but that of the looks.
+That is the rates, the leaderships, the feed, and the disagreements among the nodes. Opinions on the leader and the
+voters differ for a moment at every change, so they are shown only if they last. Data that differ at the same index are
+shown at once, and from then on.
 """
 
 from __future__ import annotations
@@ -13,23 +15,17 @@ from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
 from dkv_harness.live.looks import KEPT_S, Happening, Look, Reign, gaps, happenings, reigned
 from dkv_harness.live.meters import Meters, Traffic, traffic
 
-# What nodes see differently, a sentence each. Empty is good.
-#
-# Pure. Views of leader and voters differ for a moment at every change, so only what lasts is told; data that differ
-# at equal index are told at once, and for good.
-
-
 LASTING_S = 1.5
-"""Longer than an election."""
+"""How long a disagreement must last to be shown. This is longer than an election."""
 INDEXES_KEPT = 200
-"""Nodes that write are rarely at one index at one moment: each look's are compared with those before."""
+"""For how many indexes digests are kept. Busy nodes are rarely at the same index, so earlier polls are compared too."""
 
 Digests = Mapping[int, Mapping[str, str]]
 """Index → node → digest."""
 
 
 def opinions(look: Look) -> list[str]:
-    """Who sees another leader or other voters than the leader does."""
+    """Return a sentence for each way in which nodes disagree with the leader about the leader or the voters."""
     leader = look.survey.leader
     if leader is None or leader.status is None:
         return []
@@ -50,12 +46,12 @@ def opinions(look: Look) -> list[str]:
 
 
 def lasting(since_s: Mapping[str, float], told: list[str], now_s: float) -> dict[str, float]:
-    """Sentence → since when it holds without a break."""
+    """Return for each sentence in ``told`` since when it has held without a break."""
     return {sentence: since_s.get(sentence, now_s) for sentence in told}
 
 
 def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[str, str]]:
-    """With what was heard now; the lowest indexes are forgotten, but for those at which nodes differ."""
+    """Add new digests to the known ones. The lowest indexes are dropped, except those at which nodes differ."""
     found = {index: dict(digests) for index, digests in known.items()}
     for name, digest in heard.items():
         found.setdefault(digest.index, {})[name] = digest.digest
@@ -64,7 +60,7 @@ def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[st
 
 
 def damage(known: Digests, where: str = "") -> list[str]:
-    """The first index at which two nodes had other data."""
+    """Return a sentence about the first index at which two nodes had different data, or no sentence."""
     for index, digests in sorted(known.items()):
         if _differ(digests):
             sides = sorted(",".join(sorted(n for n in digests if digests[n] == one)) for one in {*digests.values()})
@@ -81,7 +77,7 @@ HAPPENINGS_KEPT = 200
 
 
 class Timeline:
-    """Feed it with looks in their order; each gives a dashboard."""
+    """Remembers earlier polls. Call ``see`` with each poll, in order."""
 
     def __init__(self) -> None:
         self._last: Look | None = None
@@ -94,10 +90,10 @@ class Timeline:
         self._digests: dict[int, Digests] = {}
 
     def see(self, look: Look) -> Dashboard:
-        """What is to be shown now."""
+        """Take in the next poll, and return the dashboard to show."""
         self._since_s = self._since_s or look.at_s
         if self._last is not None and look.supervisor != self._last.supervisor:
-            self._digests = {}  # another life, perhaps of another cluster
+            self._digests = {}  # The cluster was started anew, perhaps with other data.
         self._reigns = reigned(self._reigns, look)
         self._happenings = (*self._happenings, *happenings(self._last, look))[-HAPPENINGS_KEPT:]
         self._opinions = lasting(self._opinions, opinions(look), look.at_s)
@@ -138,7 +134,7 @@ class Timeline:
         ]
 
     def _measure(self, look: Look) -> None:
-        """Counters are read less often than looks are taken: the last difference stands meanwhile."""
+        """Update the traffic if the counters were read again. They are read less often than the status."""
         if {name: meters.at_s for name, meters in look.meters.items()} != {
             name: meters.at_s for name, meters in self._meters.items()
         }:
