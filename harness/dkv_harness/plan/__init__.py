@@ -1,1 +1,1 @@
-"""What a run is to do, as data: every fault and every operation with its time, drawn from a seed. Pure."""
+"""The plan of a chaos run: every fault and every operation with its time, drawn from a seed. Pure."""

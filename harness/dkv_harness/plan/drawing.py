@@ -1,4 +1,12 @@
-"""(seed, how long, how many nodes, which faults, which workload, how fast) → plan and operations."""
+"""Draws the plan of a chaos run from a seed. ``draw`` is the entry point, and most of the rest schedules faults.
+
+Faults are drawn as in swarm testing. Each seed has its own pace, and divides the run into *epochs*. An epoch uses only
+some of the allowed kinds of fault, with weights of its own. So different seeds stress different combinations instead of
+one average mix, and yet a minute of any seed has every family of faults.
+
+Invariant: the faults together never take more voters than the cluster can spare. The exception is a total outage, which
+is short, comes alone, and has healthy time before and after it.
+"""
 
 from __future__ import annotations
 
@@ -22,21 +30,12 @@ if TYPE_CHECKING:
     import random
 
 
-# When which fault happens: drawn from a seed, in the manner of a swarm.
-#
-# Each seed has its own pace, and epochs in which only a part of the allowed kinds happens, with weights of its own: a
-# hundred seeds are a hundred different bad days and not one average one, and yet a minute of each has every family.
-#
-# Invariant: at no time do the faults together take more voters than the cluster can spare, except one total outage at a
-# time, which is short and has healthy time before and after it.
-
-
 WARM_UP_S = 0.5
-"""First operations find a healthy cluster."""
+"""No fault begins earlier, so that the first operations find a healthy cluster."""
 KEEP_SHARE = 0.65
-"""Of a family's kinds, for one epoch."""
+"""The share of a family's kinds that an epoch uses."""
 EPOCH_S = (5.0, 9.0)
-"""How long one mix lasts: a few faults of a kind may meet each other."""
+"""The range of an epoch's length, which is long enough for a few faults of a kind to overlap."""
 FAMILIES = {
     Family.KILL: 1.5,
     Family.PAUSE: 1.5,
@@ -45,33 +44,35 @@ FAMILIES = {
     Family.CLOCK: 0.6,
     Family.SHARDS: 2.0,
 }
-"""How often one family comes beside others (1.0): what tears a cluster apart more often than what annoys it."""
+"""The weight of each family; any other has 1.0. Faults that break a cluster up come more often than mild ones."""
 ADD_GROUP_WEIGHT = 0.1
 GAP_S = (0.3, 1.6)
-"""Mean time between the starts of two faults; drawn once a seed."""
+"""The range of the mean time between the starts of two faults. The mean is drawn once for each seed."""
 RECOVER_S = 1.8
-"""A node whose process ended needs a second of processor time to start, and the log of what it missed."""
+"""The time allowed for a restart: a node needs a second of processor time, and must then catch up on the log."""
 MEND_S = 4.0
-"""A damaged node needs so long to start, to join anew and to get its vote."""
+"""The time that a damaged node needs to start, to join anew and to get its vote."""
 TOTAL_S_MAX = 4.0
-"""Longest planned outage of everything; starting all nodes comes on top."""
+"""The longest planned total outage, not counting the restart of all nodes."""
 SHORTEST_S = 0.2
 AT_ONCE_MAX = 4
-"""Faults at the same time: more explain nothing."""
+"""The most faults at the same time. With more, a failure could not be explained."""
 WAIT_S_MAX = 6.0
-"""A fault that does not fit now waits so long for the others to end; else faults that always fit would crowd it out."""
+"""How long a fault that does not fit may be delayed. Without a delay, the faults that always fit would crowd it out."""
 FAILOVER_S_MAX = 20.0
-"""For another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
+"""The longest wait for another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
 DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
 """The kinds that leave a former leader alive, which is how a split brain comes about."""
 STRANDED_S, STRANDED_CHAOS_S_MIN = 24.0, 40.0
-"""A run with watchers begins with a follower cut off for so long, if it has that much time for faults. No other fault
-outlasts the 15 s for which a watcher may stay behind."""
+"""A run with watchers begins with a follower cut off for ``STRANDED_S``, if it has the second number of seconds.
+
+No other fault outlasts the 15 s for which a watcher may stay behind.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Mix:
-    """What this seed drew: for each epoch the kinds that may happen, and their weights."""
+    """The mix of faults that a seed drew: the mean gap, the length of an epoch, and each epoch's weights by kind."""
 
     gap_s: float
     epoch_s: float
@@ -81,12 +82,12 @@ class Mix:
         return {"gap_s": self.gap_s, "epoch_s": self.epoch_s, "epochs": list(self.epochs)}
 
     def epoch(self, now_s: float) -> int:
-        """The number of the one that is on."""
+        """Return the number of the epoch at this time."""
         return min(len(self.epochs) - 1, int((now_s - WARM_UP_S) / self.epoch_s))
 
 
 def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
-    """Every epoch has about half of the families; none comes again before all have been there."""
+    """Draw the epochs. Each has about half of the families, and no family recurs before all have had their turn."""
     gap_s, epoch_s = milli(rng.uniform(*GAP_S)), milli(rng.uniform(*EPOCH_S))
     families = sorted({KINDS[kind].family for kind in kinds})
     waiting: list[Family] = []
@@ -103,7 +104,7 @@ def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
 
 
 def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family]) -> dict[str, float]:
-    """Of each family a part of its kinds."""
+    """Draw some kinds of each family, and their weights."""
     weights: dict[str, float] = {}
     for family in families:
         members = [kind for kind in kinds if KINDS[kind].family is family]
@@ -112,11 +113,11 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
         parts = [0.2 + rng.random() for _ in drawn]
         weights |= {kind: milli(mass * part / sum(parts)) for kind, part in zip(drawn, parts, strict=True)}
     damaging = [weight for kind, weight in weights.items() if KINDS[kind].family is Family.CORRUPTION]
-    if damaging and DamagedElection.name in kinds:  # Healthy nodes cover up for nearly all other damage.
+    if damaging and DamagedElection.name in kinds:  # Healthy nodes mask nearly all other damage.
         weights[DamagedElection.name] = milli(sum(damaging))
-    if AddGroup.name in kinds:  # It comes first, and then seldom, since groups never get fewer.
+    if AddGroup.name in kinds:  # It comes first and then seldom, because groups are never removed.
         weights[AddGroup.name] = ADD_GROUP_WEIGHT
-    if MoveSlots.name in kinds:  # Slots that move are to meet every other kind of fault.
+    if MoveSlots.name in kinds:  # Moves of slots should overlap with every other kind of fault.
         weights[MoveSlots.name] = milli(sum(weights.values()) / 2)
     return weights
 
@@ -129,7 +130,7 @@ def schedule(
     fixed: Sequence[Fault] = (),
     lasting_s: float | None = None,
 ) -> tuple[Fault, ...]:
-    """``fixed`` and drawn faults between the warm-up and ``end_s``, in the order of their starts; all end by then."""
+    """Return ``fixed`` and drawn faults, sorted by start. All lie between the warm-up and ``end_s``."""
     faults = list(fixed)
     now = WARM_UP_S
     epoch, due = -1, [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
@@ -144,7 +145,7 @@ def schedule(
         if fault is not None:
             faults.append(fault)
         elif is_due:
-            due.insert(0, kind)  # its turn comes again
+            due.insert(0, kind)  # Try it again later.
         now = milli(now + max(0.05, rng.expovariate(1.0 / mix.gap_s)))
     faults.sort(key=lambda fault: fault.start_s)
     return tuple(msgspec.structs.replace(fault, number=number) for number, fault in enumerate(faults, 1))
@@ -158,8 +159,11 @@ def steady_schedule(
     every_s: float,
     lasting_s: float | None = None,
 ) -> tuple[Fault, ...]:
-    """One fault every ``every_s``, for ``lasting_s`` or half of the interval at most. Partitions that are so rare that
-    none is drawn as long as that half take all of it. The nemesis leaves out what comes too soon."""
+    """Return one fault every ``every_s``. Each lasts for ``lasting_s``, or else for at most half of the interval.
+
+    If that half is longer than any partition that is drawn, partitions last for the whole half. At run time, the
+    nemesis skips a fault that comes too soon.
+    """
     faults: list[Fault] = []
     while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
         kind = rng.choice(kinds)
@@ -172,9 +176,9 @@ def steady_schedule(
 
 
 def until_failovers(faults: Sequence[Fault], end_s: float) -> tuple[Fault, ...]:
-    """Every second of the longer faults that depose a leader lasts until another node leads, the first among them.
+    """Make every second long fault that deposes a leader last until another node leads, beginning with the first.
 
-    The short ones stay short, since they find what happens around an election timeout.
+    The short ones stay short, because they test what happens around an election timeout.
     """
     able = [f for f in faults if f.kind in DEPOSING and "leader" in f.targets and f.duration_s >= CUT_S[1][0]]
     bounds_s = {fault.number: milli(min(FAILOVER_S_MAX, end_s - fault.start_s)) for fault in able[::2]}
@@ -191,7 +195,7 @@ def _drawn(rng: random.Random, weights: dict[str, float]) -> str:
 
 
 def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
-    """With what an epoch begins: a kind of each family, so that none is left out by chance."""
+    """Draw the kinds with which an epoch begins: one of each family, so that no family is left out by chance."""
     families = sorted({KINDS[kind].family for kind in weights})
     parts = [{kind: weight for kind, weight in weights.items() if KINDS[kind].family is family} for family in families]
     kinds = [_drawn(rng, part) for part in parts]
@@ -202,7 +206,7 @@ def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
 def _fitting(
     kind: str, draft: Draft, cluster: ClusterShape, faults: Sequence[Fault], now: float, end_s: float
 ) -> Fault | None:
-    """The fault at the first moment from ``now`` on at which it fits; None if that is too far away."""
+    """Place the fault at the first moment from ``now`` on at which it fits. Return None if that is too far away."""
     limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, cluster) > cluster.spare else end_s
     ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
     ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
@@ -225,7 +229,7 @@ def _placed(draft: Draft, kind: str, number: int, start_s: float, duration_s: fl
 
 
 def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
-    """Whether a majority can exist as long as it must, with ``fault`` beside ``others``."""
+    """Whether ``fault`` can be added to ``others`` without breaking the module's invariant or another limit."""
     if sum(overlaps(fault, other, 0.0) for other in others) >= AT_ONCE_MAX:
         return False
     if isinstance(KINDS[fault.kind], Moves) and any(o.kind == fault.kind and overlaps(fault, o, 0.0) for o in others):
@@ -235,7 +239,7 @@ def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
     at_once = [other for other in others if overlaps(fault, other, RECOVER_S)]
     lost = KINDS[fault.kind].lost(fault, cluster)
     taken = [KINDS[other.kind].lost(other, cluster) for other in at_once]
-    if lost > cluster.spare:  # a total outage has no company that takes anything, or holds nodes
+    if lost > cluster.spare:  # A total outage overlaps no fault that takes voters or claims nodes.
         return not any(taken) and not any(KINDS[other.kind].claims for other in at_once)
     if any(other > cluster.spare for other in taken):
         return lost == 0 and not KINDS[fault.kind].claims
@@ -243,23 +247,26 @@ def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
 
 
 def overlaps(one: Fault, other: Fault, recover_s: float) -> bool:
-    """Whether their times touch, each with the time that nodes need to come back."""
+    """Whether two faults overlap if each is extended by ``recover_s``, the time that its nodes need to come back."""
     return one.start_s < other.end_s + recover_s and other.start_s < one.end_s + recover_s
 
 
 QUIET_SHARE, QUIET_S = 0.15, (1.5, 8.0)
-"""Of a run's time, at its end: healed, and clients still at work."""
+"""The share of a run, and its bounds in seconds, at the end of which the clients work without faults."""
 TIMEOUT_S = (0.7, 2.5)
-"""A client's patience, drawn once a seed: from about one election to several."""
+"""The range of the clients' timeout, from about one election to several. It is drawn once for each seed."""
 
 ENTRIES_S = 12.0
-"""Of the log, a second of a run on a machine that has much else to do, outages included; others make ten times more."""
+"""The log entries per second of a run on a very busy machine, outages included. Other machines make ten times more."""
 USUAL_RATE = 300.0
-"""Operations a second, planned, at which that is so."""
+"""The planned operations per second at which ``ENTRIES_S`` holds."""
 CHECKPOINT_SHARES = (1 / 16, 1 / 8, 1 / 4, 1 / 2)
-"""Of all entries of such a run, drawn once a seed: every run has checkpoints, and nodes that start from one."""
+"""The choices for the interval of checkpoints, as shares of a run's expected entries.
+
+So every run has checkpoints, and nodes that start from one.
+"""
 KEEP_ENTRIES = (5, 20, 100, 1000)
-"""From a log that is trimmed at once, so that whoever was away needs a snapshot, to one that is kept whole."""
+"""The choices for how many entries stay in the log: from so few that any absence needs a snapshot, to all."""
 
 
 def draw(
@@ -277,14 +284,17 @@ def draw(
     without: Collection[str] = (),
     lasting_s: float | None = None,
 ) -> tuple[Plan, list[Operation]]:
-    """``kinds``: what may happen (see ``dkv_harness.faults.catalog.possible``). Same arguments, same bytes.
+    """Draw a plan and its operations. The same arguments give the same bytes.
 
-    ``settings``: of the nodes, in place of drawn ones. ``every_s``: the faults come at this pace and not at a
-    drawn one. ``without``: operations that the system lacks. ``lasting_s``: of every fault.
+    - ``kinds``: the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``).
+    - ``settings``: settings of the nodes that override the drawn ones.
+    - ``every_s``: a fixed interval between faults, in place of a drawn one.
+    - ``without``: the operations that the system lacks.
+    - ``lasting_s``: a fixed duration for every fault.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
-    duration_s, rate = milli(float(duration_s)), milli(float(rate))  # 60 and 60.0 are one plan
-    # Text seeds are hashed alike everywhere; a stream for each part, so that one more draw in one moves no other.
+    duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.
+    # A string seed gives the same numbers everywhere. Each part has its own stream, so that it affects no other.
     for_faults, for_operations, for_clients, for_settings = (
         random.Random(f"dkv-plan {seed} {part}") for part in ("faults", "operations", "clients", "settings")
     )
@@ -327,6 +337,6 @@ def _stranding(workload: str, kinds: Sequence[str], chaos_s: float) -> list[Faul
 
 
 def _settings(rng: random.Random, duration_s: float, rate: float) -> dict[str, int]:
-    """More operations than usual make more entries: checkpoints come no more often, and take no more of the nodes."""
+    """Draw the nodes' settings. A higher rate gets a longer interval, so that checkpoints cost the nodes no more."""
     entries = max(10, int(duration_s * ENTRIES_S * max(1.0, rate / USUAL_RATE) * rng.choice(CHECKPOINT_SHARES)))
     return {"checkpoint_entries": entries, "keep_entries": rng.choice(KEEP_ENTRIES)}

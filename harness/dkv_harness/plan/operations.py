@@ -1,7 +1,7 @@
-"""What the clients do and when, drawn from a seed: an open loop, so that a slow cluster is asked no less.
+"""Draws the clients' operations and their times from a seed. It is an open loop: a slow cluster gets no less work.
 
-Each workload gives unique values, and keys that are used for a while and then replaced: a key has at most
-KEY_OPERATIONS_MAX operations and KEY_CLIENTS_MAX clients, which keeps every key quick to judge.
+Written values are unique. Each key is used for a while and then replaced, so that it has at most KEY_OPERATIONS_MAX
+operations and KEY_CLIENTS_MAX clients. That keeps every key quick to judge.
 """
 
 from __future__ import annotations
@@ -21,17 +21,23 @@ if TYPE_CHECKING:
 KEY_OPERATIONS_MAX = 1000
 KEY_CLIENTS_MAX = 10
 CLIENTS, CLIENT_RATE = (10, 200), 30.0
-"""Least and most, if nobody says how many; operations a second of each: they take 10 to 50 ms on a busy machine."""
+"""The bounds of the default number of clients, and each client's operations per second.
+
+An operation takes 10 to 50 ms on a busy machine.
+"""
 LIST_OPERATIONS_MAX = 160
-"""Of a key that holds a whole list, which each operation reads and writes."""
+"""The limit for a key that holds a whole list, which each operation reads and writes."""
 STORE_OPERATIONS_MAX = 200
-"""The keys under one key of the plan are judged together, and anew whenever one of them was touched."""
+"""The limit for a key that stands for a whole store. Its keys are judged together, and again after each change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """``weights``: operation → least and most of its share before the seed draws. ``keys``: used at a time by a group
-    of clients. ``operations``: of a key before it is replaced."""
+    """The ranges from which a seed draws a workload's mix.
+
+    ``weights`` has the range of each operation's share. ``keys`` is the range of how many keys a group of clients uses
+    at a time, and ``operations`` that of how many operations a key gets before it is replaced.
+    """
 
     weights: dict[str, tuple[float, float]]
     keys: tuple[int, int]
@@ -74,14 +80,14 @@ WORKLOADS: dict[str, Workload] = {
     "counter": Workload({"increment": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(2, 6), operations=(40, 400)),
 }
 WORKLOADS["watch"] = WORKLOADS["register"]
-"""With watchers beside the clients."""
+"""The run adds watchers to these clients."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]
-"""With clients beside them that send requests ahead of their replies."""
+"""The run adds clients that pipeline their requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mix:
-    """What this seed drew: shares of the operations, keys at a time, operations a key."""
+    """The mix of operations that a seed drew from the ranges of a ``Workload``."""
 
     shares: dict[str, float]
     keys: int
@@ -92,7 +98,7 @@ class Mix:
 
 
 def draw_mix(rng: random.Random, workload: str, without: Collection[str] = ()) -> Mix:
-    """UsageError for a workload that there is not."""
+    """Draw the mix of a workload, leaving out the operations in ``without``. Raises UsageError for an unknown name."""
     if workload not in WORKLOADS:
         raise UsageError(f"no workload is called {workload!r}: there are {', '.join(WORKLOADS)}")
     kind = WORKLOADS[workload]
@@ -102,14 +108,14 @@ def draw_mix(rng: random.Random, workload: str, without: Collection[str] = ()) -
 
 @dataclass
 class _Slot:
-    """A key in use; ``left``: operations before it is replaced."""
+    """A key that is in use, and how many operations are ``left`` before it is replaced."""
 
     key: str
     left: int
 
 
 def operations(rng: random.Random, mix: Mix, clients: int, rate: float, duration_s: float) -> list[Operation]:
-    """``rate`` a second of all clients together, evenly with jitter, in the order of time."""
+    """Draw the operations in the order of time: ``rate`` per second over all clients, evenly spaced with jitter."""
     count = int(rate * duration_s)
     fresh = _fresh_keys(mix)
     groups = [list(range(first, min(first + KEY_CLIENTS_MAX, clients))) for first in range(0, clients, KEY_CLIENTS_MAX)]
@@ -154,10 +160,10 @@ def _value(f: str, number: int) -> str | int | None:
 
 
 def clients_for(rate: float) -> int:
-    """How many it takes: each does one thing at a time, and must keep the plan's times."""
+    """Return how many clients can keep up this rate, given that each does one operation at a time."""
     return min(CLIENTS[1], max(CLIENTS[0], math.ceil(rate / CLIENT_RATE)))
 
 
 def keys_of(drawn: Sequence[Operation]) -> list[str]:
-    """Every key, in the order of first use."""
+    """Return all keys, in the order of first use."""
     return list(dict.fromkeys(operation.key for operation in drawn))

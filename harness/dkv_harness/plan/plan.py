@@ -1,7 +1,7 @@
-"""The plan of a run: plan.json and operations.jsonl. The same seed gives the same bytes.
+"""The files of a run's plan, plan.json and operations.jsonl, and the ways to shrink a plan.
 
-``operations`` names the file's digest, so that a replay knows that it runs the very same list. Times are from the
-start of the clients' work, rounded to milliseconds.
+The same seed gives the same bytes. plan.json has the digest of operations.jsonl, so that a replay knows that it runs
+the same operations. Times count from the start of the clients' work, and are rounded to milliseconds.
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ VERSION = 1
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True):
-    """A line of operations.jsonl: ``[0.013, 2, "write", "k4", "v7"]``. ``time_s``: when it is meant to begin.
+    """A planned operation, which is a line of operations.jsonl: ``[0.013, 2, "write", "k4", "v7"]``.
 
-    ``value``: what is written, appended or added; for increment the amount; None for read and delete. A cas takes the
-    version that clients saw last: that is a fact of the run.
+    ``time_s`` is when it should begin. ``value`` is what is written, appended or added, the amount of an increment, or
+    None for a read or delete. The expected version of a cas is not planned: the run takes the last one that clients
+    saw.
     """
 
     time_s: float
@@ -36,17 +37,18 @@ class Operation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Operations(msgspec.Struct, frozen=True, kw_only=True):
-    """What operations.jsonl must be."""
+    """The number of operations in operations.jsonl, and the file's digest."""
 
     count: int
     sha256: str
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """``duration_s``: the clients' work; faults are healed ``quiet_s`` before its end. ``settings``: the nodes' own.
+    """The content of plan.json.
 
-    ``mix``: what this seed drew from what it was allowed: for people, and part of the bytes. ``origin``: the plan that
-    this one was shrunk from.
+    The clients work for ``duration_s``, and all faults are healed ``quiet_s`` before the end. ``settings`` are those of
+    the nodes. ``mix`` records for the reader what the seed drew. ``origin`` names the plan from which this one was
+    shrunk.
     """
 
     format: str = FORMAT
@@ -73,19 +75,19 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def model(self) -> str:
-        """Which of the checker's models judges the workload."""
+        """The name of the checker's model that judges the workload."""
         if self.workload == "list-append":
             return "transactions"
         return "register" if self.workload in ("write", "txn", "lock", "watch", "pipeline") else self.workload
 
 
 def to_json(plan: Plan) -> bytes:
-    """Canonical: sorted keys, one indentation, a newline at the end."""
+    """Encode a plan canonically: with sorted keys, fixed indentation and a final newline."""
     return msgspec.json.format(msgspec.json.encode(plan, order="sorted"), indent=1) + b"\n"
 
 
 def from_json(data: bytes) -> Plan:
-    """However it was saved. UsageError for what is no plan, or one of another version."""
+    """Decode a plan in any encoding. Raises UsageError if it is not a plan, or is of another version."""
     try:
         plan = msgspec.json.decode(clean(data), type=Plan, strict=False)
     except (msgspec.DecodeError, NoText) as error:
@@ -98,7 +100,7 @@ def from_json(data: bytes) -> Plan:
 
 
 def _numbers(told: Any) -> Any:
-    """What has no type of its own, with numbers for the texts that an editor made of them."""
+    """Convert strings of digits back into numbers, in a value without a schema. An editor may have quoted them."""
     if isinstance(told, dict):
         return {name: _numbers(value) for name, value in told.items()}
     if isinstance(told, list):
@@ -109,12 +111,12 @@ def _numbers(told: Any) -> Any:
 
 
 def to_lines(operations: Sequence[Operation]) -> bytes:
-    """operations.jsonl."""
+    """Encode the content of operations.jsonl."""
     return msgspec.json.Encoder().encode_lines(operations)
 
 
 def from_lines(data: bytes, expected: Operations) -> list[Operation]:
-    """However it was saved. UsageError if these are not the operations that the plan names."""
+    """Decode operations.jsonl in any encoding. Raises UsageError if it does not match the plan's digest."""
     try:
         operations = msgspec.json.Decoder(Operation, strict=False).decode_lines(clean(data))
     except (msgspec.DecodeError, NoText) as error:
@@ -125,7 +127,7 @@ def from_lines(data: bytes, expected: Operations) -> list[Operation]:
 
 
 def described(operations: Sequence[Operation]) -> Operations:
-    """Their number and digest."""
+    """Return the number and the digest of the operations."""
     return Operations(count=len(operations), sha256=digest(to_lines(operations)))
 
 
@@ -133,8 +135,8 @@ def digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-# Smaller plans out of one: fewer faults, less time, fewer clients. Pure; the faults keep their numbers, hence their
-# own streams of chance, and the operations that are left keep their times.
+# ---- shrinking a plan
+# Faults keep their numbers, and so their random streams. The remaining operations keep their times.
 
 
 Pair = tuple[Plan, list[Operation]]
@@ -142,14 +144,14 @@ QUIET_S = 0.5
 
 
 def with_faults(pair: Pair, numbers: Collection[int]) -> Pair:
-    """Only these."""
+    """Return the plan with only the faults of these numbers."""
     plan, operations = pair
     kept = tuple(fault for fault in plan.faults if fault.number in numbers)
     return msgspec.structs.replace(plan, faults=kept), operations
 
 
 def with_durations(pair: Pair, durations_s: dict[int, float]) -> Pair:
-    """Faults of these numbers last so long."""
+    """Return the plan with new durations for the faults of these numbers."""
     plan, operations = pair
     faults = tuple(
         _ended(msgspec.structs.replace(fault, duration_s=lasts_s), fault.start_s + lasts_s)
@@ -161,7 +163,7 @@ def with_durations(pair: Pair, durations_s: dict[int, float]) -> Pair:
 
 
 def until(pair: Pair, end_s: float) -> Pair:
-    """Nothing begins after ``end_s``; what is on then is healed by it."""
+    """Return the plan cut off at ``end_s``: nothing begins later, and all faults are healed by then."""
     plan, operations = pair
     end_s = milli(min(end_s, plan.duration_s))
     faults = tuple(_ended(fault, end_s) for fault in plan.faults if fault.start_s < end_s)
@@ -172,7 +174,7 @@ def until(pair: Pair, end_s: float) -> Pair:
 
 
 def with_clients(pair: Pair, clients: Collection[int]) -> Pair:
-    """Only these clients' operations; the rate falls with them."""
+    """Return the plan with only these clients' operations, and a rate that is lower in proportion."""
     plan, operations = pair
     kept = [operation for operation in operations if operation.client in clients]
     rate = milli(plan.rate * len(clients) / plan.clients)
@@ -180,7 +182,7 @@ def with_clients(pair: Pair, clients: Collection[int]) -> Pair:
 
 
 def clients_of(operations: Sequence[Operation]) -> list[int]:
-    """Who has anything to do."""
+    """Return the clients that have at least one operation."""
     return sorted({operation.client for operation in operations})
 
 

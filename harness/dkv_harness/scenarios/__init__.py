@@ -1,1 +1,1 @@
-"""``dkv-harness scenario`` does an operator's procedure under load and judges it: upgrade, restore or recovery."""
+"""``dkv-harness scenario`` runs an operator's procedure under load and judges it: upgrade, restore or recovery."""

@@ -29,7 +29,7 @@ from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 
 
 def scenario(*, as_json: bool, **options: Any) -> int:
-    """The exit code. Raises HarnessError for trouble that is not the system's."""
+    """Run the scenario and return the exit code. Raises HarnessError for trouble that is not dkv's fault."""
     if options["name"] != "upgrade":
         script = disasters.restore if options["name"] == "restore" else disasters.recover
         return _execute(script, None, options, as_json)
@@ -45,7 +45,9 @@ def _layout(options: dict[str, Any]) -> Layout:
 
 
 def _build(given: Path, scratch: Path) -> Build:
-    """A wheel is unpacked into ``scratch``, and runs with the libraries of this Python."""
+    """Return the build in a folder or a wheel. A wheel is unpacked into ``scratch``, and uses this Python's
+    libraries.
+    """
     folder = given if given.is_dir() else scratch
     try:
         if folder is scratch:
@@ -54,7 +56,7 @@ def _build(given: Path, scratch: Path) -> Build:
         return builds([folder])[0]
     except zipfile.BadZipFile as error:
         raise UsageError(f"--from {given} is neither a folder nor a whole wheel: {error}") from error
-    except UsageError as error:  # Its sentence begins with the option of `bench`.
+    except UsageError as error:  # That message begins with an option of `bench`, which is replaced here.
         raise UsageError(f"--from {given}: {str(error).partition(f'{folder}: ')[2]}") from error
 
 

@@ -1,8 +1,8 @@
-"""``restore`` and ``recover`` are the scripts of two scenarios: nodes are lost under load, a new cluster is made of a
-backup or of a survivor, and then the lost nodes return.
+"""The scenarios ``restore`` and ``recover``, in which a cluster is replaced after a disaster.
 
-The founder of the new cluster has the name and the addresses of an old node. That is the hardest case: the nodes that
-return dial it, and clients know the addresses of both clusters.
+In both, nodes are lost under load, a new cluster is made from a backup or a survivor, and then the lost nodes return.
+The first node of the new cluster has the name and the addresses of an old node. That is the hardest case: the returning
+nodes dial it, and clients know the addresses of both clusters.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems import dkv_backups
 
 SIDE_KEY = "witness"
-"""The key of the clients that stand beside the history."""
+"""The key that the probe clients use. Their operations are not part of the history."""
 CANDIDATES = 4096
-"""So many names fall into every slot."""
+"""This many candidate keys are enough to hit every slot."""
 CLIENT_S = 1.0
-"""Short, because every operation of a client whose cluster is gone takes so long."""
+"""The clients' timeout. It is short, because every operation of a client whose cluster is gone takes this long."""
 
 
 async def restore(scenario: Scenario) -> None:
-    """A backup is taken, more is written, and all nodes are lost."""
+    """Take a backup, write more, lose all nodes, and restore the backup."""
     system, file = scenario.system, scenario.path / "cluster.backup"
     founder, *lost = nodes = system.nodes
     async with aclosing(ProbeClient("a client from before the loss", system.client(CLIENT_S))) as first_probe:
@@ -60,7 +60,10 @@ async def restore(scenario: Scenario) -> None:
 
 
 async def recover(scenario: Scenario) -> None:
-    """As few followers survive as have all groups among them. They owe the new cluster all that reads there found."""
+    """Lose all but the fewest followers that together hold every group, and recover a cluster from these.
+
+    The new cluster must have every write that was acknowledged before the survivors answered a linearizable read.
+    """
     system = scenario.system
     async with aclosing(ProbeClient("a client from before the loss", system.client(CLIENT_S))) as first_probe:
         async with scenario.load(CLIENT_S):
@@ -89,7 +92,10 @@ async def recover(scenario: Scenario) -> None:
 
 
 def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
-    """With a ``table`` each group is judged alone, since a survivor may lag further in one than in another."""
+    """Check that the copy is a state that the old cluster had while the copy was made.
+
+    With a ``table``, each group is judged alone, because a survivor may lag further in one group than in another.
+    """
     slots = table.slots if table else (HOME,) * SLOTS
     checks = [
         copies.check("saved state", copy, {key: each for key, each in writes.items() if slots[slot_of(key)] == group})
@@ -102,20 +108,20 @@ def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = 
 
 
 def fewest_with_all(nodes: Sequence[str], groups: Collection[Collection[str]]) -> list[str]:
-    """The fewest of these nodes that have a replica of each group. So some group has only one, and no majority."""
+    """Return the fewest nodes that have a replica of each group. Some group then has only one, and no majority."""
     choices = (each for size in range(1, len(nodes) + 1) for each in itertools.combinations(nodes, size))
     return list(next(each for each in choices if all({*each} & {*replicas} for replicas in groups)))
 
 
 def _holders(table: Table) -> dict[str, Collection[str]]:
-    """One key of each group, and the nodes that have a replica of that group."""
+    """Return one key of each group, with the nodes that have a replica of that group."""
     keys = {table.slots[slot_of(key)]: key for key in (f"probe{number}" for number in range(CANDIDATES))}
     return {keys[group.id]: group.replicas for group in table.groups if group.id in keys}
 
 
 @dataclass
 class ProbeClient:
-    """A client beside the history, which may use either cluster. ``served_by`` has the ones that it did use."""
+    """An unrecorded client that knows the addresses of both clusters. ``served_by`` has those that answered it."""
 
     title: str
     client: Client
@@ -129,7 +135,7 @@ class ProbeClient:
                 self.served_by.add("old" if self.client.node in old else "new")
 
     async def settle(self, scenario: Scenario, old: Collection[str]) -> None:
-        """Visit until it was served, since a client that belongs to neither cluster shows nothing."""
+        """Repeat ``visit`` until a cluster answers. A client that has used neither cluster would prove nothing."""
         async for _ in scenario.polls():
             await self.visit(old)
             if self.served_by:
@@ -141,7 +147,9 @@ class ProbeClient:
 
 
 async def _caught_up_s(scenario: Scenario, name: str, keys: Sequence[str]) -> float:
-    """A moment by which the node had every acknowledged write: the start of linearizable reads that it answered."""
+    """Return a time by which the node had every acknowledged write: the start of linearizable reads that it
+    answered.
+    """
     async for _ in scenario.polls():
         began_s = scenario.clock()
         if not await scenario.reads.read(name, keys):
@@ -184,9 +192,10 @@ async def _go_on(
 
 
 async def _return(scenario: Scenario, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool) -> None:
-    """Each cluster is the only one that answers for a while, so that every client is tempted by the other one.
+    """Bring the lost nodes back, and check that the two clusters never mix.
 
-    A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside it.
+    Each cluster is the only one that answers for a while, so that every client has a chance to stray to the other one.
+    A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside the old one.
     """
     system, first_event = scenario.system, len(scenario.events)
     await system.observe()
@@ -227,7 +236,7 @@ async def _return(scenario: Scenario, lost: Sequence[str], first_probe: ProbeCli
 
 
 def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[str]:
-    """Where a lost node and the new cluster take each other for their own, by each node's ``/status``."""
+    """Describe each case in which, by ``/status``, a lost node and a new one belong to the same cluster."""
     found = []
     for name, status in statuses.items():
         if name in lost or not status.cluster:

@@ -1,8 +1,7 @@
-"""A ``Scenario`` is the experiment of ``dkv-harness scenario``: it follows a script, an operator's procedure, under
-load.
+"""A ``Scenario`` is the experiment of ``dkv-harness scenario``: it runs a script of an operator's procedure under load.
 
-It gives the script its steps, its waits and its clients. A script goes from condition to condition and not by the
-clock, so it proves the same on a slow machine.
+It gives the script its steps, its waits and its clients. A script waits for conditions and never for fixed times, so it
+proves the same on a slow machine.
 """
 
 from __future__ import annotations
@@ -25,11 +24,13 @@ from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.workloads.random_clients import RandomClients
 
 SHARES, PAUSE_S = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}, 0.02
-"""About 200 operations a second in all, which leave a processor to the nodes that start."""
+"""The clients' mix and pause. They make about 200 operations a second, which leaves a core for starting nodes."""
 KEYS, KEY_OPERATIONS = 4, 25
-"""So many keys are in use at a time, and one is retired after so many operations: a loss is not written over."""
+"""How many keys are in use at a time, and after how many operations one is retired, so that a lost write stays
+visible.
+"""
 SERVED = 100
-"""Operations that must succeed between two steps."""
+"""How many operations must succeed between two steps."""
 WAIT_S, POLL_S = 60.0, 0.1
 STEPS = "every step worked"
 
@@ -37,7 +38,9 @@ Script = Callable[["Scenario"], Awaitable[None]]
 
 
 class Scenario:
-    """A script acts on ``system`` and adds to ``checks``. ``say`` tells a person of each step."""
+    """The context of a script, which acts on ``system`` and adds to ``checks``. ``say`` reports each step to the
+    user.
+    """
 
     def __init__(self, experiment: Experiment, system: DkvSystem, say: Callable[[str], None]) -> None:
         self._experiment, self.system, self._say = experiment, system, say
@@ -48,7 +51,9 @@ class Scenario:
         self._prefix = "k"
 
     async def run(self, script: Script) -> Verdict:
-        """Raises HarnessError if the cluster does not start."""
+        """Start the cluster, run the script and return the verdict. Raises HarnessError if the cluster does not
+        start.
+        """
         experiment = self._experiment
         async with experiment.running():
             async with experiment.observing():
@@ -60,7 +65,10 @@ class Scenario:
 
     @contextmanager
     def step(self, kind: str, nodes: Sequence[str], sentence: str) -> Iterator[None]:
-        """What is done inside is told, and drawn in the report as faults are. An error inside is dkv's failure."""
+        """Announce the block as a step, and record it so that the report draws it like a fault.
+
+        A HarnessError inside the block counts as a failure of dkv.
+        """
         self._steps.append(sentence)
         self._say(f"{self.clock():5.1f} s  {sentence}")
         self._record(kind, nodes, Phase.INJECT)
@@ -78,13 +86,13 @@ class Scenario:
 
     @asynccontextmanager
     async def load(self, timeout_s: float) -> AsyncIterator[None]:
-        """Inside, clients of all nodes are at work. Each finishes its last operation at the end."""
+        """Run clients against all nodes within the block. At its end, each finishes its last operation."""
         async with self._clients.running([timeout_s]):
             await self.served()
             yield
 
     async def served(self) -> None:
-        """Wait until the clients got some more work done."""
+        """Wait until ``SERVED`` more operations have succeeded."""
         counts = self._experiment.recorder.counts
         enough = counts[EventType.OK] + SERVED
         async for _ in self.polls():
@@ -94,21 +102,21 @@ class Scenario:
         raise StepFailed(f"fewer than {SERVED} operations succeeded within {WAIT_S:g} s {when}")
 
     async def polls(self, within_s: float = WAIT_S) -> AsyncIterator[None]:
-        """The turns of a loop that waits for something. They end when the time is up."""
+        """Yield once for each turn of a polling loop, until ``within_s`` have passed."""
         give_up = self.clock() + within_s
         while self.clock() < give_up:
             yield
             await asyncio.sleep(POLL_S)
 
     async def leader(self) -> str:
-        """The leader's name; it waits for an election."""
+        """Return the leader's name, after waiting for an election if necessary."""
         async for _ in self.polls():
             if leaders := [sample for sample in await self.system.observe() if sample.role == "leader"]:
                 return max(leaders, key=lambda sample: sample.term).node
         raise StepFailed(f"there was no leader for {WAIT_S:g} s")
 
     async def settled(self) -> Table:
-        """The table of a sharded cluster, once nothing moves."""
+        """Wait until nothing moves in a sharded cluster, and return its table."""
         async for _ in self.polls():
             if (table := await self.system.table(await self.leader())) and table.version and table.settled:
                 return table
@@ -120,12 +128,12 @@ class Scenario:
         await asyncio.to_thread(self.system.cluster.wait_ready, [name])
 
     async def new_cluster(self) -> None:
-        """The nodes that run from now on owe nothing to the logs of the old ones, and clients use other keys.
+        """Begin to judge a new cluster, whose logs need not match the old ones. The clients switch to new keys.
 
-        The order of revisions goes on being judged: they must not fall, or an old ``cas`` could match a new value.
+        Revisions are still checked across both clusters: they must not fall, or an old ``cas`` could match a new value.
         """
         observer, order = self._experiment.observer, self._experiment.order
-        await observer.look(digests=False)  # A look that is under way still belongs to the old cluster.
+        await observer.look(digests=False)  # A poll that is under way still belongs to the old cluster.
         self.checks += observer.invariants.violations.values()
         observer.invariants = Invariants()
         order.floor = order.newest

@@ -17,13 +17,13 @@ from dkv_harness.scenarios.steps import Scenario
 from dkv_harness.systems.dkv import DkvSystem
 
 CLIENT_S = 5.0
-"""The default of dkv's client: whoever changed nothing must see no error."""
+"""The default timeout of dkv's client, because a user with the default settings must see no error."""
 RAISED_S = 20.0
-"""For the leader to raise the feature level, which it does within a second of gossip's news."""
+"""The timeout for the leader to raise the feature level. It does so within a second of learning the new versions."""
 
 
 class Release(NamedTuple):
-    """What a node runs."""
+    """The version and the feature level that a node runs."""
 
     version: str
     feature_level: int
@@ -37,7 +37,10 @@ class Release(NamedTuple):
 
 
 async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) -> None:
-    """``node_command`` starts a node of the new version; None means this installation. ``layout`` comes last."""
+    """Upgrade each node in turn, and then shard the cluster if ``layout`` asks for that.
+
+    ``node_command`` starts a node of the new version. None means this installation.
+    """
     system = scenario.system
     old, new = await _release(scenario, system), await _new_release(scenario, node_command)
     await system.install(NODE_COMMAND if node_command is None else words_of(node_command))
@@ -78,7 +81,7 @@ async def _shard(scenario: Scenario, layout: Layout) -> None:
 
 
 def errors(events: Iterable[Event]) -> list[str]:
-    """What clients had to handle despite their retries. A ``cas`` that lost a race got an answer, not an error."""
+    """Describe the errors that reached clients despite their retries. A ``cas`` with a mismatch is not an error."""
     return [
         f"a {event.f} of {event.key} ended with {event.error} at {event.time_s:.3f} s"
         for event in events
@@ -98,7 +101,7 @@ async def _release(scenario: Scenario, system: DkvSystem) -> Release:
 
 
 async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
-    """An upgraded cluster must arrive where a new one begins, so a new one is asked."""
+    """Start a fresh node of the new version and return its release, which the upgraded cluster must reach too."""
     run_dir = RunDir(scenario.path / "reference")
     reference = DkvSystem(run_dir, 1, node_command=node_command, port_offset=scenario.system.port_offset)
     try:
@@ -109,7 +112,11 @@ async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
 
 
 async def _not_raised(scenario: Scenario, new: Release) -> list[str]:
-    """Nothing, if all nodes come to the new level and the cluster takes a transaction, which the first level lacks."""
+    """Return what is wrong after the upgrade.
+
+    All nodes must reach the new release, and the cluster must accept a transaction, which the first feature level
+    lacks.
+    """
     behind: dict[str, Release] = {}
     async for _ in scenario.polls(RAISED_S):
         behind = {name: release for name, release in (await _releases(scenario.system)).items() if release != new}

@@ -38,13 +38,13 @@ from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 ROLES = {"leader": (findings.LEADER,), "follower": (findings.FOLLOWER,), "both": (findings.LEADER, findings.FOLLOWER)}
 HOWS = {True: (findings.POWER,), False: (findings.KILL,), None: (findings.KILL, findings.POWER)}
 SWEEP = "sweep.json"
-"""In the run's directory, beside what a chaos run leaves: every crash and what came of it."""
+"""The file in the run's directory that lists every crash and its outcome."""
 ASK_S = 0.3
-"""For a leader to begin to hand over; what comes of it is seen by who dies."""
+"""The timeout of a request to transfer leadership. The transfer only has to begin, so its reply does not matter."""
 
 
 def sweep(*, as_json: bool, **options: Any) -> int:
-    """The exit code. Raises HarnessError for trouble that is not the system's."""
+    """Run the sweep and return the exit code. Raises HarnessError for trouble that is not dkv's fault."""
     crashes = _crashes(options)
     given: Path | None = options["out"]
     out = given or Path(tempfile.mkdtemp(prefix="dkv-sweep-"))
@@ -52,7 +52,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
     try:
         verdict, done = _execute(crashes, out, options, told)
     except BaseException:
-        if given is None:  # nobody was told of it
+        if given is None:  # The user never learned of the temporary directory.
             shutil.rmtree(out, ignore_errors=True)
         raise
     kept = given is not None or verdict.validity is not Validity.VALID
@@ -107,7 +107,7 @@ def _execute(
 
 
 def _elector(path: Path) -> Callable[[str, str], Any]:
-    """Asks a leader, as an operator does, and does not wait until another one leads: one of the two is to die."""
+    """Return a function that asks a leader to hand over. It does not wait for that, because one of the two will die."""
 
     def ask(leader: str, target: str) -> None:
         roster = RunDir(path).load()
@@ -122,7 +122,7 @@ def _elector(path: Path) -> Callable[[str, str], Any]:
 
 
 def _guilty(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
-    """The crash by which it shows."""
+    """Return the crash that exposed the violation, or None if there is no violation."""
     wrong = [check for check in verdict.checks if check.validity is Validity.INVALID]
     stuck = [finding for finding in done if finding.validity is Validity.INVALID]
     if stuck:
@@ -131,7 +131,7 @@ def _guilty(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
 
 
 def _again(finding: Finding, options: dict[str, Any]) -> str:
-    """The command that repeats just this crash."""
+    """Return the command that repeats just this crash."""
     command = ["dkv-harness", "sweep", "--only", finding.crash.name, "--nodes", str(options["nodes"])]
     if options["node_command"]:
         command += ["--node-command", options["node_command"]]

@@ -1,11 +1,16 @@
-"""``CrashInjector`` makes one node crash for a ``Sweep``, at a moment when acknowledged writes rest on that node alone.
+"""``CrashInjector`` crashes one node for a ``Sweep``, so that acknowledged writes survive only if that node kept them.
 
-With three nodes: one is cut off, so that every acknowledgement needs the other two. One of these dies at its point.
-Then the survivor, who has everything, is cut off, and who was cut off before, and has nothing, is back. Nobody can be
-elected until the dead one is started again; what it forgot is gone for all clients. Of more nodes, as many as can be
-spared are cut off each time.
+With three nodes it goes like this:
 
-A snapshot is taken in by a follower that was away until its log could not be mended any more; it dies on its way back.
+  1. One node is cut off, so that every acknowledgement needs both of the others.
+  2. One of those two, the victim, dies at its crash point.
+  3. The survivor, which has all writes, is cut off. The first node, which has none of them, is reconnected.
+  4. The victim is restarted. Only now can a leader be elected, and any write that the victim lost is gone.
+
+With more nodes, as many as can be spared are cut off each time.
+
+For the crash points of installing a snapshot, the victim is a follower that is cut off until the log no longer reaches
+back far enough. It dies when it is reconnected.
 """
 
 from __future__ import annotations
@@ -24,20 +29,22 @@ from dkv_harness.sweep.findings import KILL, LEADER, TORN, Crash, End, Finding, 
 from dkv_harness.workloads.clients import NodeReads
 
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
-"""Of the nodes: a checkpoint every second or so, and a log that mends whoever was away for no longer."""
+"""The nodes' settings: a checkpoint about every second, and a log that reaches back no further than that."""
 AWAY_ENTRIES = (240, 480, 960)
-"""Behind so many a follower needs a snapshot, as a rule: not while a busy disk holds up checkpoints. Then it is sent
-away again, for longer."""
+"""For how many entries a follower is cut off so that it needs a snapshot, in successive attempts.
+
+The first is usually enough, but not while a busy disk holds up checkpoints.
+"""
 AT_STAKE = 5
-"""Writes that are acknowledged before a node is asked to die."""
+"""How many writes are acknowledged without the cut-off nodes before the victim may die."""
 HEALTHY_S, STAKE_S, AWAY_S = 20.0, 5.0, 15.0
 DEATH_S, INSTALL_S = 8.0, 4.0
-"""For a node to come to its point: the rarest, of a checkpoint, is passed every second."""
+"""The timeouts for the victim to reach its crash point. The rarest point, in a checkpoint, is passed every second."""
 BACK_S = 20.0
-"""From its start until it serves: a second of processor time and an election, on a busy machine."""
+"""The timeout from a restart until the node serves: a second of processor time and an election, on a busy machine."""
 POLL_S = 0.03
 LINKS = 1
-"""In whose name links are cut: one crash at a time."""
+"""The fault number under which links are cut. One number is enough, because crashes come one at a time."""
 
 
 @dataclass(frozen=True)
@@ -46,13 +53,13 @@ class Roles:
 
     victim: str
     ahead: tuple[str, ...]
-    """They have all that was acknowledged, and are cut off after the crash."""
+    """The nodes that have all acknowledged writes. They are cut off after the crash."""
     idle: tuple[str, ...]
-    """They are cut off before the crash."""
+    """The nodes that are cut off before the crash."""
 
 
 def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[str, int]) -> Roles:
-    """``died`` counts the crashes of each node: the follower with the fewest is next."""
+    """Give each node its part. ``died`` counts each node's crashes, and the follower with the fewest dies next."""
     followers = sorted((name for name in nodes if name != leader), key=lambda name: died.get(name, 0))
     victim = leader if crash.role == LEADER else followers[0]
     others = [name for name in (leader, *followers) if name != victim]
@@ -62,17 +69,17 @@ def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[
 
 @dataclass
 class CrashInjector:
-    """``look``: at all nodes, now. ``elect``: asks a leader to hand over to another node, and waits for nothing."""
+    """Carries out crashes. ``look`` polls all nodes. ``elect`` asks a leader to hand over, and does not wait."""
 
     world: World
     reads: NodeReads
     look: Callable[[], Awaitable[Sequence[NodeSample]]]
     elect: Callable[[str, str], Awaitable[None]]
     current: Finding | None = None
-    """What is known of the crash that is under way, or was the last."""
+    """The finding so far of the crash that is under way, or that of the last crash."""
 
     async def inject(self, number: int, crash: Crash) -> Finding:
-        """From a whole cluster to the node's return. What is cut is whole again afterwards, or being mended."""
+        """Crash one node of a healthy cluster, restart it, and restore all links."""
         clock, view = self.reads.recorder.clock, self.world.view
         roles, began_s = assign_roles(crash, view.leader, view.nodes, self.world.lives), clock()
         self.current = Finding(number=number, crash=crash, began_s=began_s, ended_s=began_s, node=roles.victim)
@@ -89,7 +96,7 @@ class CrashInjector:
         return self.current
 
     async def wait_healthy(self) -> bool:
-        """Whether all nodes vote and follow one leader within HEALTHY_S: no crash begins before."""
+        """Wait until all nodes vote and follow one leader, as every crash requires. Return False after HEALTHY_S."""
 
         async def healthy() -> bool:
             return checks.healthy("", await self.look()).held
@@ -97,8 +104,10 @@ class CrashInjector:
         return await self._until(healthy, HEALTHY_S)
 
     async def _prepare(self, crash: Crash, roles: Roles) -> None:
-        """Nobody but the victim and those who are silent later will know what is acknowledged from now on. (To take in
-        a snapshot is to know nothing: there the others all know.)"""
+        """Set up the victim's disk, cut off the idle nodes, and wait for some writes that those miss.
+
+        A victim that is to die while installing a snapshot holds no write alone, so then no node is cut off here.
+        """
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
         await self.world.require(roles.victim, lambda n: self.world.ports.disk(n, disk))
         if crash.point not in INSTALL:
@@ -106,7 +115,7 @@ class CrashInjector:
             await self._grown(lambda: self.reads.known.order.writes, AT_STAKE, STAKE_S)
 
     async def _dies(self, crash: Crash, leader: str, roles: Roles) -> bool:
-        """Whether it came to its point in time."""
+        """Wait for the victim to die at its crash point, and return whether it did in time."""
 
         async def dead() -> bool:
             return await self._dead(crash, leader, roles)
@@ -122,7 +131,7 @@ class CrashInjector:
         return False
 
     async def _dead(self, crash: Crash, leader: str, roles: Roles) -> bool:
-        """Whether the victim is; who votes only if there is something to vote for is given that."""
+        """Whether the victim is dead. If it is alive and has to die while voting, cause an election."""
         if await self.world.dead([roles.victim]):
             return True
         if crash.point.startswith("vote."):
@@ -130,7 +139,7 @@ class CrashInjector:
         return False
 
     async def _spared(self, crash: Crash, victim: str) -> str:
-        """It lives on, as if nothing had been asked of it. Returns why, in words."""
+        """Disarm a victim that did not die in time, and return a sentence that says what happened."""
         hits: dict[str, int] = {}
 
         async def disarm(name: str) -> None:
@@ -144,9 +153,9 @@ class CrashInjector:
         return f"{victim} did not reach the point in time; its process has passed it {passed} times in all"
 
     async def _return(self, current: Finding, roles: Roles) -> Finding:
-        """Start it again, until every key was read at it."""
+        """Cut off the nodes that are ahead, restart the victim, and wait until it has served a read of every key."""
         clock, nodes = self.reads.recorder.clock, self.world.view.nodes
-        # Whoever knows nothing must not hear of it from those who do: the one cut before the other's end.
+        # Isolate the nodes that are ahead before the idle ones return, or these would learn the writes from them.
         await self.world.links.cut(LINKS, around((*roles.ahead, *roles.idle), nodes))
         await self.world.links.cut(LINKS, around(roles.ahead, nodes))
         began_s = clock()
@@ -165,7 +174,7 @@ class CrashInjector:
         return replace(current, end=End.NOT_BACK, why=f"{roles.victim} {why}")
 
     async def _grown(self, count: Callable[[], int], by: int, seconds: float) -> None:
-        """Wait for so many more, no longer than that."""
+        """Wait until ``count`` has grown by ``by``, for ``seconds`` at most."""
         enough = count() + by
 
         async def is_enough() -> bool:
@@ -174,7 +183,7 @@ class CrashInjector:
         await self._until(is_enough, seconds)
 
     async def _until(self, condition: Callable[[], Awaitable[bool]], seconds: float) -> bool:
-        """Whether it came true in time."""
+        """Poll the condition for ``seconds`` at most, and return whether it came true."""
         give_up = self.world.clock() + seconds
         while not await condition():
             if self.world.clock() > give_up:

@@ -1,4 +1,9 @@
-"""A ``Crash`` is one entry of a sweep's agenda and a ``Finding`` its outcome; they give the checks and the table."""
+"""The crashes of a sweep (``Crash``), their outcomes (``Finding``), and the checks and the table made of these. Pure.
+
+A sweep first crashes at each named crash point: as leader and as follower, by a kill and by a power loss. Then it
+crashes at one fsync after the other. Each crash has a name by which it can be repeated, such as
+``append.before_commit@1/follower/power``.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +18,8 @@ from dkv_harness.errors import UsageError
 from dkv_harness.faults.power import INSTALL, POINTS
 from dkv_harness.history.records import Check, Validity
 
-# Which crashes a sweep has: each point in each role, as a process dies and as its power fails; then fsync by fsync.
-#
-# Pure. A crash has a name, by which it is asked for again: ``append.before_commit@1/follower/power``.
-
-
 KEYS = 4
-"""Each crash has so many of its own: a key has a short history, and its name tells which crash it belongs to."""
+"""Each crash has this many keys of its own. So a key's history is short, and its name identifies the crash."""
 FSYNC = "fsync"
 LEADER, FOLLOWER = "leader", "follower"
 KILL, POWER, TORN = "kill", "power", "torn"
@@ -27,8 +27,10 @@ KILL, POWER, TORN = "kill", "power", "torn"
 
 @dataclass(frozen=True, slots=True)
 class Crash:
-    """At the ``kill_at``-th passage of ``point``, counted from when it is asked for. ``how``: KILL; POWER, which takes
-    what was not flushed as well; or TORN, which leaves a part of that."""
+    """One planned crash: a node in ``role`` dies when it passes ``point`` for the ``kill_at``-th time after arming.
+
+    ``how`` is KILL, POWER (which also loses all unflushed data) or TORN (which loses only a part of that).
+    """
 
     point: str
     kill_at: int
@@ -41,19 +43,22 @@ class Crash:
 
 
 def keys_of(crash: int) -> list[str]:
-    """The keys in use around the crash of this number."""
+    """Return the keys that the clients use around the crash of this number."""
     return [f"crash{crash}.{place}" for place in range(KEYS)]
 
 
 def crash_of(key: str) -> int | None:
-    """Whose key it is; None for one that belongs to no crash."""
+    """Return the number of the crash to which a key belongs, or None."""
     number = key.removeprefix("crash").partition(".")[0]
     return int(number) if key.startswith("crash") and number.isdecimal() else None
 
 
 def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Sequence[str]) -> list[Crash]:
-    """Points in their order, in every role and way that they can have; fsyncs 1 to ``fsyncs``, which take turns with
-    roles and ways, and are torn as well where power is lost. A snapshot is taken in by followers only."""
+    """Return the crashes of a sweep, in order.
+
+    Each point comes with every role and every ``how``, but only followers install snapshots. Then come the fsyncs 1 to
+    ``fsyncs``, each once. They cycle through the roles and hows, and through TORN as well if power is lost.
+    """
     ways = [(role, how) for how in hows for role in roles]
     named = [
         Crash(point, 1, role, how) for point in points for role, how in ways if role == FOLLOWER or point not in INSTALL
@@ -63,12 +68,12 @@ def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Seque
 
 
 def left_out(points: Sequence[str], crashes: Sequence[Crash]) -> list[str]:
-    """Points that were asked for and have no crash: none of the roles asked for comes there."""
+    """Return the requested points that have no crash, because none of the requested roles passes them."""
     return [point for point in points if point not in {crash.point for crash in crashes}]
 
 
 def chosen(words: str) -> tuple[str, ...]:
-    """``all``, ``none``, or names with commas. Raises UsageError."""
+    """Parse a list of crash points: ``all``, ``none``, or names with commas. Raises UsageError."""
     if words in ("all", "none"):
         return POINTS if words == "all" else ()
     names = tuple(word.strip() for word in words.split(","))
@@ -79,7 +84,7 @@ def chosen(words: str) -> tuple[str, ...]:
 
 
 def named(name: str) -> Crash:
-    """The crash of this name. Raises UsageError."""
+    """Parse the name of a crash. Raises UsageError."""
     place, _, rest = name.partition("/")
     point, _, kill_at = place.partition("@")
     role, _, how = rest.partition("/")
@@ -98,8 +103,13 @@ COLUMNS = ("point", "crashes", "as leader", "as follower", "power lost", "back a
 
 
 class End(StrEnum):
-    """How far a crash came: the node was not there in time; it died, and is not back; it is. Or something was violated
-    before that could be seen."""
+    """The outcome of a crash.
+
+    - NOT_REACHED: the node did not reach its crash point in time.
+    - NOT_BACK: the node died, and did not serve after its restart.
+    - BACK: the node died, and serves again.
+    - BROKEN_OFF: a violation ended the sweep during this crash.
+    """
 
     NOT_REACHED = "not reached"
     NOT_BACK = "not back"
@@ -111,8 +121,11 @@ VALIDITY = {End.BACK: Validity.VALID, End.NOT_BACK: Validity.INVALID}
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """``died_s``: from arming to its end. ``back_s``: from its start until every key was read at it. ``why``: of an end
-    that is none of the good ones."""
+    """What came of one crash.
+
+    ``died_s`` is the time from arming the crash point to the node's death. ``back_s`` is the time from the restart
+    until the node had served a read of every key. ``why`` explains any ``end`` other than BACK.
+    """
 
     number: int
     crash: Crash
@@ -126,12 +139,12 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def validity(self) -> Validity:
-        """Of this crash alone, as far as the node itself goes."""
+        """The verdict on whether the node came back. The history is judged separately."""
         return VALIDITY.get(self.end, Validity.UNKNOWN)
 
 
 def checks(findings: Sequence[Finding], planned: int) -> list[Check]:
-    """Whether all of it happened, and whether everybody came back. ``planned``: crashes that were asked for."""
+    """Check that every node came back, and that all of the ``planned`` crashes happened."""
     missed = [finding for finding in findings if finding.validity is Validity.UNKNOWN]
     stuck = [finding for finding in findings if finding.validity is Validity.INVALID]
     undone = planned - len(findings)
@@ -150,7 +163,7 @@ def _sentences(findings: Sequence[Finding]) -> list[str]:
 
 
 def culprit(check: Check, findings: Sequence[Finding]) -> Finding | None:
-    """The crash that a violation belongs to: by its key, else by its time; the last one where neither tells."""
+    """Return the crash to which a violation belongs: by its key, else by its time, else the last crash."""
     number = crash_of(check.key) if check.key else None
     by_key = [finding for finding in findings if finding.number == number]
     by_time = [finding for finding in findings if check.time_s is not None and finding.began_s <= check.time_s]
@@ -159,7 +172,7 @@ def culprit(check: Check, findings: Sequence[Finding]) -> Finding | None:
 
 
 def rows(findings: Iterable[Finding], guilty: Finding | None) -> list[tuple[str, ...]]:
-    """One for each point, cells as of COLUMNS. ``guilty``: of a violation that clients or samples told of."""
+    """Return the table's rows, one for each point. ``guilty`` is the crash that exposed a violation, if any."""
     points: dict[str, list[Finding]] = {}
     for finding in findings:
         points.setdefault(finding.crash.point, []).append(finding)
@@ -188,14 +201,14 @@ def _span(places: Sequence[int]) -> str:
 
 
 def _worst(findings: Sequence[Finding], guilty: Finding | None) -> str:
-    """The worst of them, in a word."""
+    """Return the worst outcome of these crashes, for the table."""
     if guilty in findings:
         return str(Validity.INVALID)
     return str(min((finding.end for finding in findings), key=list(End).index))
 
 
 def line(finding: Finding, planned: int) -> str:
-    """For whoever watches."""
+    """Format the progress line of one crash."""
     head = f"{finding.number:>{len(str(planned))}}/{planned}  {finding.crash.name}"
     died = "" if finding.died_s is None else f"  {finding.node} died after {finding.died_s:.2f} s"
     back = "" if finding.back_s is None else f", back after {finding.back_s:.1f} s"

@@ -22,13 +22,13 @@ from dkv_harness.workloads.random_clients import RandomClients
 READ_S = 0.5
 """The time-out of a read at a node that was just started again. The read is repeated."""
 SHARES, PAUSE_S = {"write": 0.55, "read": 0.3, "cas": 0.15}, 0.012
-"""Some hundred operations a second in all, which leave a processor to the nodes that start."""
+"""The clients' mix and pause. They make some hundred operations a second, which leaves a core for starting nodes."""
 TIMEOUTS_S = (0.4, 1.0, 2.0)
-"""Some clients give up long before an election is over, and some outlive it."""
+"""The clients' timeouts. Some clients give up long before an election is over, and some wait it out."""
 
 
 class Sweep:
-    """``elect`` is as in ``CrashInjector``. ``tell`` is called with the finding of each crash."""
+    """Runs the crashes in turn. ``CrashInjector`` explains ``elect``. ``tell`` is called with each crash's finding."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Sweep:
         self._injector = CrashInjector(experiment.world, experiment.node_reads(READ_S), look, elect)
 
     async def run(self) -> Verdict:
-        """Raises HarnessError if the system does not start."""
+        """Start the cluster, run all crashes and return the verdict. Raises HarnessError if it does not start."""
         experiment = self._experiment
         async with experiment.running():
             async with experiment.observing():
@@ -74,7 +74,7 @@ class Sweep:
         return rng.choice(findings.keys_of(current.number if current else 0))
 
     def _note(self, finding: Finding) -> None:
-        """The report shows a crash as a fault."""
+        """Keep a finding, record it so that the report draws it like a fault, and tell the user."""
         self.findings.append(finding)
         for phase, fired in ((Phase.INJECT, None), (Phase.PROBE, finding.died_s is not None), (Phase.HEAL, None)):
             record = FaultRecord(
