@@ -17,7 +17,7 @@ from dkv_harness.checker.words import answerer, shown
 from dkv_harness.history.operations import HistoryError, Operation
 
 
-class _Books(NamedTuple):
+class _Balances(NamedTuple):
     """The bank's state in the search: one balance for each account.
 
     If no initial balances were given, then until the first read ``balances`` holds each account's change since the
@@ -71,35 +71,35 @@ class Bank(Machine):
         for read, balances in self._reads.items():
             moves.append(Move.of(read, partial(self._read, self._row(balances)), only_looks=read.invoked > settled))
         start = self._row(self.model.initials)
-        return Orders(_Books(start, None if self.model.initials else start), moves)
+        return Orders(_Balances(start, None if self.model.initials else start), moves)
 
-    def told(self, state: _Books) -> str:
+    def told(self, state: _Balances) -> str:
         amounts = ", ".join(f"{each}: {amount}" for each, amount in zip(self._accounts, state.balances, strict=True))
         return f"{'balances' if state.lows is None else 'changes'} of {{{amounts}}}"
 
     def _row(self, balances: Mapping[str, int]) -> tuple[int, ...]:
         return tuple(balances.get(account, 0) for account in self._accounts)
 
-    def _move(self, source: str, target: str, amount: int, books: _Books) -> Iterator[_Books]:
+    def _move(self, source: str, target: str, amount: int, books: _Balances) -> Iterator[_Balances]:
         balances = tuple(
             balance + amount * ((account == target) - (account == source))
             for account, balance in zip(self._accounts, books.balances, strict=True)
         )
         if self._overdrafts:
-            yield _Books(balances, books.lows)
+            yield _Balances(balances, books.lows)
         elif books.lows is not None:
-            yield _Books(balances, tuple(map(min, books.lows, balances)))
+            yield _Balances(balances, tuple(map(min, books.lows, balances)))
         elif min(balances) >= 0:
-            yield _Books(balances)
+            yield _Balances(balances)
 
-    def _read(self, seen: tuple[int, ...], books: _Books) -> Iterator[_Books]:
+    def _read(self, seen: tuple[int, ...], books: _Balances) -> Iterator[_Balances]:
         if books.lows is None:
             fits = seen == books.balances
         else:
             accounts = zip(seen, books.balances, books.lows, strict=True)
             fits = self._overdrafts or all(balance - change + low >= 0 for balance, change, low in accounts)
         if fits:
-            yield _Books(seen)
+            yield _Balances(seen)
 
 
 def _balances(read: Operation) -> dict[str, int]:

@@ -127,16 +127,16 @@ CUT_STATES_MAX = 100
 
 
 @dataclass(slots=True)
-class _Key:
+class _KeyState:
     """What the checker keeps of one key between verdicts.
 
     ``recent`` has the operations since the last cut, and ``start`` the configurations at that cut. Both are judged
-    again when the key was ``touched``. The next cut is tried when ``recent`` has ``patience`` operations, and only if
-    the key was ``searched`` because no quick algorithm applies to it.
+    again when the key was ``touched``. The next cut is tried when ``recent`` has ``next_cut_at`` operations, and only
+    if the key was ``searched`` because no quick algorithm applies to it.
     """
 
     key: str | None
-    patience: int
+    next_cut_at: int
     all: list[Operation] = field(default_factory=list)
     recent: list[Operation] = field(default_factory=list)
     start: list[Start] | None = None
@@ -163,7 +163,7 @@ class Checker:
         self._initial = initial
         self._steps_max, self._cut_after = steps_max, cut_after
         self._pairing = Pairing()
-        self._keys: dict[str | None, _Key] = {}
+        self._keys: dict[str | None, _KeyState] = {}
 
     def feed(self, event: Event) -> None:
         """Add the next event. Raises HistoryError if the event does not fit those before it."""
@@ -172,7 +172,7 @@ class Checker:
             return
         key = self._keys.get(operation.key)
         if key is None:
-            key = self._keys[operation.key] = _Key(operation.key, self._cut_after)
+            key = self._keys[operation.key] = _KeyState(operation.key, self._cut_after)
         key.touched = True
         if event.type is EventType.INVOKE:
             key.all.append(operation)
@@ -205,7 +205,7 @@ class Checker:
         """
         model = self.model
         if model.is_whole is not None and model.is_whole(self.operations):
-            self._keys = {None: _Key(None, NEVER, list(self.operations), list(self.operations))}
+            self._keys = {None: _KeyState(None, NEVER, list(self.operations), list(self.operations))}
         touched = [key for key in self._keys.values() if key.touched or self._model is None]
         for key in touched:  # One search at a time: all of them together would need more memory than the history.
             if key.verdict is not None and key.verdict.validity is Validity.INVALID:
@@ -218,24 +218,24 @@ class Checker:
         return Judgement(model.name, {name: key.verdict for name, key in self._keys.items() if key.verdict})
 
 
-def _cut(model: Model, key: _Key, cut_after: int) -> None:
+def _cut(model: Model, key: _KeyState, cut_after: int) -> None:
     """Try to move the key's cut forward to the invocation of its oldest open operation.
 
     The cut is made only if a short search finds few configurations there. Otherwise the next attempt waits until the
     key has twice as many recent operations.
     """
-    if len(key.recent) < key.patience:
+    if len(key.recent) < key.next_cut_at:
         return
     moment = min((o.invoked for o in key.recent if o.return_s is None), default=NEVER - 1)
     before = [operation for operation in key.recent if operation.invoked < moment]
-    if len(before) > key.patience // 2:
+    if len(before) > key.next_cut_at // 2:
         search = Search(Problem(model, model.actions(before), key.start, moment), CUT_STEPS)
         if search.advance(CUT_STEPS) is Outcome.LINEARIZABLE and search.configurations <= CUT_STATES_MAX:
             key.start = search.reached()
             key.recent = [operation for operation in key.recent if operation.returned >= moment]
-            key.patience = len(key.recent) + cut_after
+            key.next_cut_at = len(key.recent) + cut_after
             return
-    key.patience = 2 * len(key.recent)
+    key.next_cut_at = 2 * len(key.recent)
 
 
 def check(events: Iterable[Event], model: str | None = None, steps_max: int = STEPS_MAX) -> Judgement:

@@ -24,7 +24,7 @@ from dkv_harness.checker.actions import Action
 from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.history.operations import HistoryError
 
-TRIED_MAX = 50
+STARTS_MAX = 50
 """How many nodes are tried as the start of a cycle. The shortest cycle that they give is reported."""
 Step = tuple[int, int, list[Any]]
 """One step of a cycle: from a transaction to the next, with the labels of the edges between them."""
@@ -41,7 +41,7 @@ class Graph:
         self._members = members
         self._edges: list[list[tuple[int, Any]]] = [[] for _ in range(members)]
 
-    def way_station(self) -> int:
+    def add_auxiliary(self) -> int:
         """Add an auxiliary node, and return its number."""
         self._edges.append([])
         return len(self._edges) - 1
@@ -49,11 +49,11 @@ class Graph:
     def add(self, start: int, end: int, label: Any = None) -> None:
         self._edges[start].append((end, label))
 
-    def ring(self) -> list[Step] | None:
+    def cycle(self) -> list[Step] | None:
         """Return a short cycle as steps from member to member, or None if the graph has no cycle."""
         component = self._component()
-        starts = [node for node in sorted(component) if node < self._members][:TRIED_MAX]
-        return min((self._ring_of(start, component) for start in starts), key=len, default=None)
+        starts = [node for node in sorted(component) if node < self._members][:STARTS_MAX]
+        return min((self._cycle_through(start, component) for start in starts), key=len, default=None)
 
     def _component(self) -> set[int]:
         """Return the smallest strongly connected component with a cycle, or an empty set (Tarjan's algorithm)."""
@@ -86,7 +86,7 @@ class Graph:
                         smallest = found
         return smallest
 
-    def _ring_of(self, start: int, component: set[int]) -> list[Step]:
+    def _cycle_through(self, start: int, component: set[int]) -> list[Step]:
         """Return the cycle through ``start`` with the fewest members, by a breadth-first search."""
         came: dict[int, tuple[int, Any]] = {}
         waiting = deque([start])
@@ -149,7 +149,7 @@ class Contradiction:
     value: Any = None
 
 
-class _Found(Exception):
+class _FlawFound(Exception):
     """Raised at the first flaw, to end the search for more."""
 
     def __init__(self, flaw: str, members: Sequence[int], key: Any, value: Any = None) -> None:
@@ -165,16 +165,16 @@ def contradiction(actions: Sequence[Action]) -> Contradiction | None:
     lists = _Lists(actions)
     try:
         lists.read()
-    except _Found as found:
+    except _FlawFound as found:
         return found.contradiction
     graph = Graph(len(actions))
-    _real_time(graph, actions)
+    _add_real_time_edges(graph, actions)
     for key, by in lists.by.items():
-        _order(graph, lists, key, by)
-    ring = graph.ring()
-    if ring is None:
+        _add_list_edges(graph, lists, key, by)
+    cycle = graph.cycle()
+    if cycle is None:
         return None
-    links = [Link(start, end, labels[0][0], labels[0][1], labels[-1][2]) for start, end, labels in ring]
+    links = [Link(start, end, labels[0][0], labels[0][1], labels[-1][2]) for start, end, labels in cycle]
     return Contradiction(tuple(link.before for link in links), tuple(links))
 
 
@@ -207,7 +207,7 @@ class _Lists:
         return self.actions[index].known or index in self._seen_of
 
     def read(self) -> None:
-        """Fill in ``longest`` and ``reads``. Raises _Found at the first flaw."""
+        """Fill in ``longest`` and ``reads``. Raises _FlawFound at the first flaw."""
         seen = [
             (index, key, value) for index, action in enumerate(self.actions) for key, value in self._seen(index, action)
         ]
@@ -215,14 +215,14 @@ class _Lists:
             longest = self.longest.get(key, ())
             shorter, longer = sorted((value, longest), key=len)
             if longer[: len(shorter)] != shorter:
-                raise _Found(DIVERGED, (self._longest_reader[key], index), key)
+                raise _FlawFound(DIVERGED, (self._longest_reader[key], index), key)
             if value is longer:
                 self.longest[key], self._longest_reader[key] = value, index
         for key, elements in self.longest.items():
             self._check(key, elements)
             for reader, length in self.reads[key].items():
                 if length and self.by[key][elements[length - 1]] == reader:  # It read an element before appending it.
-                    raise _Found(ITSELF, (reader,), key)
+                    raise _FlawFound(ITSELF, (reader,), key)
 
     def _seen(self, index: int, action: Action) -> list[tuple[Any, tuple[Any, ...]]]:
         """Return the lists that a transaction read, and check them against its own earlier reads and appends."""
@@ -239,7 +239,7 @@ class _Lists:
                     raise HistoryError(f"a list is read as a list, not as {value!r:.60}")
                 rest = elements[: len(elements) - len(mine)]
                 if rest + mine != elements or before.setdefault(key, rest) != rest:
-                    raise _Found(ITSELF, (index,), key)
+                    raise _FlawFound(ITSELF, (index,), key)
                 found.append((key, elements))
         for key, rest in before.items():
             self.reads.setdefault(key, {})[index] = len(rest)
@@ -251,24 +251,24 @@ class _Lists:
         shown: dict[int, list[Any]] = {}
         for element in elements:
             if element not in by:
-                raise _Found(THIN_AIR, (reader,), key, element)
+                raise _FlawFound(THIN_AIR, (reader,), key, element)
             shown.setdefault(by[element], []).append(element)
         if len(set(elements)) < len(elements):
-            raise _Found(THIN_AIR, (reader,), key)
+            raise _FlawFound(THIN_AIR, (reader,), key)
         self._seen_of |= shown.keys()
         for index, found in shown.items():
             own = [value for f, other, value in self.actions[index].gives if f == "append" and other == key]
             if own[: len(found)] != found:
-                raise _Found(LOST, (index, reader), key, found[0])
+                raise _FlawFound(LOST, (index, reader), key, found[0])
 
 
-def _real_time(graph: Graph, actions: Sequence[Action]) -> None:
+def _add_real_time_edges(graph: Graph, actions: Sequence[Action]) -> None:
     """Add the edges of real time: a transaction precedes all that began after it ended.
 
     A chain of auxiliary nodes, one for each completion, keeps the number of edges linear.
     """
     ended = sorted((action.operation.returned, index) for index, action in enumerate(actions) if action.known)
-    moments = [graph.way_station() for _ in ended]
+    moments = [graph.add_auxiliary() for _ in ended]
     for place, (_, index) in enumerate(ended):
         graph.add(index, moments[place], (ENDED, None, None))
         if place:
@@ -279,7 +279,7 @@ def _real_time(graph: Graph, actions: Sequence[Action]) -> None:
             graph.add(moments[earlier - 1], index, (ENDED, None, None))
 
 
-def _order(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None:
+def _add_list_edges(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None:
     """Add the edges that the list of one key reveals."""
     elements, reads = lists.longest.get(key, ()), lists.reads.get(key, {})
     makers = [by[element] for element in elements]
@@ -291,10 +291,10 @@ def _order(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None
             graph.add(makers[length - 1], reader, (SAW, key, elements[length - 1]))
         if length < len(elements) and makers[length] != reader:
             graph.add(reader, makers[length], (MISSED, key, elements[length]))
-    _unseen(graph, lists, key, makers)
+    _add_unread_edges(graph, lists, key, makers)
 
 
-def _unseen(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> None:
+def _add_unread_edges(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> None:
     """Add the edges to appends that were never read: they follow the longest list's last append, and its readers."""
     seen = frozenset(lists.longest.get(key, ()))
     late = {index: value for value, index in lists.by[key].items() if value not in seen and lists.happened(index)}
@@ -303,7 +303,7 @@ def _unseen(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> Non
     earlier = {index: MISSED for index, length in lists.reads.get(key, {}).items() if length == len(seen)}
     if makers:
         earlier.setdefault(makers[-1], NEXT)
-    after = graph.way_station()
+    after = graph.add_auxiliary()
     for index, value in late.items():
         graph.add(after, index, (MISSED, key, value))
     for index, why in earlier.items():

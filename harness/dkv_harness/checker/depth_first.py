@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from dkv_harness.checker.actions import OBSERVERS, Kind
 from dkv_harness.checker.problem import DEAD, Problem
-from dkv_harness.checker.search import COMPARED
+from dkv_harness.checker.search import COMPARISONS_PER_STEP
 from dkv_harness.checker.verdicts import Outcome
 
 SEES, SEES_NOT, SETS, SWAPS, ENDS, STEPS = Kind
@@ -71,24 +71,24 @@ class DepthFirst:
             if need >= 0:
                 self._mentioned[need] = max(self._mentioned[need], problem.deadline[index])
         # Class of equivalent actions → (index, bit) of its members of unknown outcome, in order.
-        self._alike: dict[int, list[tuple[int, int]]] = {}
-        self._makers: dict[int, list[int]] = {}  # State → the classes in ``_alike`` that produce it.
+        self._equivalent: dict[int, list[tuple[int, int]]] = {}
+        self._makers: dict[int, list[int]] = {}  # State → the classes in ``_equivalent`` that produce it.
         self._bit_of_unknown: dict[int, int] = {}
         self._classify()
         self._seen: dict[tuple[int, int, int], list[int]] = {}
-        self._stack = [place for place in self._beginnings() if place is not None]
+        self._stack = [place for place in self._initial_places() if place is not None]
 
     def _classify(self) -> None:
         problem = self._problem
         for index, known in enumerate(problem.known):
             if not known:
                 bit = self._bit_of_unknown[index] = 1 << len(self._bit_of_unknown)
-                alike = self._alike.setdefault(problem.alike[index], [])
+                alike = self._equivalent.setdefault(problem.alike[index], [])
                 if not alike and problem.kind[index] is not STEPS:
                     self._makers.setdefault(problem.gives[index], []).append(problem.alike[index])
                 alike.append((index, bit))
 
-    def _beginnings(self) -> Iterator[Place | None]:
+    def _initial_places(self) -> Iterator[Place | None]:
         for state, indices in self._problem.initial:
             stage = self._stage(0)
             placed = used = 0
@@ -122,7 +122,7 @@ class DepthFirst:
     def _is_new(self, place: Place) -> bool:
         """Remember a node, unless a visited one dominates it (rule 8). Return whether it was new."""
         before = self._seen.setdefault(place[:3], [])
-        self.steps += len(before) // COMPARED
+        self.steps += len(before) // COMPARISONS_PER_STEP
         if any(used & place.used == used for used in before):
             return False
         before.append(place.used)
@@ -203,20 +203,20 @@ class DepthFirst:
                 else:  # It needs any state other than ``need``.
                     anything = anything or problem.need[index] == state
         if anything:
-            for members in self._alike.values():
-                yield from self._first(members, place.used, stage.end)
+            for members in self._equivalent.values():
+                yield from self._first_unused(members, place.used, stage.end)
             return
         seen = set(wanted)
         while wanted:
             for alike in self._makers.get(wanted.pop(), ()):
-                for index, bit in self._first(self._alike[alike], place.used, stage.end):
+                for index, bit in self._first_unused(self._equivalent[alike], place.used, stage.end):
                     yield index, bit
                     need = problem.need[index]
                     if need >= 0 and need not in seen:
                         seen.add(need)
                         wanted.append(need)
 
-    def _first(self, members: list[tuple[int, int]], used: int, end: int) -> Iterator[tuple[int, int]]:
+    def _first_unused(self, members: list[tuple[int, int]], used: int, end: int) -> Iterator[tuple[int, int]]:
         """Yield the first unused member of a class of equivalent actions, if that member was invoked before ``end``."""
         for index, bit in members:
             if not used & bit:

@@ -43,7 +43,7 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
 
     ``operations`` has all operations on the key, so that the write of a value is found even if it is not in the set.
     """
-    twice = _twice(shown_)
+    twice = _two_swaps_from_one(shown_)
     if twice is not None:
         return _two_from_one(key, *twice)
     looks = [action for action in shown_ if action.kind in OBSERVERS or action.kind in (Kind.SWAPS, Kind.ENDS)]
@@ -51,7 +51,7 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
         return f"the answers{_at(key)} contradict each other in every order"
     culprit = max(looks, key=lambda action: (action.kind in OBSERVERS, action.operation.returned))
     others = [action for action in shown_ if action is not culprit]
-    rival = _rival(culprit, others)
+    rival = _concurrent_holder(culprit, others)
     if rival is not None:
         return _two_from_one(key, rival, culprit)
     why = _origin(model, culprit, operations) or _overwritten(culprit, others) or _seen(culprit, others)
@@ -125,7 +125,7 @@ def _tails(first: Any, second: Any) -> tuple[Iterable[Any], Iterable[Any]]:
 # ---- the clause that says why an answer is impossible
 
 
-def _twice(actions: Sequence[Action]) -> tuple[Action, Action] | None:
+def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | None:
     """Return two cas that both succeeded from a value that was written once, if that is the violation."""
     swaps = [action for action in actions if action.kind is Kind.SWAPS and action.known]
     if len(swaps) == 2 and swaps[0].need == swaps[1].need and not any(a.kind in OBSERVERS for a in actions):
@@ -135,7 +135,7 @@ def _twice(actions: Sequence[Action]) -> tuple[Action, Action] | None:
     return None
 
 
-def _rival(culprit: Action, others: Sequence[Action]) -> Action | None:
+def _concurrent_holder(culprit: Action, others: Sequence[Action]) -> Action | None:
     """Return an acquire that overlaps the culprit's acquire, and that its process is not known to have released.
 
     An acquire that ended before the culprit began is left to ``_overwritten``.
@@ -299,7 +299,7 @@ def explain_transactions(model: Model, key: str | None, operations: Sequence[Ope
         assert found is not None, "only what was refuted is explained"
         members, sentence = [actions[index] for index in found.members], _of_lists(found, actions)
     else:
-        members = _fewest(model, actions)
+        members = _minimal_transactions(model, actions)
         sentence = _of_registers(members)
     ended = max((action.operation.return_s or 0.0 for action in members), default=0.0)
     told = sorted((action.operation for action in members), key=lambda operation: operation.invoked)
@@ -351,7 +351,7 @@ def _link(link: Link, actions: Sequence[Action]) -> str:
 # ---- transactions over registers
 
 
-def _fewest(model: Model, actions: Sequence[Action]) -> list[Action]:
+def _minimal_transactions(model: Model, actions: Sequence[Action]) -> list[Action]:
     """Return a small set of transactions that is not linearizable by itself.
 
     A window around the event at which the search failed is doubled until it is refuted, and then minimized.

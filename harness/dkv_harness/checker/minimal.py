@@ -26,7 +26,7 @@ STEPS_MAX = 100_000
 """The budget for checking one subset. An undecided subset counts as linearizable."""
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
-FRESHER_MAX = 20
+LATER_OVERWRITES_MAX = 20
 
 
 def shortest_prefix(operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool]) -> int:
@@ -68,30 +68,30 @@ class Reduction:
 
         Halves, quarters and at last single actions are left out, until no more can go or the budget is spent.
         """
-        kept = self._latest()
+        kept = self._refuted_suffix()
         size = max(1, len(kept) // 2)
         while True:
             smaller = self._without_chunks(kept, size)
             if size == 1 and len(smaller) == len(kept):
-                return [self._actions[index] for index in self._fresher(smaller)]
+                return [self._actions[index] for index in self._with_later_overwrites(smaller)]
             kept = smaller
             size = max(1, min(size // 2, len(kept) // 2))
 
-    def _fresher(self, kept: list[int]) -> list[int]:
+    def _with_later_overwrites(self, kept: list[int]) -> list[int]:
         """Replace each change that only serves to overwrite a value by the latest change that does so too."""
         needed = set().union(*(self._needs[index] for index in kept))
         for old in kept:
             if self._actions[old].kind not in CHANGES or old in needed:
                 continue
             later = [index for index in range(old + 1, kept[-1]) if self._actions[index].kind in CHANGES]
-            for index in later[: -FRESHER_MAX - 1 : -1]:
+            for index in later[: -LATER_OVERWRITES_MAX - 1 : -1]:
                 other = sorted({*kept, index} - {old})
                 if index not in kept and self.closed(set(other)) == other and self.refuted(other):
                     kept = other
                     break
         return kept
 
-    def _latest(self) -> list[int]:
+    def _refuted_suffix(self) -> list[int]:
         """Return a short suffix of the history that is refuted, by doubling. Recent operations explain the most."""
         count, size = len(self._actions), 4
         while size < count:
@@ -121,7 +121,9 @@ class Reduction:
         """Whether these actions are not linearizable by themselves. ``kept`` must be a result of ``closed``."""
         self._trials += 1
         here = set(kept)
-        actions = [self._actions[index] if self._needs[index] <= here else self._blind(index) for index in kept]
+        actions = [
+            self._actions[index] if self._needs[index] <= here else self._as_plain_write(index) for index in kept
+        ]
         decided = decide(self._model, actions)
         if decided is not None:
             self._steps += len(kept)
@@ -131,7 +133,7 @@ class Reduction:
         self._steps += trial.steps + len(kept)
         return outcome is Outcome.NOT
 
-    def _blind(self, index: int) -> Action:
+    def _as_plain_write(self, index: int) -> Action:
         action = self._actions[index]
         return replaced(action, kind=Kind.SETS, need=None)
 
@@ -214,10 +216,10 @@ class Reduction:
             for index, action in enumerate(self._actions)
             if action.kind is not Kind.SEES
             and action.operation.invoked < look.operation.returned
-            and self._part(action, look.need)
+            and self._is_part_of(action, look.need)
         )
 
-    def _part(self, action: Action, state: object) -> bool:
+    def _is_part_of(self, action: Action, state: object) -> bool:
         if isinstance(state, str):
             return state.startswith(action.gives) if action.kind is Kind.SETS else action.gives in state
         if isinstance(state, tuple | frozenset):

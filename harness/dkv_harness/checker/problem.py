@@ -56,13 +56,13 @@ def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Coll
             continue
         place = bisect_right(invocations, min(max(ends), began))
         for witness in witnesses[place : place + WITNESSES_MAX]:
-            if witness.operation.returned < ended and _apart(witness, mismatch.need):
+            if witness.operation.returned < ended and _proves_other_state(witness, mismatch.need):
                 found.add(mismatch)
                 break
     return found
 
 
-def _apart(witness: Action, state: Any) -> bool:
+def _proves_other_state(witness: Action, state: Any) -> bool:
     """Whether the key had a state other than ``state`` directly before or after the witness took effect."""
     if witness.kind is SEES:
         return bool(witness.need != state)
@@ -238,7 +238,7 @@ class Problem:
         self._observed = list(dict.fromkeys(action.need for action in actions if action.kind is SEES))
         self._sorted = sorted(self._observed) if model is KV or model is RISING else None
         initial = [(model.initial, frozenset[Operation]())] if initial is None else list(initial)
-        self.actions = self._useful(self._telling(actions, initial))
+        self.actions = self._without_unseen_writes(self._without_idle_mismatches(actions, initial))
         self._seen = self._happened(initial)
         self._compile()
         place = {action.operation: index for index, action in enumerate(self.actions)}
@@ -249,11 +249,11 @@ class Problem:
         self.stays = None if self.stepped else self._stays(initial)
         self.due = self._due()
         self.absent = next((need for need, kind in zip(self.need, self.kind, strict=True) if kind is ENDS), -1)
-        self.next_overwrite = self._foresee(SETS)
-        self.next_ending = self._foresee(SETS, ENDS)
+        self.next_overwrite = self._next_due(SETS)
+        self.next_ending = self._next_due(SETS, ENDS)
         self._steps: dict[tuple[int, int], int] = {}
 
-    def _telling(self, actions: Sequence[Action], initial: Sequence[Start]) -> Sequence[Action]:
+    def _without_idle_mismatches(self, actions: Sequence[Action], initial: Sequence[Start]) -> Sequence[Action]:
         """Return the actions without the mismatches that no order can contradict."""
         if self.stepped:
             return actions
@@ -262,7 +262,7 @@ class Problem:
         idle = {action for action in idle if action.operation.returned < self.horizon}
         return [action for action in actions if action not in idle] if idle else actions
 
-    def _there(self, initial: Sequence[Start]) -> set[Any]:
+    def _earlier_values(self, initial: Sequence[Start]) -> set[Any]:
         """Return the values that may have been produced or found before the start."""
         used = frozenset[Operation]().union(*(operations for _, operations in initial))
         before = [action for action in self.actions if action.operation in used]
@@ -271,17 +271,17 @@ class Problem:
     def _happened(self, initial: Sequence[Start]) -> dict[Operation, int]:
         if self.stepped or not self.final or all(action.known for action in self.actions):
             return {}
-        return happened(self.actions, self._there(initial))
+        return happened(self.actions, self._earlier_values(initial))
 
     def _stays(self, initial: Sequence[Start]) -> Stays:
         kept = range(len(self.actions))
         known = [self.known[index] and self.deadline[index] < self.horizon for index in kept]
         spans = [(self.actions[index].operation.invoked, self.deadline[index]) for index in kept]
-        there = {self._ids.get(value, DEAD) for value in self._there(initial)}
+        there = {self._ids.get(value, DEAD) for value in self._earlier_values(initial)}
         single = singles(self.kind, self.gives, len(self.values), {DEAD, *there})
         return Stays(self.kind, known, self.need, self.gives, spans, single)
 
-    def _useful(self, actions: Sequence[Action]) -> list[Action]:
+    def _without_unseen_writes(self, actions: Sequence[Action]) -> list[Action]:
         """Return the actions without those of unknown outcome that write a value which no action needs.
 
         Such a write can be dropped from any order, because only another overwrite can follow it. That is not so if an
@@ -303,9 +303,9 @@ class Problem:
         if register:  # Each state that an action needs gets a number. In a final problem all others are DEAD.
             for action in actions:
                 if action.kind not in (SETS, STEPS):
-                    self._keep(action.need)
+                    self._number(action.need)
                 if not self.final and action.kind in (SETS, SWAPS, ENDS):
-                    self._keep(action.gives)
+                    self._number(action.gives)
         self.kind = [action.kind for action in actions]
         self.known = [action.known or action.operation in self._seen for action in actions]
         self.need = [self.state(action.need) if action.kind not in (SETS, STEPS) else -1 for action in actions]
@@ -338,7 +338,7 @@ class Problem:
                     due[index] = min([due[index], *(self.deadline[member] for member in block)])
         return due
 
-    def _foresee(self, *kinds: Kind) -> list[int]:
+    def _next_due(self, *kinds: Kind) -> list[int]:
         """Return for each event the earliest ``due`` of the known changes of these kinds that are invoked after it."""
         earliest = NEVER
         found = [NEVER] * len(self.events)
@@ -349,7 +349,7 @@ class Problem:
                 earliest = min(earliest, self.due[index])
         return found
 
-    def _keep(self, value: Any) -> int:
+    def _number(self, value: Any) -> int:
         number = self._ids.get(value)
         if number is None:
             number = self._ids[value] = len(self.values)
@@ -367,7 +367,7 @@ class Problem:
             if self.model.precedes is not None and not self._leads_anywhere(value):
                 self._ids[value] = DEAD
                 return DEAD
-        return self._keep(value)
+        return self._number(value)
 
     def _leads_anywhere(self, value: Any) -> bool:
         """Whether steps from this state may lead to one that is observed."""
@@ -415,7 +415,7 @@ class Prospects:
         self._future_makers: defaultdict[int, int] = defaultdict(int)
         self._mentions: defaultdict[int, int] = defaultdict(int)  # State → how many open or future actions name it.
         # The SEES that are due by the horizon: a count of future ones, and a mask of open ones.
-        self._future_looks = self._pressing = 0
+        self._future_looks = self._due_reads = 0
         self._one_maker = problem.stepped and problem.grows  # Then any overwrite may lead back to any state.
         self._may_strand = not problem.stepped or problem.grows
         for index in range(len(problem.actions)):
@@ -425,7 +425,7 @@ class Prospects:
         problem = self._problem
         kind, need = problem.kind[index], problem.need[index]
         self._future_waiting[need] += self._waits(index)
-        self._future_looks += self._presses(index)
+        self._future_looks += self._is_due_read(index)
         self.negatives += kind is SEES_NOT or kind is ENDS
         if need >= 0:
             self._mentions[need] += 1
@@ -435,7 +435,7 @@ class Prospects:
     def _maker(self, state: int) -> int:
         return 0 if self._one_maker else state
 
-    def _presses(self, index: int) -> bool:
+    def _is_due_read(self, index: int) -> bool:
         return self._problem.kind[index] is SEES and self._problem.deadline[index] < self._problem.horizon
 
     def _waits(self, index: int) -> bool:
@@ -458,9 +458,9 @@ class Prospects:
             self.looks |= bit
         elif not problem.known[index]:
             self.unknown |= bit
-        if self._presses(index):
+        if self._is_due_read(index):
             self._future_looks -= 1
-            self._pressing |= bit
+            self._due_reads |= bit
         if self._waits(index):
             self._waiting[need] |= bit
             self._future_waiting[need] -= 1
@@ -479,7 +479,7 @@ class Prospects:
             self._not[need] &= ~bit
             self._not_all &= ~bit
         self.looks &= ~bit
-        self._pressing &= ~bit
+        self._due_reads &= ~bit
         if self._waits(index):
             self._waiting[need] &= ~bit
         if kind is SETS or kind is SWAPS or kind is ENDS:
@@ -513,4 +513,4 @@ class Prospects:
         """
         if self._future_makers.get(0, 0) or self._makers.get(0, 0) & ~mask:
             return False
-        return bool(self._future_looks or self._pressing & ~mask)
+        return bool(self._future_looks or self._due_reads & ~mask)

@@ -217,12 +217,12 @@ class Moves:
                 continue  # rule 7: no action can see its result
             if not known and after == state and kind is not SETS:
                 continue  # rule 7: it leaves the state as it was
-            first = self._first(after)
+            first = self._placed_before(after)
             if first != NOBODY_CAN:
                 rows.append((bit, earlier, index, after, known, first))
         return rows
 
-    def _first(self, state: int) -> int:
+    def _placed_before(self, state: int) -> int:
         """Return the mask of the actions that must be placed before this state is produced (rule 10)."""
         stays = self._problem.stays
         if stays is None or stays.until[state] < self._moment:
@@ -297,7 +297,7 @@ Configuration = tuple[int, int]
 WIDTH_MAX = 200_000
 """The search gives up when it holds this many configurations, which take some 70 MB."""
 
-COMPARED: Final = 100
+COMPARISONS_PER_STEP: Final = 100
 """This many comparisons of masks take as long as one step."""
 
 
@@ -320,7 +320,7 @@ class Search:
         self._free: list[int] = []
         self._slots = 0
         self._open: list[tuple[int, int]] = []  # The open changes as (deadline, index), sorted.
-        self._looking: list[int] = []  # The open observers.
+        self._observers: list[int] = []  # The open observers.
         self._prospects = Prospects(problem)
         self._configurations: set[Configuration] = self._begin()
 
@@ -345,7 +345,7 @@ class Search:
                 if event > 0:
                     if not self._bit[event - 1]:
                         self._invoke(event - 1)
-                        self._look(event - 1)
+                        self._place_observer(event - 1)
                 else:
                     self._return(-event - 1)
                 self.position += 1
@@ -388,11 +388,11 @@ class Search:
         self._bit[index] = bit
         self._prospects.begin(index, bit)
         if problem.kind[index] in OBSERVERS:
-            self._looking.append(index)
+            self._observers.append(index)
         else:
             insort(self._open, (problem.deadline[index], index))
 
-    def _look(self, index: int) -> None:
+    def _place_observer(self, index: int) -> None:
         """Place an observer that was just invoked in every configuration whose state satisfies it (rule 1)."""
         kind, need, bit = self.problem.kind[index], self.problem.need[index], self._bit[index]
         configurations = self._configurations
@@ -421,7 +421,7 @@ class Search:
             self.failed, self.last, self.outcome = index, list(self._configurations), Outcome.NOT
             return
         if len(done) > 1:
-            done = self._undominated(self._unburdened(done, bit), bit)
+            done = self._undominated(self._without_needless_hiding(done, bit), bit)
         self.width = max(self.width, len(done))
         self._configurations = done
         self._forget(index)
@@ -433,7 +433,7 @@ class Search:
         problem, bit = self.problem, self._bit[index]
         self._free.append(bit)
         if problem.kind[index] in OBSERVERS:
-            self._looking.remove(index)
+            self._observers.remove(index)
         else:
             self._open.remove((problem.deadline[index], index))
         if self._prospects.end(index, bit):  # rule 2
@@ -444,7 +444,7 @@ class Search:
     def _hiding(self) -> Hiding:
         return Hiding(self.problem, self._open, self._bit, self._now, self.position, self._prospects.negatives)
 
-    def _unburdened(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
+    def _without_needless_hiding(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
         """Drop each configuration that differs from another only by having placed one more hideable group (rule 8).
 
         The other configuration can still hide that group before an unplaced overwrite that is due earlier (rule 4).
@@ -482,7 +482,7 @@ class Search:
         for (state, base), costs in groups.items():
             best: list[int] = []
             for cost in sorted(costs, key=int.bit_count):
-                self.steps += len(best) // COMPARED
+                self.steps += len(best) // COMPARISONS_PER_STEP
                 if not any(cheaper & cost == cheaper for cheaper in best):
                     best.append(cost)
             self.steps += len(costs)
@@ -511,7 +511,7 @@ class Search:
         unknown, looks = self._prospects.unknown, self._prospects.looks
         satisfied = self._prospects.satisfied
         moves = Moves(
-            self.problem, self._prospects, self._open, self._looking, self._bit, self._now, index, self._hiding()
+            self.problem, self._prospects, self._open, self._observers, self._bit, self._now, index, self._hiding()
         )
         told_apart = ~(unknown | looks)
         seen: dict[tuple[int, int, bool], list[int]] = {}
@@ -535,7 +535,7 @@ class Search:
                 cost = (everything & unknown) | (~everything & looks)
                 free = together < 0 or bool(everything & ~placed & ~together)
                 before = seen.setdefault((after, everything & told_apart, free), [])
-                self.steps += len(before) // COMPARED
+                self.steps += len(before) // COMPARISONS_PER_STEP
                 if any(cheaper & cost == cheaper for cheaper in before):
                     continue
                 before.append(cost)

@@ -133,10 +133,10 @@ class Serial:
             self.outcome = Outcome.NOT
             return
         bit = self._bit[index]
-        starts = set(map(self._idle, self._configurations))
+        starts = set(map(self._with_reads_placed, self._configurations))
         done = {found for found in starts if found[1] & bit}
         waiting = list(starts - done)
-        near = self._near(index)
+        near = self._connected(index)
         seen = set(waiting)
         while waiting:
             state, mask = waiting.pop()
@@ -147,7 +147,7 @@ class Serial:
                 after = self._after(state, mask, other)
                 if after is None:
                     continue
-                found = self._idle((after, mask | self._bit[other]))
+                found = self._with_reads_placed((after, mask | self._bit[other]))
                 if found[1] & bit:
                     done.add(found)
                 elif found not in seen:
@@ -179,7 +179,7 @@ class Serial:
 
     # ---- placing
 
-    def _near(self, index: int) -> list[int]:
+    def _connected(self, index: int) -> list[int]:
         """Return the open transactions that share keys with transaction ``index``, directly or through others."""
         near, keys = [index], set(self._touches[index])
         grown = True
@@ -190,7 +190,7 @@ class Serial:
             keys.update(*(self._touches[other] for other in more))
         return near
 
-    def _idle(self, configuration: Configuration) -> Configuration:
+    def _with_reads_placed(self, configuration: Configuration) -> Configuration:
         """Return the configuration with every read-only transaction placed that its state satisfies."""
         state, mask = configuration
         for index, bit in self._bit.items():

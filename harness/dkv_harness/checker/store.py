@@ -76,7 +76,7 @@ class Store(Machine):
             size *= 2
         kept = {each: self._programs[each] for each in minimize(ordered[max(0, end - size) : end], self._contradict)}
         for operation in [each for each in kept if each.answered]:
-            kept[operation] = [self._essence(kept, operation)]
+            kept[operation] = [self._minimal_program(kept, operation)]
         return Finding(self._sentence(kept), [*kept, *self._origins(kept)])
 
     def _origins(self, kept: Programs) -> Iterator[Operation]:
@@ -97,7 +97,7 @@ class Store(Machine):
         self._spent += search.steps + len(self._programs)
         return outcome is Outcome.NOT
 
-    def _essence(self, kept: Programs, operation: Operation) -> Program:
+    def _minimal_program(self, kept: Programs, operation: Operation) -> Program:
         """Return the operation's program without the checks that the contradiction does not need."""
         (program,) = kept[operation]
 
@@ -110,7 +110,7 @@ class Store(Machine):
     def _sentence(self, kept: Programs) -> str:
         culprit = [each for each in kept if each.answered and any(_looks(kept[each]))][-1]
         keys = {each.key for programs in kept.values() for look in _looks(programs) for each in look.conditions}
-        said = f"{answerer(culprit)} {_deeds(_looks(kept[culprit]), keys)}"
+        said = f"{answerer(culprit)} {_described_steps(_looks(kept[culprit]), keys)}"
         others = [each for each in kept if each is not culprit]
         if not keys:
             return said
@@ -125,10 +125,10 @@ def _clause(operation: Operation, program: Program, keys: set[Any], culprit: Ope
     if not operation.answered:
         return f"‘{described(operation)}’, whose outcome is unknown, ran once at most"
     when = f"{interval(operation, culprit)}before that began" if operation.returned < culprit.invoked else "meanwhile"
-    return f"{answerer(operation)} {_deeds(program, keys) or 'answered'} {when}"
+    return f"{answerer(operation)} {_described_steps(program, keys) or 'answered'} {when}"
 
 
-def _deeds(steps: Iterable[Look | Put], keys: set[Any]) -> str:
+def _described_steps(steps: Iterable[Look | Put], keys: set[Any]) -> str:
     told = []
     for step in steps:
         if isinstance(step, Look):

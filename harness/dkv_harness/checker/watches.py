@@ -64,8 +64,8 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
             done.setdefault(operation.key, []).append(operation)
     for watcher in watchers:
         for key, heard in watcher.by_key().items():
-            if (sentence := _unordered(heard)) or (sentence := _strange(heard, done.get(key, []))):
-                return _wrong(f"{watcher.name} {sentence}", key, heard)
+            if (sentence := _unordered(heard)) or (sentence := _unexplained(heard, done.get(key, []))):
+                return _violation(f"{watcher.name} {sentence}", key, heard)
     whole = [watcher for watcher in watchers if not watcher.trouble]
     for watcher in whole:
         mine = watcher.by_key()
@@ -73,10 +73,10 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
             for key, heard in other.by_key().items():
                 if missed := {event.revision for event in heard} - {event.revision for event in mine.get(key, [])}:
                     sentence = f"{watcher.name} missed {key} at revision {min(missed)}, of which {other.name} heard"
-                    return _wrong(sentence, key, heard)
+                    return _violation(sentence, key, heard)
         for key, changes in done.items():
             if sentence := _missing(mine.get(key, []), changes):
-                return _wrong(f"{watcher.name} {sentence}", key, mine.get(key, []))
+                return _violation(f"{watcher.name} {sentence}", key, mine.get(key, []))
     detail = {"heard": [len(watcher.heard) for watcher in watchers]}
     if len(whole) < len(watchers):
         troubles = "; ".join(f"{each.name}: {each.trouble}" for each in watchers if each.trouble)
@@ -127,7 +127,7 @@ def behind(watchers: Sequence[Watcher], operations: Iterable[Operation], seconds
     return Check(name=NAME, validity=Validity.VALID, detail={"behind_s": longest_s})
 
 
-def _wrong(sentence: str, key: str, heard: Sequence[Heard]) -> Check:
+def _violation(sentence: str, key: str, heard: Sequence[Heard]) -> Check:
     time_s = heard[-1].time_s if heard else None
     return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=time_s)
 
@@ -141,7 +141,7 @@ def _unordered(heard: Sequence[Heard]) -> str:
     return ""
 
 
-def _strange(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
+def _unexplained(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
     """Describe the first event whose value was never written or was refused, or that came twice or out of order."""
     writes = {_written(operation): operation for operation in done if operation.f in WRITES}
     begun_last, told = -1, set[str]()

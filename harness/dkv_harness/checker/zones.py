@@ -83,7 +83,7 @@ def linearizable(model: Model, actions: Sequence[Action]) -> bool:
             clusters.append(cluster)
     if placed < len(swaps):
         return False  # Some cas form a cycle, in which each needs another's value first.
-    return all(map(_in_order, clusters)) and _apart(clusters)
+    return all(map(_in_order, clusters)) and _can_be_ordered(clusters)
 
 
 def _happened(initial: Any, makers: dict[Any, Action], actions: Sequence[Action]) -> list[Action] | None:
@@ -133,7 +133,7 @@ def _in_order(cluster: _Cluster) -> bool:
     return True
 
 
-def _apart(clusters: Sequence[_Cluster]) -> bool:
+def _can_be_ordered(clusters: Sequence[_Cluster]) -> bool:
     """Whether there are no two clusters of which each must precede the other."""
     zones = [(cluster.first_return, cluster.last_invocation) for cluster in clusters]
     forward = sorted(zone for zone in zones if zone[0] < zone[1])
@@ -151,14 +151,14 @@ def _apart(clusters: Sequence[_Cluster]) -> bool:
 # ---- choosing the algorithm for a key
 
 
-ALONE = 20_000
+SOLO_STEPS = 20_000
 """How many steps ``Search`` runs alone before ``DepthFirst`` joins it: some 50 ms."""
-NARROW = 5_000
+SOLO_WIDTH_MAX = 5_000
 """The most configurations that ``Search`` holds while it runs alone.
 
 Without this limit one return could make hundreds of thousands, which takes seconds.
 """
-TURN = 5_000
+TURN_STEPS = 5_000
 
 
 def decide(model: Model, actions: Sequence[Action]) -> bool | None:
@@ -192,9 +192,9 @@ class Searches:
 
     def __init__(self, problem: Problem) -> None:
         self._problem = problem
-        self._broad = Search(problem, NARROW)
+        self._broad = Search(problem, SOLO_WIDTH_MAX)
         self._deep: DepthFirst | None = None
-        self._spent = 0  # The steps of a first ``Search`` that exceeded NARROW and was begun anew.
+        self._spent = 0  # The steps of a first ``Search`` that exceeded SOLO_WIDTH_MAX and was begun anew.
         self.outcome = Outcome.RUNNING
 
     @property
@@ -222,12 +222,12 @@ class Searches:
         return self.outcome
 
     def _begin(self, limit: int) -> None:
-        outcome = self._broad.advance(min(limit, ALONE) - self.steps)
+        outcome = self._broad.advance(min(limit, SOLO_STEPS) - self.steps)
         if outcome is Outcome.TOO_WIDE:
             self._spent, self._broad = self._broad.steps, Search(self._problem)
         elif outcome is not Outcome.RUNNING:
             self.outcome = outcome
-        if outcome is Outcome.TOO_WIDE or self.steps >= ALONE:
+        if outcome is Outcome.TOO_WIDE or self.steps >= SOLO_STEPS:
             self._deep = DepthFirst(self._problem)
 
     def _take_turns(self, deep: DepthFirst, limit: int) -> None:
@@ -236,6 +236,6 @@ class Searches:
             self.outcome = Outcome.TOO_WIDE
             return
         search = min(running, key=lambda search: search.steps)
-        outcome = search.advance(min(limit - self.steps, TURN))
+        outcome = search.advance(min(limit - self.steps, TURN_STEPS))
         if outcome in (Outcome.LINEARIZABLE, Outcome.NOT):
             self.outcome = outcome

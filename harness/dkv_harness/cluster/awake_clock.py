@@ -25,17 +25,17 @@ class AwakeClock:
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock, self._looked_s, self._behind_s = clock, clock(), 0.0
-        self._looking = threading.Lock()  # who read the time before a gap must not tell it after one
+        self._clock, self._last_read_s, self._behind_s = clock, clock(), 0.0
+        self._lock = threading.Lock()  # who read the time before a gap must not tell it after one
         self.lost_s = 0.0
 
     def __call__(self) -> float:
-        with self._looking:
+        with self._lock:
             now = self._clock()
-            gap_s = max(0.0, now - self._looked_s - GAP_S)
+            gap_s = max(0.0, now - self._last_read_s - GAP_S)
             self._behind_s += gap_s
             self.lost_s += gap_s
-            self._looked_s = now
+            self._last_read_s = now
             return now - self._behind_s
 
     async def beat(self) -> None:
@@ -59,13 +59,13 @@ class AwakeDeadline:
         return self._clock() >= self._end_s
 
 
-def beats(patience_s: float) -> range:
+def beats(timeout_s: float) -> range:
     """For a loop that waits for BEAT_S at a time: who stood still has lost one beat, and not all patience."""
-    return range(max(1, round(patience_s / BEAT_S)))
+    return range(max(1, round(timeout_s / BEAT_S)))
 
 
-def is_heard(stream: socket.socket, patience_s: float) -> bool:
+def is_heard(stream: socket.socket, timeout_s: float) -> bool:
     """Whether there comes something to read (an end, too) before patience is over."""
     poll = select.poll()
     poll.register(stream, select.POLLIN)
-    return any(poll.poll(BEAT_S * 1000) for _ in beats(patience_s))
+    return any(poll.poll(BEAT_S * 1000) for _ in beats(timeout_s))

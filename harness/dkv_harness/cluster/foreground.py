@@ -32,12 +32,12 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
             if supervisor.poll() is not None:
                 raise Ended from None
             continue
-        for sentence in (*_mended(broken, broken_now), *changes(survey, now)):
+        for sentence in (*_fault_changes(broken, broken_now), *changes(survey, now)):
             view.say(f"{time.strftime('%H:%M:%S')} {sentence}")
         survey, broken = now, broken_now
 
 
-def _mended(before: Broken, after: Broken) -> list[str]:
+def _fault_changes(before: Broken, after: Broken) -> list[str]:
     """What is broken between the nodes, where that changed."""
     return [] if before == after else after.sentences() or ["every link is whole again"]
 

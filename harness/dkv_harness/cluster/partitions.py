@@ -35,7 +35,7 @@ def look(run_dir: RunDir) -> Broken:
     nodes = ask(run_dir, "state")["nodes"]
     awake = [node for node in nodes if node["fault"] and state_of(node) is State.RUNNING]
     replies = get_all([(node["fault"], "/faults") for node in awake], FAULT_S)
-    told = {node["name"]: reply.body for node, reply in zip(awake, replies, strict=True) if reply and _took(reply)}
+    told = {node["name"]: reply.body for node, reply in zip(awake, replies, strict=True) if reply and _accepted(reply)}
     delays_s = {name: body.get("disk", {}).get("fsync_delay_s") for name, body in told.items()}
     return replace(
         links.understood({name: body["links"] for name, body in told.items()}),
@@ -54,7 +54,9 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
     """``n1,n2/n3,n4,n5``: no side hears another one. A single side is cut off from the rest; what was cut is not."""
     groups = _groups(cluster, sides)
     cuts = links.between(groups)
-    return _tell(cluster, Broken(cuts, look(cluster.run_dir).shapes), " | ".join(",".join(group) for group in groups))
+    return _set_links(
+        cluster, Broken(cuts, look(cluster.run_dir).shapes), " | ".join(",".join(group) for group in groups)
+    )
 
 
 def isolate(cluster: Cluster, selector: str) -> list[str]:
@@ -62,7 +64,7 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
     survey = cluster.survey_for(selector)
     names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
     now = look(cluster.run_dir)
-    return _tell(
+    return _set_links(
         cluster, Broken(now.cuts | links.around(names, survey.names), now.shapes), f"isolated {','.join(names)}"
     )
 
@@ -74,7 +76,7 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
     slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
     now = look(cluster.run_dir)
     shapes = {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))}
-    return _tell(
+    return _set_links(
         cluster, Broken(now.cuts, shapes), f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way"
     )
 
@@ -82,20 +84,20 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Nothing that ``source`` sends reaches ``target``, besides what is cut already."""
     directed, now = _directed(cluster, source, target), look(cluster.run_dir)
-    return _tell(cluster, Broken(now.cuts | directed, now.shapes), f"cut {source} → {target}")
+    return _set_links(cluster, Broken(now.cuts | directed, now.shapes), f"cut {source} → {target}")
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     """This one direction is whole again."""
     directed, now = _directed(cluster, source, target), look(cluster.run_dir)
     shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
-    return _tell(cluster, Broken(now.cuts - directed, shapes), f"{source} → {target} is whole again")
+    return _set_links(cluster, Broken(now.cuts - directed, shapes), f"{source} → {target} is whole again")
 
 
 def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
     """Each flush of these nodes takes so much longer."""
     delay_s, names = parse_duration(delay), _running(cluster, selector)
-    failures = _each(cluster, lambda _: ("PUT", "/faults/disk", {"fsync_delay_s": delay_s}), names)
+    failures = _ask_nodes(cluster, lambda _: ("PUT", "/faults/disk", {"fsync_delay_s": delay_s}), names)
     return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
 
 
@@ -113,7 +115,7 @@ def heal(cluster: Cluster) -> list[str]:
         ask(cluster.run_dir, "throttle", names=throttled, share=1)
         if not all(node["fault"] for node in nodes):
             return [f"{','.join(throttled)}: no longer throttled"]
-    failures = _each(cluster, lambda _: ("DELETE", "/faults", None))
+    failures = _ask_nodes(cluster, lambda _: ("DELETE", "/faults", None))
     return ["every link is whole again, and every other fault is taken back", *failures]
 
 
@@ -162,13 +164,13 @@ def _directed(cluster: Cluster, source: str, target: str) -> frozenset[Link]:
     return directed
 
 
-def _tell(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
+def _set_links(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
     names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
     told = links.documents(names, wanted.cuts, wanted.shapes)
-    return [done, *_each(cluster, lambda name: ("PUT", "/faults/links", told[name]))]
+    return [done, *_ask_nodes(cluster, lambda name: ("PUT", "/faults/links", told[name]))]
 
 
-def _each(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:
+def _ask_nodes(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:
     """Ask every node that runs, or ``only`` those. Returns a sentence for each that failed; Refused if all did."""
     running = [node for node in ask(cluster.run_dir, "state")["nodes"] if node["running"]]
     running = [node for node in running if node["name"] in only] if only else running
@@ -178,12 +180,12 @@ def _each(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only
     failures = [
         f"{node['name']} did not accept the fault: {reply.error if reply else 'no answer at its fault port'}"
         for node, reply in zip(running, replies, strict=True)
-        if not _took(reply)
+        if not _accepted(reply)
     ]
     if len(failures) == len(running):
         raise Refused("; ".join(failures) or "no node is running, so no link can be changed")
     return [f"WARNING: {failure}" for failure in failures]
 
 
-def _took(reply: Reply | None) -> bool:
+def _accepted(reply: Reply | None) -> bool:
     return reply is not None and reply.status < 300

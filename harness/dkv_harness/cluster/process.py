@@ -16,7 +16,7 @@ from pathlib import Path
 
 from dkv.runtime import linux
 
-LOOK_S = 0.05
+POLL_S = 0.05
 """Between two looks at a process whose end nobody tells."""
 THROTTLE_PERIOD_S = 0.1
 """A throttled process runs once in this time, as in a control group with Linux's default period."""
@@ -29,7 +29,7 @@ def die_with_parent(parent_pid: int) -> Callable[[], None]:
     Linux ties this to the parent's *thread* that forked: fork from a thread that lives as long as the process (the
     main one). Elsewhere ``orphans.py`` does the killing. Nothing here imports between fork and exec.
     """
-    arrange = linux.parent_death_signal() or _telling_orphans()
+    arrange = linux.parent_death_signal() or _orphan_registration()
 
     def in_the_child() -> None:
         if not arrange() or os.getppid() != parent_pid:  # If the parent died first, nobody would tell us any more.
@@ -38,7 +38,7 @@ def die_with_parent(parent_pid: int) -> Callable[[], None]:
     return in_the_child
 
 
-def _telling_orphans() -> Callable[[], bool]:
+def _orphan_registration() -> Callable[[], bool]:
     """Start ``orphans.py`` unless it runs. Returns the call by which a child makes itself known there."""
     global _orphans
     if _orphans is None or _orphans.poll() is not None:
@@ -74,8 +74,8 @@ def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
     except ProcessLookupError:
         return None
     if descriptor is None:
-        looking = loop.create_task(_until_gone(pid, on_end))
-        return looking.cancel
+        polling = loop.create_task(_until_gone(pid, on_end))
+        return polling.cancel
     loop.add_reader(descriptor, on_end)
 
     def stop() -> None:
@@ -89,7 +89,7 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
     with suppress(ProcessLookupError, PermissionError):  # the second: another user's process has got its id
         while True:
             os.kill(pid, 0)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
     on_end()
 
 

@@ -197,7 +197,7 @@ def decode(text: bytes | str) -> Roster:
         nodes = tuple(map(_decoded_node, fields.pop("nodes")))
         layout = fields.get("layout", {})
         fields["layout"] = Layout(**{**layout, "zones": tuple(layout.get("zones", ()))})
-        return _sound(Roster(command=tuple(fields.pop("command")), nodes=nodes, **fields))
+        return _validated(Roster(command=tuple(fields.pop("command")), nodes=nodes, **fields))
     except (ValueError, TypeError, KeyError, AttributeError, UsageError) as error:
         why = str(error) if isinstance(error, ValueError | UsageError) else repr(error)
         raise Refused(
@@ -211,7 +211,7 @@ def _decoded_node(fields: dict[str, Any]) -> Node:
     return replace(node, entry=tuple(node.entry), commands=tuple(map(tuple, node.commands)))
 
 
-def _sound(read: Roster) -> Roster:
+def _validated(read: Roster) -> Roster:
     """The same; ValueError, or what an attribute of the wrong type brings about, if it cannot be one that we wrote."""
     numbers = (read.offset, read.next_number, *(port for node in read.nodes for port in node.ports))
     if not read.nodes or not all(isinstance(number, int) and number >= 0 for number in numbers):

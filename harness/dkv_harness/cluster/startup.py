@@ -234,7 +234,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         writer = _first_write(cluster, deadline)
     except Refused:
         if supervisor.poll() is not None:  # then nobody can be asked, which is no reason but a consequence
-            raise Refused(_last_words(cluster.run_dir, "the supervisor ended")) from None
+            raise Refused(_with_supervisor_log(cluster.run_dir, "the supervisor ended")) from None
         raise
     first_write_s = time.time() - began
     ask(cluster.run_dir, "founded")
@@ -259,18 +259,18 @@ def _all_vote(survey: Survey, names: list[str]) -> bool:
 
 def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], deadline: AwakeDeadline) -> None:
     """Until this supervisor answers. Refused, with the end of its log, if it does not."""
-    while not _is_there(run_dir, supervisor.pid):
+    while not _answers(run_dir, supervisor.pid):
         if supervisor.poll() is not None or deadline.is_over:
-            raise Refused(_last_words(run_dir, "the supervisor did not start"))
+            raise Refused(_with_supervisor_log(run_dir, "the supervisor did not start"))
         time.sleep(ATTEMPT_PAUSE_S)
 
 
-def _last_words(run_dir: RunDir, what: str) -> str:
+def _with_supervisor_log(run_dir: RunDir, what: str) -> str:
     log = run_dir.supervisor_log.read_text("utf-8", errors="replace").splitlines()[-SUPERVISOR_LOG_LINES:]
     return f"{what}; its last output:\n" + "\n".join(f"  {line}" for line in log)
 
 
-def _is_there(run_dir: RunDir, pid: int) -> bool:
+def _answers(run_dir: RunDir, pid: int) -> bool:
     """Whether it is ours that answers, not that of another ``up`` which was a moment quicker."""
     try:
         return bool(ask(run_dir, "state")["pid"] == pid)

@@ -89,7 +89,7 @@ cores this lead brings five nodes' first write to about 2 s (0.5 s: 2.4 s), and 
 """
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
-LOOK_S = 0.2
+POLL_S = 0.2
 """Between two looks at the run directory: less than the next ``up`` takes to start, which wants the same ports."""
 
 Request = dict[str, Any]
@@ -135,13 +135,13 @@ class Supervisor:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # whoever started us may have blocked it
         self._run_dir.control.unlink(missing_ok=True)  # of a supervisor that was killed; ours is the lock
         server = await asyncio.start_unix_server(self._serve, self._run_dir.control.name, limit=LINE_BYTES_MAX)
-        looking = asyncio.create_task(self._end_when_abandoned())
+        polling = asyncio.create_task(self._end_when_abandoned())
         try:
             await self._start_all()
             await self._done.wait()
         finally:
             await self._down({"grace_s": GRACE_S})
-            looking.cancel()
+            polling.cancel()
             if self._run_dir.has_lock(self._lock):  # else the path may be the next cluster's by now
                 self._run_dir.control.unlink(missing_ok=True)
             server.close()
@@ -150,7 +150,7 @@ class Supervisor:
         """Without its directory no verb can reach the cluster. The nodes are killed, because one that stops in order
         writes files, and their paths may be the next cluster's. The parent is looked at where the kernel does not."""
         while self._run_dir.has_lock(self._lock) and self._parent in (None, os.getppid()):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         self._is_going_down = True
         await self._signal({"names": list(self._children), "signal": signal.SIGKILL})
         self._done.set()
@@ -168,7 +168,7 @@ class Supervisor:
             writer.write(json.dumps(await self._answer(verb, request)).encode() + b"\n")
             await writer.drain()
         except (ValueError, KeyError, TypeError, OSError) as error:
-            _say("a request was cut off or malformed", verb=verb, error=str(error))
+            _log("a request was cut off or malformed", verb=verb, error=str(error))
         finally:
             writer.close()
             if verb == "down":  # only now, so that whoever asked has the answer
@@ -290,10 +290,10 @@ class Supervisor:
         )
         node = self._roster.node(name)
         if node.commands:
-            child.start_together([[*node.entry, *command] for command in node.commands], _say_ended)
+            child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
         else:
-            child.start(command_line(self._roster, name, home), _say_ended)
-        _say("started", node=child.name, pid=child.pid)
+            child.start(command_line(self._roster, name, home), _log_ended)
+        _log("started", node=child.name, pid=child.pid)
 
     def _save(self, changed: Roster) -> None:
         self._run_dir.save(changed)
@@ -323,12 +323,12 @@ _HARMLESS = (signal.SIGSTOP, signal.SIGCONT)
 """Signals after which a node that ends has still ended by itself."""
 
 
-def _say(event: str, **fields: object) -> None:
+def _log(event: str, **fields: object) -> None:
     print(json.dumps({"ts": round(time.time(), 3), "event": event, **fields}), file=sys.stderr, flush=True)
 
 
-def _say_ended(child: Child) -> None:
-    _say(
+def _log_ended(child: Child) -> None:
+    _log(
         "ended",
         node=child.name,
         how=describe_exit(child.exit_code),

@@ -106,8 +106,8 @@ class View:
         if running := versions(survey):
             console.print(Text(clean(running), style="dim"))
         for stranger in survey.strangers:
-            console.print(Text(_introduced(stranger), style="dim"))
-        for sentence in _unasked(survey):
+            console.print(Text(_stranger_line(stranger), style="dim"))
+        for sentence in _autopilot_lines(survey):
             console.print(Text(sentence, style="dim"))
 
     def failed(self, error: HarnessError) -> None:
@@ -211,7 +211,7 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
     }
 
 
-def _unasked(survey: Survey) -> list[str]:
+def _autopilot_lines(survey: Survey) -> list[str]:
     """What the autopilot did, or would not do, to members; that it lets them in is what everybody expects."""
     told = [decision for decision in survey.autopilot if decision.get("decision") != PROMOTE][-DECISIONS:]
     return [
@@ -219,7 +219,7 @@ def _unasked(survey: Survey) -> list[str]:
     ]
 
 
-def _introduced(stranger: Stranger) -> str:
+def _stranger_line(stranger: Stranger) -> str:
     about = (described(stranger.seen), stranger.address, *(f"{key}={value}" for key, value in stranger.tags.items()))
     return clean(
         f"gossip knows {stranger.name} too, which is not a node of this testbed: {', '.join(filter(None, about))}"

@@ -27,7 +27,7 @@ SYNONYMS = {
 NAMES = {synonym: name for name, synonyms in SYNONYMS.items() for synonym in synonyms}
 UNITS = ("", "_s", "_ms", "_us", "_ns")
 OUTCOMES = {"ok": "ok", "success": "ok", "fail": "fail", "info": "info", "unknown": "info", "timeout": "info"}
-QUESTIONS = ("read", "get", "dequeue", "watch", "acquire", "delete")
+VALUE_IS_RESULT = ("read", "get", "dequeue", "watch", "acquire", "delete")
 """The operations for which ``value``, in a row without ``result``, is the result and not an argument."""
 ENDLESS = 2**63 - 1
 """Go's largest time, which Porcupine's users give to operations that never returned."""
@@ -78,7 +78,7 @@ def unfolded(rows: Sequence[Map]) -> Unfolded:
     return _of_completions(named)
 
 
-def _halves(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
+def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     told = row.get("type", "ok") if ended else row.get("type") or "info"
     if str(told) not in OUTCOMES:
         raise HistoryError(f"line {row.line}: {told!r} is no type of event: invoke, ok, fail, info")
@@ -87,7 +87,7 @@ def _halves(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     if not ended and OUTCOMES[told] == "ok":
         raise HistoryError(f"line {row.line}: an operation that is ok needs the time of its end")
     same = {name: row[name] for name in ("process", "f", "key", "node") if name in row}
-    value, result, question = row.get("value"), row.get("result"), row.get("f") in QUESTIONS
+    value, result, question = row.get("value"), row.get("result"), row.get("f") in VALUE_IS_RESULT
     if "result" not in row or (result is None and row.get("f") in ("read", "get")):
         result = value
         value = None if question and not _has_keys(row) else value
@@ -111,7 +111,7 @@ def _of_intervals(rows: Sequence[Map], unit: str) -> Unfolded:
         start, end = row.get(f"start{unit}"), row.get(f"end{unit}")
         if start is None:
             raise HistoryError(f"line {row.line} does not tell when its operation began, as others do")
-        first, second = _halves(row, ended=end not in (None, ENDLESS, str(ENDLESS)))
+        first, second = _as_events(row, ended=end not in (None, ENDLESS, str(ENDLESS)))
         first[f"time{unit}"], second[f"time{unit}"] = start, start if second["type"] == "info" or end is None else end
         halves += [first, second]
     when: list[Any] = times.moments(halves)[0]
@@ -147,7 +147,7 @@ def _of_completions(rows: Sequence[Map]) -> Unfolded:
     previous: dict[Any, int] = {}
     for row in rows:
         slot = previous.get(row["process"], 0)
-        first, second = _halves(row)
+        first, second = _as_events(row)
         for half, moment in ((first, rows[max(slot - 1, 0)]), (second, row)) if timed else ():
             half.update({name: moment[name] for name in times.SCALES if name in moment})
         slots[slot].append(first)

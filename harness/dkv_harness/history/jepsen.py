@@ -204,10 +204,10 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
     mine = [_is_client(process, callers) for process in who]
     clients, who = list(compress(rows, mine)), list(compress(who, mine))
     _complete_reads(clients)
-    form, numbers, names = _form(clients), _Numbers(who), _Names(written)
+    form, numbers, names = _form(clients), _ProcessNumbers(who), _KeyNames(written)
     when, seconds = times.moments(clients)
     found = [
-        _understood(row, process, numbers, names, form, time_s)
+        _event_or_error(row, process, numbers, names, form, time_s)
         for row, process, time_s in zip(clients, who, seconds, strict=True)
     ]
     indices = [_number(row.get("index")) for row in clients]
@@ -326,7 +326,7 @@ def _independent(rows: Sequence[Row]) -> bool:
     return seen
 
 
-class _Numbers:
+class _ProcessNumbers:
     """Gives each process a number. Named processes get the numbers after the highest one in the file."""
 
     def __init__(self, processes: Iterable[Any]) -> None:
@@ -337,7 +337,7 @@ class _Numbers:
         return process if isinstance(process, int) else self._named.setdefault(process, self._next + len(self._named))
 
 
-class _Names:
+class _KeyNames:
     """Gives each key a distinct string. A string stays as it is, and other keys are formatted by ``written``.
 
     The number 5 and the string "5" remain two keys.
@@ -363,7 +363,9 @@ class _Names:
         return name
 
 
-def _understood(row: Row, process: Any, numbers: _Numbers, names: _Names, form: Form, time_s: float) -> Event:
+def _event_or_error(
+    row: Row, process: Any, numbers: _ProcessNumbers, names: _KeyNames, form: Form, time_s: float
+) -> Event:
     try:
         return _event(row, process, numbers, names, form, time_s)
     except HistoryError as error:
@@ -372,7 +374,7 @@ def _understood(row: Row, process: Any, numbers: _Numbers, names: _Names, form: 
         raise HistoryError(f"line {row.line}: this row cannot be understood ({error}): {dict(row)!r:.120}") from error
 
 
-def _event(row: Row, process: Any, numbers: _Numbers, names: _Names, form: Form, time_s: float) -> Event:
+def _event(row: Row, process: Any, numbers: _ProcessNumbers, names: _KeyNames, form: Form, time_s: float) -> Event:
     try:
         kind = EventType(row["type"])
     except ValueError:

@@ -23,7 +23,7 @@ from dkv_harness.history.operations import HistoryError
 SCALES = {"time_s": 1.0, "time_ms": 1e-3, "time_us": 1e-6, "time_ns": 1e-9, "time": None, "timestamp": None}
 """The fields that may hold a row's time, each with its unit in seconds. None means that the unit is guessed."""
 UNITS = (1.0, 1e-3, 1e-6, 1e-9)
-DAYS_OF_OURS_S = (1e9, 4.1e9)
+UNIX_TIMES_S = (1e9, 4.1e9)
 """The range of times that are taken for Unix times: from 2001 to 2099."""
 NANOSECONDS_MIN = 1_000_000
 """Integer times are taken for nanoseconds, as in Jepsen, if the largest is at least this.
@@ -110,17 +110,17 @@ def _seconds(told: Sequence[Moment | None], scale: float | None) -> list[float]:
     if scale is None:
         whole = all(isinstance(moment, int) for moment in known)
         usual = 1.0 if not whole else 1e-9 if most >= NANOSECONDS_MIN else 0.0
-        scale = next((unit for unit in UNITS if _since_1970(start, most, unit)), usual)
-    zero = start if _since_1970(start, most, scale) else 0
+        scale = next((unit for unit in UNITS if _is_unix_time(start, most, unit)), usual)
+    zero = start if _is_unix_time(start, most, scale) else 0
     return [0.0 if moment is None else (moment - zero) * scale for moment in told]
 
 
-def _since_1970(start: Moment, most: Moment, unit: float) -> bool:
+def _is_unix_time(start: Moment, most: Moment, unit: float) -> bool:
     """Whether these are Unix times in this unit.
 
     They must span only a few days. Otherwise they are more likely nanoseconds since the start of a long run.
     """
-    return DAYS_OF_OURS_S[0] <= start * unit <= DAYS_OF_OURS_S[1] and (most - start) * 10_000 <= start
+    return UNIX_TIMES_S[0] <= start * unit <= UNIX_TIMES_S[1] and (most - start) * 10_000 <= start
 
 
 # ---- ordering events
@@ -142,14 +142,14 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
     places = sorted(range(len(events)), key=when.__getitem__)  # type: ignore[arg-type]  # none is None here
     ticks, open_ = [], False
     for _, tick in groupby(places, key=when.__getitem__):
-        these, undecided = _at_once([events[place] for place in tick])
+        these, undecided = _order_simultaneous([events[place] for place in tick])
         ticks.append(these)
         open_ = open_ or undecided
     found = [event for tick in ticks for event in tick]
     return Ordered(found, True, *_loosened(ticks)) if open_ else Ordered(found, True)
 
 
-def _at_once(tick: list[Event]) -> tuple[list[Event], bool]:
+def _order_simultaneous(tick: list[Event]) -> tuple[list[Event], bool]:
     """Order the events of one moment so that different clients overlap, and say whether the order is ambiguous.
 
     Invocations come first and completions last. Between them stand the clients that end one operation and begin the

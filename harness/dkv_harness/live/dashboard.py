@@ -12,7 +12,7 @@ import msgspec
 from dkv_harness.cluster.placement import Placement
 from dkv_harness.cluster.status import NO_LEADER, NO_VOTE
 from dkv_harness.cluster.survey import Member, State, Survey, described, headline, health
-from dkv_harness.live.looks import Gap, Happening, Look, Reign
+from dkv_harness.live.looks import FeedEntry, Gap, Leadership, Look
 from dkv_harness.live.meters import Pace, Traffic
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
@@ -88,9 +88,9 @@ class Dashboard(msgspec.Struct, frozen=True):
     broken: tuple[str, ...] = ()
     can_cut: bool = False
     traffic: Traffic = Traffic()
-    reigns: tuple[Reign, ...] = ()
+    reigns: tuple[Leadership, ...] = ()
     gaps: tuple[Gap, ...] = ()
-    happenings: tuple[Happening, ...] = ()
+    happenings: tuple[FeedEntry, ...] = ()
     disagreements: tuple[str, ...] = ()
     placement: Placement | None = None
     adapted: bool = False

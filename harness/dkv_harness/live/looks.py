@@ -53,7 +53,7 @@ class Look:
 # ---- what changed between two polls
 
 
-class Happening(msgspec.Struct, frozen=True):
+class FeedEntry(msgspec.Struct, frozen=True):
     """An event for the feed, which is also marked on its node's lane of the timeline.
 
     ``kind`` is a process's new state (running, paused, …), or leader, members, shards, links, trouble or watch.
@@ -66,40 +66,40 @@ class Happening(msgspec.Struct, frozen=True):
     node: str = ""
 
 
-def happenings(before: Look | None, after: Look) -> list[Happening]:
+def happenings(before: Look | None, after: Look) -> list[FeedEntry]:
     """Return the events between two polls, oldest first. ``before`` is None at the first poll."""
     at_s, now = after.at_s, after.survey
     if not now.members:
-        return [Happening(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
+        return [FeedEntry(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
     if before is None or not before.survey.members:
-        return [Happening(at_s, f"{'a cluster was started' if before else 'first look'}: {headline(now)}", "watch")]
+        return [FeedEntry(at_s, f"{'a cluster was started' if before else 'first look'}: {headline(now)}", "watch")]
     was = {member.name: member for member in before.survey.members}
     told = [h for member in now.members for h in _of_member(was.get(member.name), member, at_s)]
     gone = [name for name in before.survey.names if name not in now.names]
-    told += [Happening(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
+    told += [FeedEntry(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
     told += _of_voters(before, after)
-    told += [Happening(at_s, text, "leader") for text in leader_changes(before.survey, now)]
-    told += [Happening(at_s, text, "shards") for text in new_decisions(before.survey, now)]
-    told += [Happening(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
+    told += [FeedEntry(at_s, text, "leader") for text in leader_changes(before.survey, now)]
+    told += [FeedEntry(at_s, text, "shards") for text in new_decisions(before.survey, now)]
+    told += [FeedEntry(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
     if before.broken != after.broken:
         now_so, was_so = after.broken.sentences(), before.broken.sentences()
         news = [text for text in now_so if text not in was_so] or now_so or ["every link is whole again"]
-        told += [Happening(at_s, text, "links") for text in news]
+        told += [FeedEntry(at_s, text, "links") for text in news]
     return told
 
 
-def _of_member(was: Member | None, now: Member, at_s: float) -> list[Happening]:
-    return [Happening(at_s, text, now.state.value if was else "members", now.name) for text in member_changes(was, now)]
+def _of_member(was: Member | None, now: Member, at_s: float) -> list[FeedEntry]:
+    return [FeedEntry(at_s, text, now.state.value if was else "members", now.name) for text in member_changes(was, now)]
 
 
-def _of_voters(before: Look, after: Look) -> list[Happening]:
+def _of_voters(before: Look, after: Look) -> list[FeedEntry]:
     """Return the changes of voters, if both polls found a leader. Without a leader the voters are only a guess."""
     if before.survey.leader is None or after.survey.leader is None:
         return []
     old, new = before.survey.voters, after.survey.voters
     changed = [(name, "votes now") for name in new if name not in old]
     changed += [(name, "is no voter any more") for name in old if name not in new]
-    return [Happening(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
+    return [FeedEntry(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
 
 
 # ---- leaderships, and the gaps between them
@@ -109,7 +109,7 @@ KEPT_S = 120.0
 """How far back the timeline reaches."""
 
 
-class Reign(msgspec.Struct, frozen=True):
+class Leadership(msgspec.Struct, frozen=True):
     """The time for which one node led in one term.
 
     ``until_s`` is when the leader was last seen, when its followers last heard from it, or when its process ended. So
@@ -136,10 +136,10 @@ class Gap(msgspec.Struct, frozen=True):
     open: bool = False
 
 
-def reigned(reigns: tuple[Reign, ...], look: Look) -> tuple[Reign, ...]:
+def updated_leaderships(reigns: tuple[Leadership, ...], look: Look) -> tuple[Leadership, ...]:
     """Return the leaderships updated by one more poll, without those that ended before the timeline begins."""
     before, last = reigns[:-1], reigns[-1] if reigns else None
-    latest: tuple[Reign, ...]
+    latest: tuple[Leadership, ...]
     leader = look.survey.leader
     if leader is None:
         if last is None:
@@ -148,12 +148,12 @@ def reigned(reigns: tuple[Reign, ...], look: Look) -> tuple[Reign, ...]:
     elif last is not None and (last.leader, last.term) == (leader.name, look.survey.term):
         latest = (msgspec.structs.replace(last, until_s=look.at_s, missed=False),)
     else:
-        new = Reign(leader.name, look.survey.term, look.at_s, look.at_s)
+        new = Leadership(leader.name, look.survey.term, look.at_s, look.at_s)
         latest = (new,) if last is None else (msgspec.structs.replace(last, until_s=_last_sign_s(last, look)), new)
     return tuple(reign for reign in before if reign.until_s > look.at_s - KEPT_S) + latest
 
 
-def gaps(reigns: tuple[Reign, ...], now_s: float) -> tuple[Gap, ...]:
+def gaps(reigns: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
     """Return the gaps between the leaderships, and the open gap after the last one if there is no leader."""
     found = [Gap(was.until_s, now.since_s, was.missed) for was, now in pairwise(reigns)]
     if reigns and reigns[-1].missed:
@@ -161,7 +161,7 @@ def gaps(reigns: tuple[Reign, ...], now_s: float) -> tuple[Gap, ...]:
     return tuple(found)
 
 
-def _last_sign_s(reign: Reign, look: Look) -> float:
+def _last_sign_s(reign: Leadership, look: Look) -> float:
     """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended."""
     heard = [
         look.at_s - (status.leader_contact_s or 0.0)

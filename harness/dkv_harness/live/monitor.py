@@ -27,8 +27,8 @@ from dkv_harness.live.looks import Look
 from dkv_harness.live.poller import AskStatus, Poller
 from dkv_harness.live.timeline import Timeline
 
-LOOK_S = 0.5
-HUNT_S, HUNT_MAX_S = 0.05, 5.0
+POLL_S = 0.5
+ELECTION_POLL_S, ELECTION_POLLING_MAX_S = 0.05, 5.0
 """The interval of polls while there is no leader, so that the gap is measured well, and for how long at most."""
 WAIT_S = 0.3
 """How long a poll waits for the slowest node. The first poll waits for all of them."""
@@ -47,10 +47,10 @@ class Monitor:
     def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None) -> None:
         self._run_dir, self._adapter = run_dir, adapter
         self._pollers: dict[str, Poller] = {}
-        self._alarm = asyncio.Event()
+        self._process_ended = asyncio.Event()
         self._ends: dict[str, float] = {}
         self._pool = ThreadPoolExecutor(NODES_MAX)
-        self._patience_s: float | None = None  # The first poll has no older answers to fall back on, so it waits.
+        self._timeout_s: float | None = None  # The first poll has no older answers to fall back on, so it waits.
         self._epoch_s = time.time() - time.monotonic()  # Times are monotonic, so a step of the wall clock does no harm.
 
     async def look(self) -> Look:
@@ -66,16 +66,16 @@ class Monitor:
         states = {node["name"]: state_of(node) for node in nodes}
         pollers = [self._pollers[name] for name, state in states.items() if state is State.RUNNING]
         if answers := [answer for poller in pollers if (answer := poller.ask(self._pool, self._now_s())) is not None]:
-            await asyncio.wait(answers, timeout=self._patience_s)
-            self._patience_s = WAIT_S
+            await asyncio.wait(answers, timeout=self._timeout_s)
+            self._timeout_s = WAIT_S
         return self._composed(facts["pid"], nodes, states)
 
     async def rest(self, pause_s: float) -> None:
         """Wait until the next poll is due, or until a node's process ends, so that a failover is seen at once."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._alarm.wait(), pause_s)
+            await asyncio.wait_for(self._process_ended.wait(), pause_s)
             await asyncio.sleep(REAP_S)
-        self._alarm.clear()
+        self._process_ended.clear()
 
     def close(self) -> None:
         """Close the connections. A thread that still waits for a node ends at its timeout."""
@@ -85,9 +85,9 @@ class Monitor:
     def _now_s(self) -> float:
         return self._epoch_s + time.monotonic()
 
-    def _hear_end(self, name: str) -> None:
+    def _on_process_end(self, name: str) -> None:
         self._ends[name] = self._now_s()
-        self._alarm.set()
+        self._process_ended.set()
 
     def _keep_pollers(self, nodes: Iterable[dict[str, Any]]) -> None:
         """Keep one poller for each process. A restarted node gets a new one, because its old answers no longer hold."""
@@ -98,7 +98,7 @@ class Monitor:
                 if poller is not None:
                     poller.close()
                 credentials, ask_status = security.credentials(self._run_dir), self._adapter(self._run_dir)
-                poller = Poller(node, partial(self._hear_end, node["name"]), credentials, ask_status)
+                poller = Poller(node, partial(self._on_process_end, node["name"]), credentials, ask_status)
             kept[node["name"]] = poller
         for poller in self._pollers.values():
             poller.close()
@@ -141,17 +141,17 @@ async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> Asyn
     try:
         while True:
             dashboard = timeline.see(await monitor.look())
-            if shown is None or _has_news(shown, dashboard) or dashboard.at_s - shown.at_s > SHOW_S - HUNT_S:
+            if shown is None or _has_news(shown, dashboard) or dashboard.at_s - shown.at_s > SHOW_S - ELECTION_POLL_S:
                 shown = dashboard
                 yield dashboard
-            await monitor.rest(HUNT_S if _is_electing(dashboard) else LOOK_S)
+            await monitor.rest(ELECTION_POLL_S if _is_electing(dashboard) else POLL_S)
     finally:
         monitor.close()
 
 
 def _is_electing(dashboard: Dashboard) -> bool:
-    """Whether the cluster has been without a leader for less than ``HUNT_MAX_S``."""
-    return any(gap.open and gap.until_s - gap.since_s < HUNT_MAX_S for gap in dashboard.gaps[-1:])
+    """Whether the cluster has been without a leader for less than ``ELECTION_POLLING_MAX_S``."""
+    return any(gap.open and gap.until_s - gap.since_s < ELECTION_POLLING_MAX_S for gap in dashboard.gaps[-1:])
 
 
 def _has_news(shown: Dashboard, dashboard: Dashboard) -> bool:

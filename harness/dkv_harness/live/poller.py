@@ -24,7 +24,7 @@ from dkv_harness.live.meters import Meters
 ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
 """Path → how old its last answer may get. ``/metrics`` costs a node 4 ms, and the others well below 1 ms."""
-STANDS_S = 1.5
+STATUS_AGE_MAX_S = 1.5
 """How long a silent node is still shown with its last status, so that a busy machine does not look like a failure."""
 
 AskStatus = Callable[[str], NodeStatus | None]
@@ -62,12 +62,12 @@ class Poller:
         self._process: psutil.Process | None = None
         self._answer: asyncio.Future[None] | None = None
         self._on_end = on_end
-        self._unwatch = None if self.pid is None else watch(self.pid, self._hear_end)
+        self._unwatch = None if self.pid is None else watch(self.pid, self._on_process_end)
         """Stops watching the process. None once the process has ended."""
 
     def status(self, now_s: float) -> NodeStatus | None:
         """Return the last status, unless it is too old or the process has ended."""
-        if self._status is None or self._unwatch is None or (age_s := now_s - self._heard_s) >= STANDS_S:
+        if self._status is None or self._unwatch is None or (age_s := now_s - self._heard_s) >= STATUS_AGE_MAX_S:
             return None
         return msgspec.structs.replace(self._status, leader_contact_s=(self._status.leader_contact_s or 0.0) + age_s)
 
@@ -83,7 +83,7 @@ class Poller:
         self._stop_watching()
         self._kept.close()
 
-    def _hear_end(self) -> None:
+    def _on_process_end(self) -> None:
         self._stop_watching()
         self._on_end()
 
@@ -102,7 +102,7 @@ class Poller:
         if self._node["fault"] and "/faults" in due:
             self._get(self._node["fault"], ["/faults"], ANONYMOUS, now_s)
         if "/metrics" in due:
-            self._weigh()
+            self._measure_usage()
 
     def _get(self, address: str, paths: list[str], credentials: Credentials, now_s: float) -> None:
         """Fetch the paths in turn, and stop at the first that gets no answer."""
@@ -127,7 +127,7 @@ class Poller:
         else:
             self.links = body_of(reply).get("links", {})
 
-    def _weigh(self) -> None:
+    def _measure_usage(self) -> None:
         """Measure the process's memory, and its processor use since the last call."""
         try:
             if self._process is None:

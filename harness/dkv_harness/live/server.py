@@ -170,7 +170,7 @@ async def do(run_dir: RunDir, command: Command) -> Result:
 HOST = "127.0.0.1"
 RETRY_MS = 1000
 """How long a browser that has lost the stream waits before it reconnects."""
-FAREWELL_S = 0.5
+SHUTDOWN_S = 0.5
 """How long a shutdown waits for the last replies. The streams are ended before."""
 
 
@@ -208,7 +208,7 @@ class Server:
         app.add_routes(
             [web.get("/", self._page), web.get("/scenes", self._dashboards), web.post("/deeds", self._command)]
         )
-        self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=FAREWELL_S)
+        self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=SHUTDOWN_S)
 
     async def start(self, host: str, port: int) -> str:
         """Start listening, and return the page's URL. Raises Refused if the port is taken."""

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dkv_harness.cluster.placement import placement
 from dkv_harness.cluster.status import Digest
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
-from dkv_harness.live.looks import KEPT_S, Happening, Look, Reign, gaps, happenings, reigned
+from dkv_harness.live.looks import KEPT_S, FeedEntry, Leadership, Look, gaps, happenings, updated_leaderships
 from dkv_harness.live.meters import Meters, Traffic, traffic
 
 LASTING_S = 1.5
@@ -82,11 +82,11 @@ class Timeline:
     def __init__(self) -> None:
         self._last: Look | None = None
         self._since_s = 0.0
-        self._reigns: tuple[Reign, ...] = ()
-        self._happenings: tuple[Happening, ...] = ()
+        self._reigns: tuple[Leadership, ...] = ()
+        self._happenings: tuple[FeedEntry, ...] = ()
         self._meters: Mapping[str, Meters] = {}
         self._traffic = Traffic()
-        self._opinions: dict[str, float] = {}
+        self._disagreeing_since_s: dict[str, float] = {}
         self._digests: dict[int, Digests] = {}
 
     def see(self, look: Look) -> Dashboard:
@@ -94,9 +94,9 @@ class Timeline:
         self._since_s = self._since_s or look.at_s
         if self._last is not None and look.supervisor != self._last.supervisor:
             self._digests = {}  # The cluster was started anew, perhaps with other data.
-        self._reigns = reigned(self._reigns, look)
+        self._reigns = updated_leaderships(self._reigns, look)
         self._happenings = (*self._happenings, *happenings(self._last, look))[-HAPPENINGS_KEPT:]
-        self._opinions = lasting(self._opinions, opinions(look), look.at_s)
+        self._disagreeing_since_s = lasting(self._disagreeing_since_s, opinions(look), look.at_s)
         self._remember(look)
         self._measure(look)
         self._last = look
@@ -141,4 +141,4 @@ class Timeline:
             self._traffic, self._meters = traffic(self._meters, look.meters), look.meters
 
     def _lasting(self, now_s: float) -> list[str]:
-        return [told for told, since_s in self._opinions.items() if now_s - since_s >= LASTING_S]
+        return [told for told, since_s in self._disagreeing_since_s.items() if now_s - since_s >= LASTING_S]

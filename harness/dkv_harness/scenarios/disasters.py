@@ -53,10 +53,10 @@ async def restore(scenario: Scenario) -> None:
             data = system.run_dir.data(founder)
             data.rename(data.with_name("data-lost"))
             await dkv_backups.restore(file, system.run_dir, founder)
-            values = await _found(scenario, founder, lost)
+            values = await _found_cluster(scenario, founder, lost)
         copy = copies.Copy("the restored backup", began_s, ended_s, values)
         scenario.checks.append(saved_state(copy, copies.writes_of(scenario.events)))
-        await _go_on(scenario, copy, lost, first_probe, replaces=False)
+        await _grow_and_compare(scenario, copy, lost, first_probe, replaces=False)
 
 
 async def recover(scenario: Scenario) -> None:
@@ -85,10 +85,10 @@ async def recover(scenario: Scenario) -> None:
             ended_s = scenario.clock()
             directories = [f"--data-dir={system.run_dir.data(name)}" for name in survivors]
             await asyncio.to_thread(run_dkv, "recover", *directories, "--yes")
-            values = await _found(scenario, founder, lost)
+            values = await _found_cluster(scenario, founder, lost)
         copy = copies.Copy(f"the recovery of {founder}", began_s, ended_s, values)
         scenario.checks.append(saved_state(copy, copies.writes_of(scenario.events), table))
-        await _go_on(scenario, copy, lost, first_probe, replaces=True)
+        await _grow_and_compare(scenario, copy, lost, first_probe, replaces=True)
 
 
 def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
@@ -157,7 +157,7 @@ async def _caught_up_s(scenario: Scenario, name: str, keys: Sequence[str]) -> fl
     raise StepFailed(f"{name} answers no read")
 
 
-async def _found(scenario: Scenario, founder: str, lost: Sequence[str]) -> Mapping[str, str]:
+async def _found_cluster(scenario: Scenario, founder: str, lost: Sequence[str]) -> Mapping[str, str]:
     """Start the first node of the new cluster, and return what it holds."""
     await scenario.system.write_off(lost)
     await scenario.new_cluster()
@@ -166,7 +166,7 @@ async def _found(scenario: Scenario, founder: str, lost: Sequence[str]) -> Mappi
     return {key: value for key, value in values.items() if key != SIDE_KEY}
 
 
-async def _go_on(
+async def _grow_and_compare(
     scenario: Scenario, copy: copies.Copy, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool
 ) -> None:
     """Grow to the old size under load, let the lost nodes return, and compare again."""
@@ -179,7 +179,7 @@ async def _go_on(
         if system.layout != ONE_GROUP:
             await scenario.settled()
         await scenario.served()
-        await _return(scenario, lost, first_probe, replaces=replaces)
+        await _bring_back_lost(scenario, lost, first_probe, replaces=replaces)
     with scenario.step("compare", system.nodes, "compare the saved keys at every node"):
         held = {name: await system.contents(name) for name in system.nodes}
     wrong = [
@@ -191,7 +191,9 @@ async def _go_on(
     scenario.expect("saved state at every node", wrong, keys=len(copy.values), nodes=[*held])
 
 
-async def _return(scenario: Scenario, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool) -> None:
+async def _bring_back_lost(
+    scenario: Scenario, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool
+) -> None:
     """Bring the lost nodes back, and check that the two clusters never mix.
 
     Each cluster is the only one that answers for a while, so that every client has a chance to stray to the other one.

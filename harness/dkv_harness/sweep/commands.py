@@ -48,7 +48,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
     crashes = _crashes(options)
     given: Path | None = options["out"]
     out = given or Path(tempfile.mkdtemp(prefix="dkv-sweep-"))
-    told = (lambda _: None) if as_json else _teller(len(crashes))
+    told = (lambda _: None) if as_json else _progress_printer(len(crashes))
     try:
         verdict, done = _execute(crashes, out, options, told)
     except BaseException:
@@ -63,7 +63,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
             reports.write(out)
     else:
         shutil.rmtree(out)
-    guilty = _guilty(verdict, done)
+    guilty = _exposing_crash(verdict, done)
     again = _again(guilty, options) if guilty else None
     left_out = [] if options["only"] else findings.left_out(findings.chosen(options["points"]), crashes)
     run = str(out) if kept else None
@@ -102,11 +102,13 @@ def _execute(
         "dkv", files.cluster, nodes, kernel=None, port_offset=offset, node_command=node_command, settings=settings
     )
 
-    run = Sweep(Experiment(target, plan, files, SubprocessChecker()), crashes, _elector(files.cluster), tell)
+    run = Sweep(
+        Experiment(target, plan, files, SubprocessChecker()), crashes, _leadership_transfer(files.cluster), tell
+    )
     return run_to_end(run.run()), run.findings
 
 
-def _elector(path: Path) -> Callable[[str, str], Any]:
+def _leadership_transfer(path: Path) -> Callable[[str, str], Any]:
     """Return a function that asks a leader to hand over. It does not wait for that, because one of the two will die."""
 
     def ask(leader: str, target: str) -> None:
@@ -121,7 +123,7 @@ def _elector(path: Path) -> Callable[[str, str], Any]:
     return elect
 
 
-def _guilty(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
+def _exposing_crash(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
     """Return the crash that exposed the violation, or None if there is no violation."""
     wrong = [check for check in verdict.checks if check.validity is Validity.INVALID]
     stuck = [finding for finding in done if finding.validity is Validity.INVALID]
@@ -138,7 +140,7 @@ def _again(finding: Finding, options: dict[str, Any]) -> str:
     return shlex.join(command)
 
 
-def _teller(planned: int) -> Callable[[Finding], None]:
+def _progress_printer(planned: int) -> Callable[[Finding], None]:
     def tell(finding: Finding) -> None:
         print(clean(findings.line(finding, planned)), file=sys.stderr, flush=True)
 

@@ -88,9 +88,9 @@ class CrashInjector:
         await self.world.tell(roles.victim, lambda n: self.world.ports.points(n, {crash.point: crash.kill_at}))
         if await self._dies(crash, view.leader, roles):
             self.current = replace(self.current, died_s=clock() - armed_s)
-            self.current = await self._return(self.current, roles)
+            self.current = await self._restart(self.current, roles)
         else:
-            self.current = replace(self.current, end=End.NOT_REACHED, why=await self._spared(crash, roles.victim))
+            self.current = replace(self.current, end=End.NOT_REACHED, why=await self._disarm(crash, roles.victim))
         await self.world.links.release(LINKS)
         self.current = replace(self.current, ended_s=clock())
         return self.current
@@ -112,7 +112,7 @@ class CrashInjector:
         await self.world.require(roles.victim, lambda n: self.world.ports.disk(n, disk))
         if crash.point not in INSTALL:
             await self.world.links.cut(LINKS, around(roles.idle, self.world.view.nodes))
-            await self._grown(lambda: self.reads.known.order.writes, AT_STAKE, STAKE_S)
+            await self._wait_grown(lambda: self.reads.known.order.writes, AT_STAKE, STAKE_S)
 
     async def _dies(self, crash: Crash, leader: str, roles: Roles) -> bool:
         """Wait for the victim to die at its crash point, and return whether it did in time."""
@@ -124,7 +124,7 @@ class CrashInjector:
             return await self._until(dead, DEATH_S)
         for entries in AWAY_ENTRIES:
             await self.world.links.cut(LINKS, around([roles.victim], self.world.view.nodes))
-            await self._grown(lambda: self.world.view.commit, entries, AWAY_S)
+            await self._wait_grown(lambda: self.world.view.commit, entries, AWAY_S)
             await self.world.links.release(LINKS)
             if await self._until(dead, INSTALL_S):
                 return True
@@ -138,7 +138,7 @@ class CrashInjector:
             await self.elect(leader, roles.victim if roles.victim != leader else roles.ahead[0])
         return False
 
-    async def _spared(self, crash: Crash, victim: str) -> str:
+    async def _disarm(self, crash: Crash, victim: str) -> str:
         """Disarm a victim that did not die in time, and return a sentence that says what happened."""
         hits: dict[str, int] = {}
 
@@ -152,7 +152,7 @@ class CrashInjector:
         passed = hits.get(crash.point, 0)
         return f"{victim} did not reach the point in time; its process has passed it {passed} times in all"
 
-    async def _return(self, current: Finding, roles: Roles) -> Finding:
+    async def _restart(self, current: Finding, roles: Roles) -> Finding:
         """Cut off the nodes that are ahead, restart the victim, and wait until it has served a read of every key."""
         clock, nodes = self.reads.recorder.clock, self.world.view.nodes
         # Isolate the nodes that are ahead before the idle ones return, or these would learn the writes from them.
@@ -173,7 +173,7 @@ class CrashInjector:
         why = "ended by itself when it was started again" if ended else f"did not serve {BACK_S:g} s after its start"
         return replace(current, end=End.NOT_BACK, why=f"{roles.victim} {why}")
 
-    async def _grown(self, count: Callable[[], int], by: int, seconds: float) -> None:
+    async def _wait_grown(self, count: Callable[[], int], by: int, seconds: float) -> None:
         """Wait until ``count`` has grown by ``by``, for ``seconds`` at most."""
         enough = count() + by
 

@@ -184,7 +184,7 @@ class Solver:
             if source is not None:
                 committed.setdefault(source, reason)
         writers: dict[Any, list[Transaction]] = defaultdict(list)
-        sight = _Sight(self._promise, self._start)
+        visibility = _Visibility(self._promise, self._start)
         for node in self.graph.order():
             each = self._transactions[node // self._nodes]
             self.graph.steps += 1 + len(self._reads[each])
@@ -192,9 +192,9 @@ class Solver:
                 continue
             if node == self._start[each]:
                 chosen = [(read, *self._sources[read]) for read in self._reads[each] if read in self._sources]
-                sight.learn(each, self._previous.get(each), chosen)
+                visibility.learn(each, self._previous.get(each), chosen)
                 for read in self._reads[each]:
-                    yield from self._of_read(each, read, writers[read.key], committed, sight)
+                    yield from self._of_read(each, read, writers[read.key], committed, visibility)
             for key in each.writes if node == self._commit[each] else ():
                 for rival in writers[key][-1:]:
                     if not self.graph.follows(behind := (self._commit[rival], self._start[each])):
@@ -208,7 +208,7 @@ class Solver:
         read: Read,
         writers: Sequence[Transaction],
         committed: dict[Transaction, int],
-        sight: _Sight,
+        visibility: _Visibility,
     ) -> Iterator[_Demand]:
         if read not in self._sources:
             if not self._promise.reads_one_state or (writers[-1] if writers else None) not in read.sources:
@@ -219,7 +219,7 @@ class Solver:
         source, reason = self._sources[read]
         between = list(takewhile(lambda writer: writer is not source, reversed(writers)))
         self.graph.steps += len(between)
-        rivals = [(each, why) for each in between if (why := sight.reason(reader, each, read.key)) is not None]
+        rivals = [(each, why) for each in between if (why := visibility.reason(reader, each, read.key)) is not None]
         for rival, why in rivals[::-1][:RIVALS_MAX]:
             ways = [_Way((self._commit[rival], self._commit[source]))] if source else []
             if self._promise.reads_one_state:
@@ -243,7 +243,7 @@ class Solver:
         ]
 
 
-class _Sight:
+class _Visibility:
     """Tracks which earlier writes each transaction has to see. Call ``learn`` in the order of commits."""
 
     def __init__(self, promise: Promise, numbers: dict[Transaction, int]) -> None:
