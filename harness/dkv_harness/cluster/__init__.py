@@ -1,1 +1,5 @@
-"""A running cluster of real processes: supervisor, ports, run directory, and what its nodes say."""
+"""Runs a local cluster of real processes: its supervisor, ports and run directory, and the status of its nodes.
+
+``startup`` starts a cluster, ``cluster.Cluster`` controls it, and ``survey`` describes it. A *verb* is a subcommand of
+``dkv-harness``, such as ``kill`` or ``partition``.
+"""

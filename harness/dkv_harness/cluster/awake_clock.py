@@ -1,4 +1,4 @@
-"""``AwakeClock`` counts only the time in which the testbed was running; every bound on the nodes is measured by it.
+"""``AwakeClock`` counts only the time in which the testbed was running. All timeouts on the nodes use it.
 
 When the machine sleeps or a container is frozen, the nodes stand still with the testbed. Counting that time against
 them would give false alarms.
@@ -15,18 +15,19 @@ from collections.abc import Callable
 
 BEAT_S = 0.1
 GAP_S = 1.0
-"""Longer than a busy machine keeps a process waiting."""
+"""A gap of more than this between two readings is taken for sleep. A busy machine never delays a process that long."""
 
 
 class AwakeClock:
-    """Seconds, monotonic, since some moment; of a gap between two looks at it no more than GAP_S count.
+    """A monotonic clock in seconds, for any thread. Of the gap between two readings, at most GAP_S count.
 
-    For any thread. ``lost_s``: what did not count, since the beats began (before that, nobody may have looked).
+    ``lost_s`` is the time that was not counted since ``beat`` began. Before that, a gap may only mean that the clock
+    was not read.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock, self._last_read_s, self._behind_s = clock, clock(), 0.0
-        self._lock = threading.Lock()  # who read the time before a gap must not tell it after one
+        self._lock = threading.Lock()  # A time that was read before a gap must not be recorded after it.
         self.lost_s = 0.0
 
     def __call__(self) -> float:
@@ -39,7 +40,7 @@ class AwakeClock:
             return now - self._behind_s
 
     async def beat(self) -> None:
-        """Look at it, until this is cancelled: else a silence may be nobody's."""
+        """Read the clock every BEAT_S until cancelled, so that a gap can only mean that the process stood still."""
         self()
         self.lost_s = 0.0
         while True:
@@ -48,7 +49,7 @@ class AwakeClock:
 
 
 class AwakeDeadline:
-    """A deadline by an ``AwakeClock``, so many seconds from now. For a loop that looks at it again and again."""
+    """A deadline by an ``AwakeClock``, ``seconds`` from now. It must be polled at least every GAP_S."""
 
     def __init__(self, seconds: float) -> None:
         self._clock = AwakeClock()
@@ -60,12 +61,12 @@ class AwakeDeadline:
 
 
 def beats(timeout_s: float) -> range:
-    """For a loop that waits for BEAT_S at a time: who stood still has lost one beat, and not all patience."""
+    """Split a timeout into turns of BEAT_S. If the process is frozen, it loses one turn and not the whole timeout."""
     return range(max(1, round(timeout_s / BEAT_S)))
 
 
 def is_heard(stream: socket.socket, timeout_s: float) -> bool:
-    """Whether there comes something to read (an end, too) before patience is over."""
+    """Wait until the socket is readable or closed, and return whether that happened within the timeout."""
     poll = select.poll()
     poll.register(stream, select.POLLIN)
     return any(poll.poll(BEAT_S * 1000) for _ in beats(timeout_s))

@@ -1,7 +1,7 @@
 """A build is a dkv that the testbed can start: this installation, a checkout, an unpacked wheel or an environment.
 
-``bench --build`` measures one beside another, and the upgrade scenario begins with an older one. ``part`` tells a run's
-manifest which commit, command and machine made it.
+``bench --build`` measures one beside another, and the upgrade scenario begins with an older one. ``part`` records in a
+run's manifest which commit, command and machine made the run.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from dkv_harness.errors import UsageError
 
 GIT_S = 5.0
 ASKED_S = 60.0
-"""For a build to tell its version and to compile its modules."""
+"""The timeout for a build to report its version and to compile its modules."""
 ASK = """
 import compileall, json, os, platform, dkv
 place = os.path.dirname(dkv.__file__)
 compileall.compile_dir(place, quiet=2)
 print(json.dumps([getattr(dkv, "BUILD", dkv.__version__), place, platform.python_version()]))
 """
-"""Asks a build for its version, and keeps its bytecode: else each start of a node would compile two hundred modules."""
+"""A script that prints a build's version. It also writes the bytecode, or each node would compile 200 modules."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,18 +40,18 @@ class Build:
     name: str
     version: str
     command: str | None = None
-    """What starts a node, as a shell reads it; None for this installation's own."""
+    """The shell command that starts a node, or None for this installation's own."""
     python: tuple[str, ...] = ()
-    """What starts a Python that imports this build, for its command and its client library."""
+    """The command that starts a Python which imports this build, for its command line and its client library."""
 
 
 def this_build(node_command: str | None = None) -> Build:
-    """This installation. Nothing is known of a ``node_command`` that replaces it, so the version stays ours."""
+    """Return this installation. It keeps its version even with a ``node_command``, whose version is not known."""
     return Build("dkv", _version(dkv.BUILD, git()), node_command, tuple(_python_with(Path(dkv.__file__).parents[1])))
 
 
 def builds(folders: Iterable[Path]) -> tuple[Build, ...]:
-    """The builds in these folders, each with a name of its own. Raises UsageError for a folder without any."""
+    """Return the builds in these folders, each with a distinct name. Raises UsageError for a folder without one."""
     found: dict[str, Build] = {}
     for build in map(_build, folders):
         names = (build.name, *(f"{build.name}-{number}" for number in range(2, len(found) + 2)))
@@ -61,8 +61,11 @@ def builds(folders: Iterable[Path]) -> tuple[Build, ...]:
 
 
 def _build(folder: Path) -> Build:
-    """A virtual environment runs by its own Python; a checkout or an unpacked wheel by ours, with our libraries, so
-    that dkv is all that differs."""
+    """Return the build in a folder.
+
+    A virtual environment runs with its own Python. A checkout or an unpacked wheel runs with our Python and libraries,
+    so that only dkv differs.
+    """
     if (folder / "dkv" / "__init__.py").is_file():
         python = _python_with(folder)
     elif (folder / "bin" / "python").is_file():
@@ -92,7 +95,10 @@ def _version(version: str, commit: str) -> str:
 
 
 def part(program: Sequence[str]) -> dict[str, Any]:
-    """The manifest's fields for a run, or a part of one, that begins now. ``program`` precedes this process's flags."""
+    """Return the manifest's fields for a run, or a part of one, that begins now.
+
+    The recorded command is ``program`` followed by this process's arguments.
+    """
     return {
         "began": datetime.now(UTC).isoformat(timespec="seconds"),
         "git": git(),
@@ -107,9 +113,9 @@ def part(program: Sequence[str]) -> dict[str, Any]:
 
 
 def git(package: Path = Path(__file__).parent) -> str:
-    """The commit of the checkout that the package belongs to, "" where there is none.
+    """Return the commit of the checkout that tracks the package, or "" if there is none.
 
-    A package that is installed in some project's virtual environment lies in that checkout and is no part of it.
+    A package in some project's virtual environment lies inside that project's checkout, but is not tracked by it.
     """
 
     def told(*words: str) -> str:

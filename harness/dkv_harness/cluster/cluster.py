@@ -1,6 +1,7 @@
-"""A running cluster as a value: look at it, choose nodes, do something to their processes, wait for what follows.
+"""``Cluster`` controls a running cluster: it surveys the nodes, signals and starts them, and waits for the result.
 
-Every waiting watches the processes too: if one that is waited for ends, the wait ends at once with its last log lines.
+A wait also watches the processes. If a node that is waited for ends, the wait fails at once with the node's last log
+lines. Each method that is a verb returns sentences that say what it did.
 """
 
 from __future__ import annotations
@@ -21,24 +22,26 @@ from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum_r
 from dkv_harness.errors import NodeDied, Refused, Undecided
 
 LOG_LINES = 50
-"""Shown of a node that died while it was waited for."""
+"""How many log lines are shown of a node that died while it was waited for."""
 POLL_S = 0.05
 READY_S = 60.0
-"""For a started node to be ready: recovery of 1e5 keys under 2 s, an election about 1 s, a busy machine the rest. One
-that cannot come to it is not waited for."""
+"""The timeout for a started node to be ready.
+
+Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is for a busy machine.
+"""
 ELECTION_S = 10.0
-"""For somebody to lead: an election takes up to 1.2 s, a few votes may be split, a busy machine the rest."""
+"""The timeout for an election. One takes up to 1.2 s, and the rest is for split votes and a busy machine."""
 GRACE_S = 10.0
-"""Before a node that was asked to stop is killed (see dkv_harness.cluster.supervisor)."""
+"""How long a node gets to stop before it is killed (see dkv_harness.cluster.supervisor)."""
 
 Say = Callable[[str], None]
-"""Tells a person how a wait goes on."""
+"""Reports the progress of a wait to the user."""
 
 
 class Cluster:
-    """The cluster of a run directory, which a supervisor holds. ``say`` hears of progress.
+    """The cluster that a supervisor runs in a run directory. ``say`` is called with progress messages.
 
-    ``election_s``: how long a verb that needs a leader waits for one; 0 for whoever asks again by itself.
+    ``election_s`` is how long a verb that needs a leader waits for one. A caller that retries by itself passes 0.
     """
 
     def __init__(self, run_dir: RunDir, rng: random.Random, say: Say, election_s: float = ELECTION_S) -> None:
@@ -46,16 +49,19 @@ class Cluster:
 
     @property
     def credentials(self) -> Credentials:
-        """What its nodes want of an operator."""
+        """The credentials that the nodes demand of an operator."""
         return security.credentials(self.run_dir)
 
     def survey(self, *, detailed: bool = False) -> Survey:
-        """How everything stands now; ``detailed``: as of ``observe.survey``."""
+        """Return the present state of all nodes. ``observe.survey`` explains ``detailed``."""
         return observe.survey(self.run_dir, detailed=detailed)
 
     def survey_for(self, *selectors: str) -> Survey:
-        """How everything stands, for choosing by these. If whom they mean depends on who leads, and an election is
-        under way, that is a moment later; nobody leads in it if nobody can, or if nobody came to in time."""
+        """Return a survey by which these selectors can be resolved.
+
+        If a selector depends on a leader and an election is under way, wait for its end. The survey may still have no
+        leader, if there is no quorum or the election takes too long.
+        """
         deadline, survey = AwakeDeadline(self._election_s), self.survey()
         groups = [group for selector in selectors for group in groups_named(selector)]
         if any(asks_who_leads(selector, survey.names) for selector in selectors):
@@ -67,33 +73,33 @@ class Cluster:
         return survey
 
     def choose(self, selector: str, able: Callable[[Member], bool], survey: Survey) -> list[Member]:
-        """The members that a selector means; roles are drawn from those that are ``able``."""
+        """Return the members that a selector means. A role, such as ``any``, is filled only with ``able`` members."""
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
         names = select(selector, survey.names, leader, self.rng, candidates, survey.group_leaders)
         return [survey.member(name) for name in names]
 
     def kill(self, selector: str, number: int) -> list[str]:
-        """Send a signal. Returns what happened, a sentence a node."""
+        """Send signal ``number`` to the selected nodes."""
         chosen = self._choose_running(selector)
         ask(self.run_dir, "signal", ANSWER_S + GRACE_S, names=_names(chosen), signal=number)
         name = signal.Signals(number).name
         return [f"sent {name} to {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
     def pause(self, selector: str) -> list[str]:
-        """SIGSTOP: the process stands still, its connections stay open."""
+        """Freeze the selected nodes with SIGSTOP. Their connections stay open."""
         chosen = self._choose_running(selector)
         ask(self.run_dir, "signal", names=_names(chosen), signal=int(signal.SIGSTOP))
         return [f"paused {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
     def resume(self, selector: str) -> list[str]:
-        """SIGCONT."""
+        """Let the selected nodes continue, with SIGCONT."""
         chosen = self.choose(selector, lambda member: member.state is State.PAUSED, self.survey())
         ask(self.run_dir, "signal", names=_names(chosen), signal=int(signal.SIGCONT))
         return [f"{member.name} goes on (pid {member.pid})" for member in chosen]
 
     def stop(self, selector: str) -> list[str]:
-        """SIGTERM, then wait until the processes have ended."""
+        """Send SIGTERM to the selected nodes, and wait until their processes have ended."""
         chosen = self.choose(selector, lambda member: member.pid is not None, self.survey_for(selector))
         self.say(f"stopping {', '.join(_names(chosen))}")
         killed = ask(self.run_dir, "stop", GRACE_S + ANSWER_S, names=_names(chosen), grace_s=GRACE_S)["killed"]
@@ -107,7 +113,7 @@ class Cluster:
         return self.start_named(_names(chosen))
 
     def restart(self, selector: str) -> list[str]:
-        """Stop, all at the same time, and start again; nodes that do not run are only started."""
+        """Stop the selected nodes together, and start them again. Nodes that do not run are only started."""
         chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
         told = self.stop(",".join(running)) if (running := _names(m for m in chosen if m.pid is not None)) else []
         return told + self.start_named(_names(chosen))
@@ -118,7 +124,7 @@ class Cluster:
         return [sentence for member in chosen for sentence in self.restart(member.name)]
 
     def start_named(self, names: Sequence[str]) -> list[str]:
-        """Start, wait until ready. Undecided if they run and are not ready in time, or cannot be."""
+        """Start these nodes and wait until they are ready. Raises Undecided on timeout, or if no majority runs."""
         began = time.monotonic()
         ask(self.run_dir, "start", names=list(names))
         self.say(f"waiting until {', '.join(names)} can serve")
@@ -148,7 +154,10 @@ class Cluster:
         what: str,
         watched: Iterable[str] = (),
     ) -> Survey:
-        """Survey until ``condition``. NodeDied if one of ``watched`` ends first, Undecided when the time is up."""
+        """Survey the cluster until ``condition`` holds, and return that survey.
+
+        Raises NodeDied if one of ``watched`` ends first, and Undecided on timeout. ``what`` names the condition there.
+        """
         deadline, names = AwakeDeadline(timeout_s), list(watched)
         while True:
             survey = self.survey()
@@ -160,7 +169,7 @@ class Cluster:
             time.sleep(POLL_S)
 
     def raise_if_dead(self, survey: Survey, names: Iterable[str]) -> None:
-        """NodeDied, with the end of its log, for the first of ``names`` that has no process any more."""
+        """Raise NodeDied, with the end of the node's log, for the first of ``names`` whose process has ended."""
         for member in (survey.member(name) for name in names):
             if member.exit_code is not None:
                 log = self.run_dir.log_tail(member.name, LOG_LINES, member.log_start)

@@ -1,4 +1,4 @@
-"""How verbs talk to the supervisor: one JSON line there, one back, over a unix socket in the run directory."""
+"""The client of the supervisor: one JSON line as request and one as reply, on a unix socket in the run directory."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ from dkv_harness.errors import Refused, Undecided, explained
 LINE_BYTES_MAX = 1 << 20
 """The longest line either side reads; a state of 99 nodes is about 30 KB."""
 ANSWER_S = 10.0
-"""For requests that the supervisor answers at once."""
+"""The timeout for requests that the supervisor answers at once."""
 
 
 def ask(run_dir: RunDir, verb: str, timeout_s: float = ANSWER_S, **arguments: Any) -> dict[str, Any]:
-    """Have the supervisor do ``verb``. Refused if it says no or is not there, Undecided if it does not answer."""
+    """Send a request to the supervisor, and return its reply.
+
+    Raises Refused if the supervisor refuses or does not run, and Undecided if it does not answer.
+    """
     try:
         with _connection(run_dir, timeout_s) as stream:
             stream.sendall(json.dumps({"verb": verb, **arguments}).encode() + b"\n")
@@ -56,8 +59,10 @@ def _connection(run_dir: RunDir, timeout_s: float) -> Iterator[socket.socket]:
 
 @contextmanager
 def _short_path(directory: Path) -> Iterator[Path]:
-    """The address of a unix socket has room for 103 bytes on macOS and 107 on Linux, and a run directory may lie
-    deeper. It is reached through a descriptor of it, or else through a link."""
+    """Yield a short path to the directory: through a file descriptor if possible, and else through a symbolic link.
+
+    The address of a unix socket has room for only 103 bytes on macOS and 107 on Linux.
+    """
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         if (path := linux.path_of_descriptor(descriptor)) is not None:

@@ -15,7 +15,10 @@ from dkv_harness.terminal import counted
 
 
 def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> tuple[Damage, list[str]]:
-    """Returns what was done, and sentences about it. The cluster may be down. Raises Refused, UsageError."""
+    """Damage a stopped node, and return the damage with sentences about it. Raises Refused or UsageError.
+
+    The rest of the cluster may be running or stopped.
+    """
     roster = run_dir.load()
     if roster is None:
         raise Refused(f"there is no cluster in {run_dir.path}: `dkv-harness up` makes one")
@@ -48,7 +51,7 @@ def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Dam
 
 
 def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]) -> str:
-    """Why no healthy majority would be left in some group; "" if one would."""
+    """Say which group would have no healthy majority if ``name`` were damaged, or return "" if each would have one."""
     damaged = unmended | {name}
     for title, voters in _groups(roster, survey, sorted(damaged)).items():
         if name in voters and len(set(voters) - damaged) < quorum(len(voters)):
@@ -59,7 +62,7 @@ def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]
 
 
 def _groups(roster: Roster, survey: Survey | None, damaged: list[str]) -> dict[str, tuple[str, ...]]:
-    """The voters of each group. Where no node tells the table, the worst is assumed: one group has all the damaged."""
+    """Return each group's voters. Without a shard table, assume the worst: that one group has all damaged nodes."""
     groups = {"the cluster": survey.voters if survey else roster.names}
     if survey is not None and survey.table is not None:
         return groups | {f"group {number}": its.voters for number, its in survey.groups.items()}

@@ -1,8 +1,8 @@
 """Chooses the damage that is done to a data directory: which file, where, and what happens to it.
 
-Pure: descriptions of files and a seeded generator in, one ``Damage`` out. It knows no file's name or format, so it
-serves any system. It aims where damage tells most: at files that were written lately, and at bytes that hold data,
-since logs are often preallocated with zeros. Every file can be hit all the same.
+Pure: descriptions of files and a seeded generator go in, and one ``Damage`` comes out. It knows no file's name or
+format, so it serves any system. It prefers the places where damage matters most: recently written files, and bytes that
+hold data, because logs are often preallocated with zeros. Any file can still be hit.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ if TYPE_CHECKING:
     import random
 
 BLOCK_BYTES = 4096
-"""What a disk loses or misplaces at once."""
+"""The unit in which a disk loses or misplaces data."""
 OTHER_CONTENTS_SHARE = 0.3
-"""Of blocks that are overwritten: with random bytes in place of zeros."""
+"""The share of overwritten blocks that get random bytes instead of zeros."""
 EMPTIED_SHARE = 0.1
-"""Of files that are cut: to no bytes at all, as a file system's repair leaves them."""
+"""The share of cut files that are cut to length zero, as a file system's repair leaves them."""
 NAMES_SHOWN_MAX = 12
 
 
 class DamageKind(StrEnum):
-    """The ways in which a disk gives back something else than was flushed."""
+    """The ways in which a disk returns something other than what was flushed."""
 
     FLIP_BIT = "flip-bit"
     ZERO_BLOCK = "zero-block"
@@ -38,7 +38,7 @@ class DamageKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DataFile:
-    """A file as far as the choice depends on it."""
+    """The facts about a file on which the choice depends."""
 
     name: str
     """Its path within the data directory."""
@@ -50,7 +50,7 @@ class DataFile:
 
 @dataclass(frozen=True, slots=True)
 class Aim:
-    """What somebody asks for. What is None is drawn."""
+    """The damage that the user asks for. A field that is None is chosen at random."""
 
     kind: DamageKind | None = None
     file: str | None = None
@@ -65,12 +65,12 @@ class Damage:
     file: DataFile
     offset: int = 0
     data: bytes = b""
-    """Of a block: its new contents."""
+    """For ZERO_BLOCK, the block's new contents."""
     bit: int = 0
 
     @property
     def sentence(self) -> str:
-        """Exactly what is done, in the past tense."""
+        """An exact description of the damage, in the past tense."""
         name, size = self.file.name, f"{self.file.size_bytes} bytes"
         match self.kind:
             case DamageKind.FLIP_BIT:
@@ -85,12 +85,12 @@ class Damage:
 
 
 def extent_of(block: bytes, offset: int) -> range:
-    """The part of a block at ``offset`` that holds data; empty if it is all zeros."""
+    """Return the offsets of the block's first to last non-zero byte. ``offset`` is where the block begins."""
     return range(offset + len(block) - len(block.lstrip(b"\0")), offset + len(block.rstrip(b"\0")))
 
 
 def choose(files: Sequence[DataFile], aim: Aim, rng: random.Random) -> Damage:
-    """A damage that changes one of ``files``. Raises Refused if there is none that fits ``aim``."""
+    """Choose a damage to one of ``files``. Raises Refused if none fits ``aim``."""
     able = {kind: [file for file in files if _fits(file, kind, aim)] for kind in DamageKind if aim.kind in (None, kind)}
     if not (kinds := [kind for kind in able if able[kind]]):
         raise Refused(f"{_why_not(files, aim)}; nothing was changed")
@@ -127,7 +127,7 @@ def _why_not(files: Sequence[DataFile], aim: Aim) -> str:
 
 
 def _pick(files: Sequence[DataFile], rng: random.Random) -> DataFile:
-    """The k-th newest file weighs 1/k, times the logarithm of its data: a log counts for more than a pid file."""
+    """Draw a file. The k-th newest weighs 1/k times the logarithm of its data, so a log outweighs a pid file."""
     newest_first = sorted(files, key=lambda file: (-file.written_ns, file.name))
     weights = [math.log2(2 + len(file.extents)) / rank for rank, file in enumerate(newest_first, 1)]
     return rng.choices(newest_first, weights)[0]
@@ -138,7 +138,7 @@ def _place(file: DataFile, rng: random.Random) -> int:
 
 
 def _overwritten(file: DataFile, start: int, rng: random.Random) -> Damage:
-    """Zeros would not change a block that holds none but zeros, so that one always gets other contents."""
+    """Choose the new contents of a block. One that is all zeros gets random bytes, or nothing would change."""
     size_bytes = min(BLOCK_BYTES, file.size_bytes - start)
     has_data = any(start <= extent.start < start + BLOCK_BYTES for extent in file.extents)
     if has_data and rng.random() >= OTHER_CONTENTS_SHARE:

@@ -1,7 +1,7 @@
-"""What a node of dkv and the testbed have said of damage to its files, by the lines of its ``stdout.log``.
+"""Tracks whether a dkv node's files are damaged, by the events in its ``stdout.log``.
 
-The node prints the events ``damaged`` and ``ready``. The testbed appends ``corrupted`` while the node is stopped, so
-one file has cause and effect in their order, for every command that comes later.
+The node prints the events ``damaged`` and ``ready``. The testbed appends ``corrupted`` while the node is stopped. So
+one file has causes and effects in order, and any later command can read them.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ CORRUPTED = "corrupted"
 
 @dataclass(frozen=True, slots=True)
 class DamageLog:
-    """What the events come to."""
+    """The summary of a node's events."""
 
     is_pending: bool = False
-    """Its files were damaged, or it said so, and it has not been ready since."""
+    """Whether the node was damaged, or reported damage, and has not been ready since."""
     uncaused: tuple[str, ...] = ()
-    """What it reported of files that the testbed had not damaged."""
+    """The damage that the node reported although the testbed had caused none."""
 
 
 def parse(text: str) -> DamageLog:
-    """A node may notice damage late, so a cause stands until the node has reported it and was ready again."""
+    """Summarize the events. A node may notice damage late, so a cause counts until it was reported and repaired."""
     is_pending = is_caused = is_reported = False
     uncaused: list[str] = []
     for line in text.splitlines():
@@ -45,7 +45,7 @@ def parse(text: str) -> DamageLog:
 
 
 def read(out: Path) -> DamageLog:
-    """``out`` is the node's standard output."""
+    """Summarize the events in ``out``, the file of the node's standard output."""
     try:
         return parse(out.read_text("utf-8", errors="replace"))
     except FileNotFoundError:
@@ -53,6 +53,6 @@ def read(out: Path) -> DamageLog:
 
 
 def note_corrupted(out: Path, what: str) -> None:
-    """The node must not run."""
+    """Append the event ``corrupted`` to the node's standard output. The node must be stopped."""
     with out.open("a", encoding="utf-8") as file:
         file.write(json.dumps({"event": CORRUPTED, "by": "dkv-harness", "what": what}) + "\n")

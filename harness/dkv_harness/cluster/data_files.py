@@ -12,7 +12,7 @@ from dkv_harness.cluster.damage import BLOCK_BYTES, Aim, Damage, DamageKind, Dat
 from dkv_harness.errors import Refused, in_words
 
 SET_ASIDE = ("set-aside-*/*",)
-"""What a node of dkv has moved out of its way, and never reads again."""
+"""The pattern of the files that a dkv node has set aside and never reads again."""
 _ZEROS = bytes(BLOCK_BYTES)
 
 
@@ -25,7 +25,7 @@ def corrupt(directory: Path, aim: Aim, rng: random.Random, spared: Collection[st
 
 
 def scan(directory: Path, spared: Collection[str] = ()) -> list[DataFile]:
-    """Every regular file below ``directory``. Links are not followed, so nothing outside of it is ever damaged."""
+    """Describe every regular file below ``directory``. Links are not followed, so nothing outside it is damaged."""
     paths = (Path(folder, name) for folder, _, names in os.walk(directory) for name in names)
     files = []
     for path in sorted(path for path in paths if path.is_file() and not path.is_symlink()):
@@ -36,7 +36,7 @@ def scan(directory: Path, spared: Collection[str] = ()) -> list[DataFile]:
 
 
 def apply(directory: Path, damage: Damage) -> None:
-    """In place, and with the file's times as they were: a disk that fails tells nobody. Raises Refused, OSError."""
+    """Damage the file in place, and keep its times, as a failing disk would. Raises Refused or OSError."""
     path = directory / damage.file.name
     if damage.kind is DamageKind.LOSE_FILE:
         path.unlink()

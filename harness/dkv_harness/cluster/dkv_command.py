@@ -10,7 +10,7 @@ from dkv_harness.cluster.process import module_command, without_settings
 from dkv_harness.errors import Refused, Undecided, describe_exit
 
 COMMAND_S = 120.0
-"""The longest command recovers a node: seconds for a million keys, and a busy machine the rest."""
+"""The timeout of a command. The slowest is ``recover``, which takes seconds for a million keys."""
 
 
 def run_dkv(*words: str | Path) -> str:

@@ -21,12 +21,12 @@ from typing import Any
 from dkv_harness.cluster.awake_clock import is_heard
 
 BODY_BYTES_MAX = 8 << 20
-"""More than any operations reply; protects the harness from a stranger on the node's port."""
+"""The default limit of a reply. It is above any status reply, and protects against another program on the port."""
 PARALLEL_MAX = 32
 
 
 class Unanswered(Exception):
-    """No (whole, sensible) reply: refused, cut, timed out. ``sent``: the request may have reached the node."""
+    """Raised if no complete reply came. ``sent`` says that the request may have reached the node."""
 
     def __init__(self, why: str, *, sent: bool) -> None:
         super().__init__(why)
@@ -35,7 +35,7 @@ class Unanswered(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """``body``: the JSON document, None if there was none. Header names in lower case."""
+    """An HTTP reply. ``body`` is the decoded JSON, or None. The names in ``headers`` are in lower case."""
 
     status: int
     body: Any
@@ -45,7 +45,7 @@ class Reply:
 
     @property
     def error(self) -> str:
-        """The node's own sentence about why it refused."""
+        """The node's error message, or else the status code."""
         if isinstance(self.body, dict) and "error" in self.body:
             return f"{self.body['error']} ({self.body.get('code', self.status)})"
         return f"status {self.status}"
@@ -53,7 +53,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """What a cluster wants of its callers: TLS if there is a ``ca`` to trust, and a ``token`` if there is one."""
+    """What a caller needs for a cluster: the ``ca`` to trust if it uses TLS, and a ``token`` if it uses tokens."""
 
     ca: Path | None = None
     token: str | None = field(default=None, repr=False)
@@ -87,9 +87,9 @@ def _trusting(authority: str) -> ssl.SSLContext:
 
 
 class KeptConnections:
-    """Idle connections by address, for any number of threads. A TLS handshake costs each side milliseconds.
+    """A pool of idle connections by address, for any number of threads. It saves TLS handshakes of milliseconds.
 
-    An address has at most as many as were in use at one time.
+    An address has at most as many connections as were in use at one time.
     """
 
     def __init__(self) -> None:
@@ -98,7 +98,7 @@ class KeptConnections:
         self._lock = threading.Lock()
 
     def take(self, address: str) -> http.client.HTTPConnection | None:
-        """None if there is none, or if the node has closed it meanwhile."""
+        """Return an idle connection, or None if there is none or the node has closed it meanwhile."""
         with self._lock:
             if not self._idle.get(address):
                 return None
@@ -111,14 +111,14 @@ class KeptConnections:
         return connection
 
     def keep(self, address: str, connection: http.client.HTTPConnection) -> bool:
-        """Whether it is kept; if not, the caller closes it."""
+        """Put a connection into the pool. Return False if it was not taken, and the caller has to close it."""
         with self._lock:
             if is_kept := connection.sock is not None and not self._is_closed:
                 self._idle.setdefault(address, []).append(connection)
         return is_kept
 
     def close(self) -> None:
-        """Never waits: a connection that is in use is closed when its exchange ends."""
+        """Close the idle connections, without waiting. One that is in use is closed when its exchange ends."""
         with self._lock:
             self._is_closed = True
             while self._idle:
@@ -137,7 +137,7 @@ def exchange(
     kept: KeptConnections | None = None,
     bytes_max: int = BODY_BYTES_MAX,
 ) -> Reply:
-    """Ask the node at ``host:port``. ``timeout_s`` holds for each wait on the socket. Raises Unanswered."""
+    """Send a request to ``host:port``. ``timeout_s`` applies to each wait on the socket. Raises Unanswered."""
     connection = (kept.take(address) if kept else None) or credentials.connection(address, timeout_s)
     sent = is_kept = False
     try:
@@ -169,7 +169,7 @@ def exchange(
 def get_all(
     requests: Iterable[tuple[str, str]], timeout_s: float, credentials: Credentials = ANONYMOUS
 ) -> list[Reply | None]:
-    """GET each (address, path) at the same time: a paused node must not hold up the others. None: no answer."""
+    """GET each (address, path) in parallel, so that a paused node holds up no other. None stands for no reply."""
     return exchange_all(((address, "GET", path, None) for address, path in requests), timeout_s, credentials)
 
 
@@ -179,7 +179,7 @@ def exchange_all(
     credentials: Credentials = ANONYMOUS,
     kept: KeptConnections | None = None,
 ) -> list[Reply | None]:
-    """Each (address, method, path, body) at the same time, as ``get_all``."""
+    """Send each (address, method, path, body) in parallel. None stands for no reply."""
 
     def ask(request: tuple[str, str, str, Any]) -> Reply | None:
         try:

@@ -1,4 +1,4 @@
-"""``up`` in the foreground: tell what happens until somebody ends it, then stop everything in order."""
+"""Runs ``up`` in the foreground: reports changes until the user ends it, and then stops all nodes."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError
 
 WATCH_S = 0.5
-"""Between two looks at the cluster: a request to ``/status`` and one to the fault port cost a node nothing."""
+"""The interval of polls. A request to ``/status`` and one to the fault port cost a node next to nothing."""
 
 
 class Ended(Exception):
-    """The supervisor is gone: another command stopped the cluster, or somebody killed it."""
+    """Raised when the supervisor is gone: another command stopped the cluster, or the supervisor was killed."""
 
 
 def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey, view: View) -> None:
-    """Tell every change, until nobody hears it. Raises Ended, or KeyboardInterrupt from a signal."""
+    """Print every change until standard output is closed. Raises Ended, or KeyboardInterrupt on a signal."""
     broken = Broken()
     while not terminal.unheard():
         time.sleep(WATCH_S)
@@ -38,7 +38,7 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
 
 
 def _fault_changes(before: Broken, after: Broken) -> list[str]:
-    """What is broken between the nodes, where that changed."""
+    """Describe the present faults of links, disks and processors, if they have changed."""
     return [] if before == after else after.sentences() or ["every link is whole again"]
 
 

@@ -17,7 +17,7 @@ _ZONE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What is None is left to the nodes. The nodes take the ``zones`` in turn, by their numbers."""
+    """The sharding options of a cluster. None means the nodes' default. Nodes take the ``zones`` in turn."""
 
     groups: int | str | None = None
     replicas: int | None = None
@@ -38,12 +38,12 @@ class Layout:
         return 2 if self.groups in (AUTO, PER_NODE) else int(self.groups or 1)
 
     def groups_for(self, nodes: int) -> int:
-        """The same for a cluster of this size."""
+        """Return how many groups a settled cluster of this many nodes has at least."""
         return min(nodes, GROUPS_MAX) if self.groups == PER_NODE else self.groups_min
 
     @property
     def environment(self) -> dict[str, str]:
-        """One group is not asked for by a flag, which versions without sharding would refuse."""
+        """The nodes' environment. One group is asked for here, because older versions would refuse the flag."""
         return {"DKV_GROUPS": "1"} if self.groups == 1 else {}
 
     def zone(self, node: str) -> str:
@@ -54,7 +54,7 @@ class Layout:
         return [word for flag, value in values.items() if value for word in (flag, str(value))]
 
     def changed_by(self, asked: Layout) -> Layout:
-        """The layout of a stopped cluster that is started with these options. Raises Refused for fewer groups."""
+        """Return the layout for restarting a cluster with these options. Raises Refused for fewer groups."""
         if isinstance(asked.groups, int) and asked.groups < self.groups_min:
             raise Refused(
                 f"this cluster was started with --groups {self.groups}, and groups only grow: `dkv-harness up` starts "
@@ -68,7 +68,7 @@ UNSAID = Layout()
 
 
 def parse(groups: str | None, replicas: int | None, zones: str | None) -> Layout:
-    """The options as they are typed. Raises UsageError."""
+    """Parse the options ``--groups``, ``--replicas`` and ``--zones``. Raises UsageError."""
     names = () if zones is None else tuple(name.strip() for name in zones.split(","))
     if len(names) == 1 and names[0].isdecimal():
         raise UsageError(f"--zones takes names, as in a,b,c: {zones} would put every node into one zone of that name")

@@ -1,7 +1,7 @@
-"""Directed links between nodes: which of them a partition cuts, and how each node is told of its ends.
+"""Works out which directed links a partition cuts, and what each node's fault port must be sent for that. Pure.
 
-Pure. A cut is told to both ends of a link, so that it holds while one of them is restarted and knows nothing; a shape
-is told to the sender alone, since a delay at both ends would be two.
+A cut is sent to both ends of a link, so that it holds when one of them restarts and forgets it. A *shape*, such as a
+delay or a loss rate, is sent only to the sender, because at both ends it would apply twice.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ import msgspec
 from dkv_harness.system import Link, Shape
 
 Document = dict[str, dict[str, dict[str, Any]]]
-"""What one node is told (``PUT /faults/links``): peer → ``send`` and ``receive`` → fields of a shape, and ``cut``."""
+"""The body of one node's ``PUT /faults/links``: peer → ``send`` and ``receive`` → ``cut`` and the fields of a shape."""
 
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """What the nodes that answer are told about their links and disks, and which nodes are throttled."""
+    """The active faults of a cluster: cut and shaped links, slow disks, and throttled nodes."""
 
     cuts: frozenset[Link] = frozenset()
     shapes: Mapping[Link, Shape] = field(default_factory=dict)
@@ -28,7 +28,7 @@ class Broken:
     cpu_shares: Mapping[str, float] = field(default_factory=dict)
 
     def sentences(self) -> list[str]:
-        """For a person; empty if everything is whole."""
+        """Describe the faults for the user. The list is empty if there are none."""
         told = [f"cut: {', '.join(_drawn(self.cuts, '↮', '↛'))}"] if self.cuts else []
         for delay_s in sorted({shape.delay_s for shape in self.shapes.values()}):
             slow = {link for link, shape in self.shapes.items() if shape.delay_s == delay_s}
@@ -38,7 +38,7 @@ class Broken:
         return told + [f"{name} runs {share * 100:g}% of the time" for name, share in self.cpu_shares.items()]
 
     def document(self) -> dict[str, Any]:
-        """For a program: directed links, and what is not 0 of their shapes."""
+        """Return the faults as JSON, with only those fields of a shape that differ from the default."""
         shaped = [{"from": a, "to": b, **_fields(shape)} for (a, b), shape in sorted(self.shapes.items())]
         slowed = {"flush_delays_s": dict(self.flush_delays_s), "cpu_shares": dict(self.cpu_shares)}
         told = {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
@@ -46,25 +46,25 @@ class Broken:
 
 
 def both_ways(one: Iterable[str], other: Iterable[str]) -> frozenset[Link]:
-    """Every link between the two sides."""
+    """Return the links between the two sides, in both directions."""
     others = tuple(other)
     return frozenset(link for a in one for b in others if a != b for link in ((a, b), (b, a)))
 
 
 def between(groups: Sequence[Collection[str]]) -> frozenset[Link]:
-    """Every link from one group to another."""
+    """Return all links between nodes of different groups."""
     return frozenset(
         link for i, group in enumerate(groups) for later in groups[i + 1 :] for link in both_ways(group, later)
     )
 
 
 def around(names: Collection[str], nodes: Collection[str]) -> frozenset[Link]:
-    """Every link that begins or ends at one of ``names``: each of them is alone then."""
+    """Return all links that begin or end at one of ``names``. Cutting them isolates each of these nodes."""
     return both_ways(names, nodes)
 
 
 def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, Shape]) -> dict[str, Document]:
-    """Node → what it is told; ``{}`` for one whose links are whole."""
+    """Return the document for each node. It is ``{}`` for a node whose links have no faults."""
     told: dict[str, Document] = {node: {} for node in nodes}
 
     def tell(node: str, peer: str, direction: str, fields: Mapping[str, Any]) -> None:
@@ -81,7 +81,7 @@ def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, 
 
 
 def understood(told: Mapping[str, Document]) -> Broken:
-    """``documents`` read back, of those nodes that answered: a link is cut if either of its ends says so."""
+    """Convert nodes' documents back into faults. A link is cut if either of its ends says so."""
     cuts: set[Link] = set()
     shapes: dict[Link, Shape] = {}
     for node, document in told.items():
@@ -105,6 +105,6 @@ def _fields(shape: Shape) -> dict[str, Any]:
 
 
 def _drawn(of: Collection[Link], both: str, one: str) -> list[str]:
-    """``n1 ↮ n2`` for a pair of links, ``n1 ↛ n2`` for one of them."""
+    """Format links: ``n1 ↮ n2`` for both directions, and ``n1 ↛ n2`` for one."""
     pairs = [f"{a} {both} {b}" for a, b in sorted(of) if a < b and (b, a) in of]
     return pairs + [f"{a} {one} {b}" for a, b in sorted(of) if (b, a) not in of]

@@ -18,10 +18,10 @@ from dkv_harness.errors import Refused, Undecided
 from dkv_harness.terminal import counted
 
 CHANGE_S = 30.0
-"""For a change of members: a joiner catches up first (a snapshot, perhaps), a leader that leaves hands over first."""
+"""The timeout for a change of members. A new node first catches up, and a leader that leaves first hands over."""
 
 NO_MEMBER = 404
-"""Removed by the autopilot, perhaps: its process, and its place in the run directory, are still to be removed."""
+"""The status if the node is no member any more, perhaps by the autopilot. Its process must still be stopped."""
 
 
 def add(cluster: Cluster, place: Place = HERE, timeout_s: float = CHANGE_S) -> list[str]:
@@ -35,7 +35,7 @@ def add(cluster: Cluster, place: Place = HERE, timeout_s: float = CHANGE_S) -> l
 
 
 def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[str]:
-    """Ask one node to leave; wait until its process has ended by itself; forget it."""
+    """Ask one node to leave, wait until its process has ended by itself, and drop it from the roster."""
     member = _one(cluster, selector)
     reply = _call(cluster, member, "POST", "/leave", timeout_s=timeout_s)
     if reply is not None and reply.status >= 300:
@@ -52,8 +52,10 @@ def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[
 
 
 def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str]:
-    """Have the leader take a node out, dead or alive; then stop its process and forget it. One that is no member any
-    more, because an earlier removal was done though nobody heard of it, is stopped and forgotten."""
+    """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
+
+    A node that is no member any more, as after a removal whose reply was lost, is only stopped and dropped.
+    """
     survey = cluster.survey_for("leader")
     gone, leader = survey.member(_known(survey, name)), _leader(survey)
     reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
@@ -121,7 +123,7 @@ def _best_follower(survey: Survey, leader: Member) -> Member:
 def _call(
     cluster: Cluster, member: Member, method: str, path: str, body: Any = None, *, timeout_s: float
 ) -> Reply | None:
-    """The node's reply; None if it was cut off after sending (a node that leaves may end first): look what happened."""
+    """Send a request to a node. Return None if it was sent and not answered, as when a leaving node ends first."""
     try:
         reply = exchange(member.rest, method, path, body, timeout_s=timeout_s, credentials=cluster.credentials)
     except Unanswered as error:

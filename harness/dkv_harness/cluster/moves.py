@@ -15,11 +15,11 @@ from dkv_harness.errors import Refused, Undecided
 
 MOVES = f"{shards.PATH}/moves"
 MOVE_S = 30.0
-"""A new replica catches up first, perhaps by a snapshot."""
+"""The timeout for a move. A new replica first catches up, perhaps by a snapshot."""
 ANSWER_S = 2.0
-"""Beyond the time that the node is given, so that it says itself when a move goes on."""
+"""How much longer than the node's own timeout we wait, so that the node itself reports an unfinished move."""
 SETTLE_S = 120.0
-"""A new cluster settles in seconds. One that holds data has to copy it."""
+"""The timeout for the groups to settle. A new cluster needs seconds, and one with data has to copy them."""
 
 
 def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
@@ -37,7 +37,7 @@ def move_replica(cluster: Cluster, group: int, source: str, target: str) -> list
 
 
 def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
-    """Without a name it goes to the follower that has applied most."""
+    """Move a group's leadership to ``name``, or else to the follower that has applied most."""
     survey, _ = _sharded(cluster, group)
     its = survey.groups[group]
     able = [
@@ -74,7 +74,7 @@ def _move(cluster: Cluster, survey: Survey, order: Mapping[str, Any], what: str)
 
 
 def command(address: str, method: str, path: str, body: Any, timeout_s: float, credentials: Credentials) -> Table:
-    """The table after an admin's request. Raises Refused if nothing was done, and else Undecided."""
+    """Send an admin's request, and return the new table. Raises Refused if nothing was done, or else Undecided."""
     headers = {"X-DKV-Timeout": f"{timeout_s:g}"}
     try:
         reply = exchange(address, method, path, body, timeout_s + ANSWER_S, headers, credentials)
@@ -90,7 +90,9 @@ def command(address: str, method: str, path: str, body: Any, timeout_s: float, c
 
 
 def is_settled(survey: Survey, groups_min: int = 1) -> bool:
-    """The table has nothing left to do for all of today's voters, and each group has a leader."""
+    """Whether the table is settled, covers all present voters and ``groups_min`` groups, and each group has a
+    leader.
+    """
     table = survey.table
     if table is None:
         return groups_min == 1
@@ -113,7 +115,7 @@ def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -
 
 
 def after_change(cluster: Cluster) -> list[str]:
-    """Wait until the groups have followed a change of members. With a node down that may never be, so nobody waits."""
+    """Wait until the groups have settled after a change of members. With a node down they may never, so do not wait."""
     began, survey = time.monotonic(), cluster.survey()
     if not survey.groups or any(member.status is None for member in survey.members):
         return []

@@ -24,15 +24,15 @@ from dkv_harness.cluster.survey import (
 )
 
 STATUS_S = 1.0
-"""A node that runs answers within milliseconds; one that is paused never does."""
+"""The timeout for ``/status``. A running node answers within milliseconds, and a paused one never does."""
 TABLE_S = 5.0
-"""Only a node that has just answered is asked, and without its table the cluster would seem to have one group."""
+"""The timeout for the shard table. It is long, because without the table the cluster would seem to have one group."""
 CPU_SAMPLE_S = 0.1
-"""Over which the CPU share is measured, where it is asked for."""
+"""The time over which a node's processor use is measured."""
 
 
 def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
-    """Ask everybody, once. ``detailed``: how gossip sees them, memory and CPU as well (takes CPU_SAMPLE_S)."""
+    """Ask the supervisor and every node once. ``detailed`` adds gossip, memory and CPU, and takes CPU_SAMPLE_S."""
     facts = ask(run_dir, "state")["nodes"]
     running = [node for node in facts if node["running"]]
     paths = ("/status", "/nodes") if detailed else ("/status",)
@@ -50,14 +50,14 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
 
 
 def _table(found: Survey, credentials: Credentials) -> shards.Table | None:
-    """The leader's. Without one it is the newest of all that answer."""
+    """Return the leader's shard table or, without a leader, the newest one of any node."""
     asked = [found.leader] if found.leader else [member for member in found.members if member.status]
     replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials)
     return shards.newest((shards.table_of(reply.body) for reply in replies if reply), None)
 
 
 def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
-    """Whether the supervisor's child is who answers at the node's address: another process may have got its port."""
+    """Whether the supervisor's child answers at the node's address. Another process may have got the port."""
     (reply,) = get_all([(node["rest"], "/status")], STATUS_S, credentials)
     return status_of(reply, pid=node["pid"]) is not None
 
@@ -65,7 +65,7 @@ def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
 def member_of(
     node: dict[str, Any], state: State, status: NodeStatus | None, seen: Sightings, usage: tuple[int, float] | None
 ) -> Member:
-    """``node`` has the supervisor's facts, and ``usage`` the resident bytes and the per cent of one core."""
+    """Make a ``Member`` of the supervisor's facts in ``node``, a status, and (resident bytes, per cent of a core)."""
     memory_bytes, cpu_percent = usage or (None, None)
     return Member(
         name=node["name"],
@@ -85,7 +85,7 @@ def member_of(
 
 
 def state_of(node: dict[str, Any]) -> State:
-    """What the supervisor's facts about a node, and the kernel, say of its process."""
+    """Return the state of a node's process, from the supervisor's facts and the kernel."""
     if node["running"]:
         return State.PAUSED if cpu_share(node) == 1 and is_paused(node["pid"]) else State.RUNNING
     if node["asked"] == "kill":
@@ -94,13 +94,13 @@ def state_of(node: dict[str, Any]) -> State:
 
 
 def cpu_share(node: dict[str, Any]) -> float:
-    """Of the time, for which the supervisor lets the node run. An older supervisor throttles no node."""
+    """Return the share of the time for which the node may run. An older supervisor does not report one."""
     return float(node.get("cpu_share", 1))
 
 
 def is_paused(pid: int) -> bool:
-    """Whether the process stands still by SIGSTOP."""
-    import psutil  # 60 ms of imports that nodes which are starting would rather have
+    """Whether the process is stopped by SIGSTOP."""
+    import psutil  # Imported late: it takes 60 ms of processor time from nodes that are starting.
 
     try:
         return bool(psutil.Process(pid).status() == psutil.STATUS_STOPPED)
@@ -109,7 +109,7 @@ def is_paused(pid: int) -> bool:
 
 
 def usage_of(pids: list[int]) -> dict[int, tuple[int, float]]:
-    """Process id → (resident bytes, per cent of one core)."""
+    """Measure the processes, and return process id → (resident bytes, per cent of one core)."""
     import psutil
 
     found: dict[int, tuple[int, float]] = {}

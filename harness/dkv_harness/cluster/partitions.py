@@ -1,8 +1,7 @@
-"""Verbs that break or slow the links, disks and processors of a running cluster, and what is broken now.
+"""The verbs that cut or slow the links, disks and processors of a running cluster, and the query of these faults.
 
-By the nodes' own fault ports and by signals, so it needs no root. The state is asked for each time: no file
-keeps it. A node that is started anew hears everybody again on its side; what is cut stays silent by the
-other side, until somebody heals it.
+They use the nodes' own fault ports and signals, so they need no root. No file records the faults: the nodes are asked
+each time. A restarted node has forgotten its faults, but a cut link stays cut at its other end until it is healed.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from dkv_harness.errors import Refused, UsageError
 from dkv_harness.system import Link, Shape
 
 FAULT_S = 1.0
-"""For a node to take a word at its fault port: it does nothing but remember it. A paused one takes it when it wakes."""
+"""The timeout of a request to a fault port, which only stores it. A paused node handles the request when it resumes."""
 DELAY_S_MAX = 60.0
-"""Longer than any patience in dkv: a link that is slower is cut."""
+"""The longest delay. It is above every timeout in dkv, so a slower link would be the same as a cut one."""
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 
 def look(run_dir: RunDir) -> Broken:
-    """What is cut and slowed now, by the word of the nodes that run; nothing where they have no fault ports."""
+    """Return the active faults, as the running nodes' fault ports and the supervisor report them."""
     nodes = ask(run_dir, "state")["nodes"]
     awake = [node for node in nodes if node["fault"] and state_of(node) is State.RUNNING]
     replies = get_all([(node["fault"], "/faults") for node in awake], FAULT_S)
@@ -45,13 +44,16 @@ def look(run_dir: RunDir) -> Broken:
 
 
 def stand(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
-    """How everything stands, a node that is cut off counted as not there; and what is broken."""
+    """Return a survey that takes the cut links into account, and the active faults."""
     survey, broken = cluster.survey(detailed=detailed), look(cluster.run_dir)
     return replace(survey, cuts=broken.cuts), broken
 
 
 def partition(cluster: Cluster, sides: str) -> list[str]:
-    """``n1,n2/n3,n4,n5``: no side hears another one. A single side is cut off from the rest; what was cut is not."""
+    """Cut the links between sides such as ``n1,n2/n3,n4,n5``, in place of all earlier cuts.
+
+    A single side is cut off from the rest.
+    """
     groups = _groups(cluster, sides)
     cuts = links.between(groups)
     return _set_links(
@@ -60,7 +62,7 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
 
 
 def isolate(cluster: Cluster, selector: str) -> list[str]:
-    """Each of these nodes is alone, besides what is cut already."""
+    """Cut all links of the selected nodes, in addition to the earlier cuts."""
     survey = cluster.survey_for(selector)
     names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
     now = look(cluster.run_dir)
@@ -70,7 +72,7 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
 
 
 def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
-    """Messages between two nodes, or all to and from the selected ones, take so much longer, each way."""
+    """Delay messages in both directions: between two selections of nodes, or between one and all other nodes."""
     delay_s, survey = parse_duration(delay), cluster.survey_for(*ends)
     chosen = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
     slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
@@ -82,34 +84,34 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
 
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
-    """Nothing that ``source`` sends reaches ``target``, besides what is cut already."""
+    """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
     directed, now = _directed(cluster, source, target), look(cluster.run_dir)
     return _set_links(cluster, Broken(now.cuts | directed, now.shapes), f"cut {source} → {target}")
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
-    """This one direction is whole again."""
+    """Heal the direction from ``source`` to ``target``."""
     directed, now = _directed(cluster, source, target), look(cluster.run_dir)
     shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
     return _set_links(cluster, Broken(now.cuts - directed, shapes), f"{source} → {target} is whole again")
 
 
 def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
-    """Each flush of these nodes takes so much longer."""
+    """Delay each flush of the selected nodes."""
     delay_s, names = parse_duration(delay), _running(cluster, selector)
     failures = _ask_nodes(cluster, lambda _: ("PUT", "/faults/disk", {"fsync_delay_s": delay_s}), names)
     return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
 
 
 def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
-    """These nodes run for only a share of the time, such as ``10%``."""
+    """Let the selected nodes run for only a share of the time, such as ``10%``."""
     wanted, names = parse_share(share), _running(cluster, selector)
     ask(cluster.run_dir, "throttle", names=names, share=wanted)
     return [f"{','.join(names)}: running {wanted * 100:g}% of the time"]
 
 
 def heal(cluster: Cluster) -> list[str]:
-    """Every fault of every node: links, clocks, disks, kill points, throttling."""
+    """Heal every fault of every node: links, clocks, disks, kill points and throttling."""
     nodes = ask(cluster.run_dir, "state")["nodes"]
     if throttled := [node["name"] for node in nodes if cpu_share(node) < 1]:
         ask(cluster.run_dir, "throttle", names=throttled, share=1)
@@ -120,14 +122,14 @@ def heal(cluster: Cluster) -> list[str]:
 
 
 def parse_share(text: str) -> float:
-    """``10%`` → 0.1. UsageError for anything else. Below 1 % a timer's error would be most of the share."""
+    """Parse ``10%`` into 0.1, or raise UsageError. Below 1 %, a timer's error would be most of the share."""
     if not re.fullmatch(r"(100|[1-9][0-9]?)%", text):
         raise UsageError(f"{text!r} is no share of the time: write 1% to 100%")
     return int(text[:-1]) / 100
 
 
 def parse_duration(text: str) -> float:
-    """``50ms``, ``1.5s`` → seconds. UsageError for anything else."""
+    """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError."""
     match = _DURATION.fullmatch(text)
     if match is None:
         raise UsageError(f"{text!r} is no duration: write 50ms or 1.5s")
@@ -171,7 +173,10 @@ def _set_links(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
 
 
 def _ask_nodes(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:
-    """Ask every node that runs, or ``only`` those. Returns a sentence for each that failed; Refused if all did."""
+    """Send a request to the fault port of every running node, or of ``only`` these.
+
+    Return a warning for each node that failed. Raises Refused if all did.
+    """
     running = [node for node in ask(cluster.run_dir, "state")["nodes"] if node["running"]]
     running = [node for node in running if node["name"] in only] if only else running
     if deaf := [node["name"] for node in running if not node["fault"]]:

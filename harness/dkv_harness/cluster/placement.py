@@ -1,4 +1,4 @@
-"""Who holds and leads which group, as ``status``, ``top`` and the page show it. Pure."""
+"""The table of which nodes hold and lead each group, as ``status``, ``top`` and ``ui`` show it. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DECISIONS_SHOWN = 3
 
 
 class Row(msgspec.Struct, frozen=True):
-    """A group. ``seats`` says of each node with a replica what it is there. ``lag`` is that of the slowest one."""
+    """One group. ``seats`` has the role of each node with a replica, and ``lag`` is that of the slowest replica."""
 
     id: int
     leader: str | None
@@ -42,7 +42,7 @@ class Placement(msgspec.Struct, frozen=True):
 
 
 def placement(survey: Survey) -> Placement | None:
-    """None unless the cluster is sharded."""
+    """Return the placement of the groups, or None if the cluster is not sharded."""
     table = survey.table
     if table is None or not survey.groups:
         return None
@@ -86,7 +86,7 @@ def _seat(member: Member, group: Group, leader: Member | None) -> str:
 
 
 def lines(shown: Placement, nodes: Iterable[str]) -> list[str]:
-    """A head and then a line for each group, with a column for each node."""
+    """Return a header and a line for each group, with a column for each node."""
     titles = {name: f"{name}/{shown.zones[name]}" if name in shown.zones else name for name in nodes}
     table = [["group", "leader", "term", "slots", "keys", "lag", "can lose", *titles.values()]]
     for row in shown.groups:
@@ -106,6 +106,6 @@ def lines(shown: Placement, nodes: Iterable[str]) -> list[str]:
 
 
 def legend(shown: Placement) -> str:
-    """It explains only the marks that are used."""
+    """Return the summary, and an explanation of the marks that are in use."""
     used = {seat for row in shown.groups for seat in row.seats.values()}
     return " · ".join([shown.summary, ", ".join(f"{mark} {seat}" for seat, mark in MARKS.items() if seat in used)])

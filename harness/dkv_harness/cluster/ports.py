@@ -1,15 +1,18 @@
-"""Ports for the nodes of local clusters: which ones, and that they stay one cluster's.
+"""Chooses the ports of a local cluster's nodes, and keeps other clusters and connections from taking them.
 
-A node's ports are a base for each purpose, plus the cluster's offset, plus the node's number. All bases lie below the
-range from which the kernel takes the source ports of outgoing connections (32768-60999 on Linux): any connection of the
-machine could otherwise get the port of a node that does not run just now. From offset 2,700 on the REST port lies in
-that range whatever the others do; these blocks keep the bases that they always had.
+A node's port is a base for its purpose, plus the cluster's offset, plus the node's number. The ports of one offset are
+a *block*. All bases in ``LOW`` lie below the range from which the kernel takes the source ports of outgoing connections
+(32768-60999 on Linux). Otherwise any connection could get the port of a node that is down at the moment. From offset
+2,700 on the REST port lies in that range anyway, and these blocks keep their older bases, ``HIGH``.
 
-Whoever chooses a block holds it from that moment on, and hands what holds it over to the supervisor. Each port is kept
-by a bound socket that never listens, so that no connection gets it; the node itself can still listen there, because
-both sockets set SO_REUSEADDR and only one of them listens (Linux). Such a port looks free to another cluster, so each
-node is claimed by an abstract unix socket as well (unix(7)), which is gone when the last process that has it ends.
-Other systems keep no TCP port for a node, and a locked file is the claim.
+The process that chooses a block holds it from then on, and hands the holding sockets over to the supervisor:
+
+- Each port is held by a bound socket that never listens, so that no connection gets it. On Linux the node can still
+  listen there, because both sockets set SO_REUSEADDR and only one of them listens.
+- Such a port looks free to another cluster. So each node is also *claimed* by an abstract unix socket (unix(7)), which
+  disappears with the last process that has it.
+
+On other systems no TCP port is held, and the claim is a locked file.
 """
 
 from __future__ import annotations
@@ -52,13 +55,13 @@ class Ports(NamedTuple):
 LOW = Ports(rest=30_000, raft=17_000, gossip=11_000, gossip_rpc=14_000, fault=20_000)
 HIGH = Ports(rest=30_000, raft=50_000, gossip=40_000, gossip_rpc=45_000, fault=20_000)
 USUAL_EPHEMERAL = range(32_768, 65_536)
-"""Where the kernel does not tell its range. It covers the defaults of Linux and of macOS."""
+"""The range of source ports if the kernel does not report its own. It covers the defaults of Linux and of macOS."""
 
 Holder = socket.socket | FileIO
 
 
 class Taken(Exception):
-    """Somebody else has this port."""
+    """Raised if another process has the port."""
 
     def __init__(self, port: int) -> None:
         super().__init__(port)
@@ -66,9 +69,9 @@ class Taken(Exception):
 
 
 class Held:
-    """Ports that nobody else gets while this is open, here or in a process that inherited ``descriptors``.
+    """Ports of the block at ``offset`` that no other cluster or connection can get.
 
-    ``offset``: of their block.
+    They are held until ``close``, and after that by any process that has inherited ``descriptors``.
     """
 
     def __init__(self, offset: int, holders: Collection[Holder]) -> None:
@@ -77,11 +80,11 @@ class Held:
 
     @property
     def descriptors(self) -> tuple[int, ...]:
-        """What a child has to inherit to hold them too."""
+        """The file descriptors that a child has to inherit to hold the ports too."""
         return tuple(held.fileno() for held in self._holders)
 
     def close(self) -> None:
-        """Let them go."""
+        """Release the ports in this process."""
         for held in self._holders:
             held.close()
 
@@ -93,8 +96,11 @@ def ports_of(number: int, offset: int) -> Ports:
 
 
 def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list[int]:
-    """Blocks in the order in which they are tried. One that was asked for (``first`` above 0) comes first, then those
-    after it, then those before it; each time the safe ones before the others. Raises UsageError."""
+    """Return the offsets of all blocks in the order in which they are tried. Raises UsageError for a bad ``first``.
+
+    A requested block (``first`` above 0) comes first, then those after it, then those before it. Within each of these
+    parts, the safe blocks come first.
+    """
     if not 0 <= first <= OFFSET_MAX:
         raise UsageError(f"a port offset is a number from 0 to {OFFSET_MAX}, not {first}")
     blocks = range(first % OFFSET_STEP, OFFSET_MAX + 1, OFFSET_STEP)
@@ -102,7 +108,7 @@ def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list
 
 
 def ephemeral(port_range: str, reserved: str) -> frozenset[int]:
-    """The ports that the kernel gives to connections, by its own two settings: "32768 60999" and "8080,9000-9100"."""
+    """Return the kernel's source ports, given its two settings, such as "32768 60999" and "8080,9000-9100"."""
     first, last = map(int, port_range.split())
     kept: set[int] = set()
     for part in filter(None, reserved.strip().split(",")):
@@ -112,7 +118,7 @@ def ephemeral(port_range: str, reserved: str) -> frozenset[int]:
 
 
 def ephemeral_here() -> frozenset[int]:
-    """The same of this machine."""
+    """Return the source ports of this machine."""
     try:
         return ephemeral(*linux.source_port_settings())
     except ValueError:  # not Linux, or a sandbox that does not show it
@@ -120,8 +126,10 @@ def ephemeral_here() -> frozenset[int]:
 
 
 def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -> Held:
-    """Hold the ports of these nodes in the first block that is nobody's. Raises Refused, or UsageError for an offset
-    that no block has. ``ours``: for a cluster that has its block already."""
+    """Hold the ports of these nodes in the first free block. Raises Refused, or UsageError for a bad offset.
+
+    With ``ours`` the cluster has claimed its block already, so only the nodes' ports are claimed.
+    """
     wanted, given_away = tuple(numbers), ephemeral_here()
 
     def is_safe(offset: int) -> bool:
@@ -146,17 +154,17 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
 
 
 def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
-    """Hold exactly these ports, node by node; the first one of each, REST, stands for the node. Raises Taken."""
+    """Hold exactly these ports, given node by node with the REST port first. Raises Taken."""
     with ExitStack() as stack:
         held = [kept for ports in nodes for kept in _kept(stack, ports)]
-        if (block := claim(offset)) is not None:  # else it went on in a block that is another's by now
+        if (block := claim(offset)) is not None:  # Another cluster may have claimed the block meanwhile.
             held.append(block)
         stack.pop_all()
         return Held(offset, held)
 
 
 def _kept(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
-    """``stack`` closes them. Raises Taken."""
+    """Claim one node and hold its ports. The holders are added to ``stack``. Raises Taken."""
     if (node := claim(f"node/{ports[0]}")) is None:
         raise Taken(ports[0])
     stack.callback(node.close)
@@ -185,7 +193,7 @@ def is_free(port: int) -> bool:
 
 
 def claim(name: int | str) -> Holder | None:
-    """Keep a block (its offset) or a node for one cluster while the holder is open; None if another has it."""
+    """Claim a block (by its offset) or a node for as long as the result is open. Return None if it is claimed."""
     try:
         return linux.bind_abstract(f"dkv-harness/ports/{name}")
     except OSError as error:
@@ -193,7 +201,7 @@ def claim(name: int | str) -> Holder | None:
 
 
 def _lock(name: str) -> FileIO | None:
-    """The same by a file, among the clusters of this user. The file stays, or two could lock one each."""
+    """Claim by locking a file, among this user's clusters. It is never deleted, or two could each lock their own."""
     directory = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}")
     directory.mkdir(mode=0o700, exist_ok=True)
     holder = FileIO(os.open(directory / name, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))

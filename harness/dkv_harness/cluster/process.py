@@ -17,29 +17,29 @@ from pathlib import Path
 from dkv.runtime import linux
 
 POLL_S = 0.05
-"""Between two looks at a process whose end nobody tells."""
+"""The interval of polls for a process whose end the kernel cannot signal to us."""
 THROTTLE_PERIOD_S = 0.1
 """A throttled process runs once in this time, as in a control group with Linux's default period."""
 _orphans: subprocess.Popen[bytes] | None = None
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:
-    """A ``preexec_fn``: the child gets SIGKILL when its parent ends, in whatever way.
+    """Return a ``preexec_fn`` by which the child gets SIGKILL when its parent ends, in whatever way.
 
-    Linux ties this to the parent's *thread* that forked: fork from a thread that lives as long as the process (the
-    main one). Elsewhere ``orphans.py`` does the killing. Nothing here imports between fork and exec.
+    Linux ties this to the parent's *thread* that forked, so fork from a thread that lives as long as the process. On
+    other systems ``orphans.py`` does the killing. Nothing here imports between fork and exec.
     """
     arrange = linux.parent_death_signal() or _orphan_registration()
 
     def in_the_child() -> None:
-        if not arrange() or os.getppid() != parent_pid:  # If the parent died first, nobody would tell us any more.
+        if not arrange() or os.getppid() != parent_pid:  # If the parent died first, no signal would ever come.
             os._exit(1)
 
     return in_the_child
 
 
 def _orphan_registration() -> Callable[[], bool]:
-    """Start ``orphans.py`` unless it runs. Returns the call by which a child makes itself known there."""
+    """Start ``orphans.py`` unless it runs. Return the function by which a child registers there."""
     global _orphans
     if _orphans is None or _orphans.poll() is not None:
         program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
@@ -50,23 +50,24 @@ def _orphan_registration() -> Callable[[], bool]:
 
 
 def module_command(name: str) -> tuple[str, ...]:
-    """What runs a module of ours as a program, also where people type it beside a package ``harness`` of their own.
+    """Return the command that runs one of our modules as a program.
 
-    In a checkout the modules that lie there are meant, installed or not.
+    ``-P`` keeps a package of the same name in the working directory from shadowing ours. In our own checkout it is left
+    out, because there the checkout's modules are meant, installed or not.
     """
     in_checkout = Path(__file__).parents[3].samefile(".")
     return (sys.executable, *(() if in_checkout else ("-P",)), "-m", name)
 
 
 def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
-    """The environment without ``DKV_*``: a user's variables are meant for a client or a node of another cluster."""
+    """Return the environment without ``DKV_*``. The user set those for a client or a node of another cluster."""
     return {name: value for name, value in environ.items() if not name.startswith("DKV_")}
 
 
 def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
-    """Have ``on_end`` called on the running loop when this process, which need be no child, has ended.
+    """Call ``on_end`` in the running loop when the process ends. The process need not be our child.
 
-    Returns what ends the watching, to be called once; None if there is no such process any more.
+    Return a function that stops the watching and must be called once, or None if the process has ended already.
     """
     loop = asyncio.get_running_loop()
     try:
@@ -86,7 +87,7 @@ def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
 
 
 async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
-    with suppress(ProcessLookupError, PermissionError):  # the second: another user's process has got its id
+    with suppress(ProcessLookupError, PermissionError):  # PermissionError: another user's process has got the id.
         while True:
             os.kill(pid, 0)
             await asyncio.sleep(POLL_S)
@@ -95,15 +96,15 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
 
 def _signal_trees(leaders: Sequence[int], number: int) -> None:
     """Signal these process groups, and those descendants of their leaders that have left them, as PostgreSQL's do."""
-    import psutil  # 60 ms of imports that dkv's own nodes would rather have
+    import psutil  # Imported late: it takes 60 ms, and dkv's own nodes never need it.
 
     def signal_groups(number: int) -> None:
         for leader in leaders:
-            with suppress(ProcessLookupError, PermissionError):  # the second on macOS, for a group of zombies
+            with suppress(ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
                 os.killpg(leader, number)
 
     if number in (signal.SIGKILL, signal.SIGSTOP):
-        signal_groups(signal.SIGSTOP)  # They fork no more, and their children can still be found.
+        signal_groups(signal.SIGSTOP)  # Stop them first, so that they cannot fork while their children are listed.
     descendants = []
     for leader in leaders:
         with suppress(psutil.Error):
@@ -116,7 +117,10 @@ def _signal_trees(leaders: Sequence[int], number: int) -> None:
 
 
 class Child:
-    """A node's process, over all its lives in this supervisor. ``asked`` is the last thing done to it: why it ended."""
+    """A node's process, across all its restarts under this supervisor.
+
+    ``asked`` is the last thing that was done to it (start, stop or kill), which tells why it ended.
+    """
 
     def __init__(self, name: str, log: Path, out: Path, cwd: str, environment: Mapping[str, str]) -> None:
         self.name = name
@@ -124,12 +128,12 @@ class Child:
         self.ended.set()
         self.asked = "nothing"
         self.is_ending = False
-        """It still runs, but SIGKILL was sent or will be after a grace."""
+        """Whether the process still runs, but SIGKILL was sent or will be after the grace period."""
         self.exit_code: int | None = None
         self.log_start = self.log_end = 0
-        """Bytes of the log between which the last life wrote; the end is known when it is over."""
+        """The byte offsets in the log between which the last process wrote. The end is set when the process ends."""
         self.cpu_share = 1.0
-        """Of the time, for which ``throttle`` lets the process run."""
+        """The share of the time for which ``throttle`` lets the process run."""
         self._throttling: asyncio.TimerHandle | None = None
         self._log, self._out, self._cwd = log, out, cwd
         self._environment = {**without_settings(os.environ), **environment}
@@ -144,7 +148,7 @@ class Child:
 
     @property
     def pid(self) -> int | None:
-        """The living process, else None."""
+        """The id of the running process, or None."""
         return self._process.pid if self._process is not None and self.running else None
 
     def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
@@ -184,9 +188,12 @@ class Child:
             )
 
     def _reap_together(self) -> int | None:
-        """The exit code of the process that ended the node. After SIGTERM the first one is given its time."""
+        """If one of the node's processes has ended, kill the rest and return its exit code.
+
+        After SIGTERM only the first process counts, so that it gets its time to stop.
+        """
         for process in self._together[:1] if self.asked == "stop" else self._together:
-            # It stays unreaped, so that the number of its group is still its own when the group is killed.
+            # It stays unreaped until its group is killed, so that the group's id cannot be reused.
             if linux.has_ended(process.pid):
                 self.signal(signal.SIGKILL)
                 while self._together:
@@ -195,13 +202,13 @@ class Child:
         return None
 
     def reap(self) -> None:
-        """To be called at every SIGCHLD: sees whether the process has ended."""
+        """Check whether the process has ended, and if so call ``on_end``. Call this at every SIGCHLD."""
         if self._process is None or not self.running:
             return
         if (exit_code := self._reap_together() if self._together else self._process.poll()) is None:
             return
         self.exit_code, self.is_ending = exit_code, False
-        with suppress(OSError):  # somebody deleted it: the process must be reaped all the same
+        with suppress(OSError):  # The log may have been deleted.
             self.log_end = self._log.stat().st_size
         self.ended.set()
         self.throttle(1)
@@ -215,8 +222,10 @@ class Child:
             self._process.send_signal(number)
 
     def throttle(self, share: float) -> None:
-        """Let the process run for only this share of the time, by SIGSTOP and SIGCONT, which need no privilege. 1 ends
-        that, and so does the end of the process."""
+        """Let the process run for only this share of the time, by SIGSTOP and SIGCONT, which need no privilege.
+
+        A share of 1 ends the throttling, and so does the end of the process.
+        """
         if self._throttling is not None:
             self._throttling.cancel()
             self._throttling = None
@@ -231,7 +240,7 @@ class Child:
         self._throttling = asyncio.get_running_loop().call_later(for_s, self._alternate, not runs)
 
     async def stop(self, grace_s: float) -> bool:
-        """SIGTERM, and SIGKILL if it is still there after ``grace_s``. Whether it ended by itself."""
+        """Send SIGTERM, and SIGKILL after ``grace_s``. Return whether the process ended without SIGKILL."""
         self.asked, self.is_ending = "stop", self.running
         self.throttle(1)
         self.signal(signal.SIGTERM)

@@ -1,7 +1,7 @@
-"""The nodes of a local cluster as a value: who they are, where they live and listen, what starts them.
+"""The ``Roster`` of a local cluster, stored as ``cluster.json``: its nodes, their addresses, and how they are started.
 
-A name is never used twice in one run directory: a node that left keeps its data on disk, and must not be mistaken for a
-new one. The command line that starts each is made of this by ``dkv_harness.cluster.supervisor``.
+A name is never used twice in one run directory, because a node that left keeps its data on disk and must not be
+mistaken for a new one. ``supervisor`` builds each node's command line from the roster.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from dkv_harness.cluster.layout import UNSAID, Layout
 from dkv_harness.errors import Refused, UsageError
 
 FORMAT = 2
-"""1: nodes did not gossip."""
+"""The version of ``cluster.json``. In version 1, nodes did not gossip."""
 NODES_MAX = 99
-"""A block of ports has room for so many (dkv_harness.cluster.ports)."""
+"""A block of ports has room for this many nodes (dkv_harness.cluster.ports)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a node lives. ``host``: the address that it listens on. ``entry``: a command that runs others there."""
+    """Where a node runs: the ``host`` that it listens on, and ``entry``, a prefix that runs a command there."""
 
     host: str = ports.HOST
     entry: tuple[str, ...] = ()
 
 
 HERE = Place()
-"""On this machine's loopback address, where nodes are told apart by ports alone."""
+"""This machine's loopback address, where nodes differ only in their ports."""
 
 Places = Callable[[int], Place]
 """A node's number → its place."""
@@ -39,10 +39,10 @@ Places = Callable[[int], Place]
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """Addresses are ``host:port``, "" for what this node does not have. ``entry``: as in Place.
+    """One node of the roster. Each address is ``host:port``, or "" if the node has none. ``Place`` explains ``entry``.
 
-    ``gossip_rpc``: where ``serf members -rpc-addr=…`` is answered. ``commands``: of a foreign system, the whole command
-    lines of this node's processes.
+    ``gossip_rpc`` answers ``serf members -rpc-addr=…``. For another system, ``commands`` has the whole command line of
+    each of the node's processes.
     """
 
     name: str
@@ -56,22 +56,26 @@ class Node:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """All that it has."""
+        """All addresses that the node has."""
         return tuple(filter(None, (self.rest, self.raft, self.gossip, self.gossip_rpc, self.fault)))
 
     @property
     def ports(self) -> tuple[int, ...]:
-        """The same without the hosts; REST first."""
+        """The ports of ``addresses``, with the REST port first."""
         return tuple(int(address.rpartition(":")[2]) for address in self.addresses)
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """``command``: what starts a node, before its flags. ``offset``: of the block of ports.
+    """The nodes of a cluster, and the options with which they are started.
 
-    ``system``: whose flags they are. ``fault_ports``: whether new nodes get one. ``founded``:
-    the cluster acknowledged its first write. ``encrypted``: gossip, by the key in the run directory. ``told``: somebody
-    chose the command; else it is whatever Python runs dkv-harness. ``tls``, ``tokens``: the nodes demand them.
+    - ``command``: the command that starts a node, without its flags.
+    - ``told``: whether the user chose that command. Otherwise it uses whichever Python runs dkv-harness.
+    - ``offset``: the offset of the block of ports.
+    - ``founded``: whether the cluster has acknowledged its first write.
+    - ``fault_ports``: whether new nodes get a fault port.
+    - ``encrypted``: whether gossip is encrypted, with the key in the run directory.
+    - ``tls``, ``tokens``: whether the nodes demand them.
     """
 
     command: tuple[str, ...]
@@ -116,7 +120,7 @@ def new_roster(
     encrypted: bool = False,
     places: Places = lambda _: HERE,
 ) -> Roster:
-    """n1..n<count> in the block of ports at ``offset``."""
+    """Return a roster of the nodes n1 to n<count>, in the block of ports at ``offset``."""
     check_count(count)
     empty = Roster(command, (), 1, offset, system=system, fault_ports=fault_ports, encrypted=encrypted)
     nodes = tuple(_node(empty, number, offset, places(number)) for number in range(1, count + 1))
@@ -145,17 +149,18 @@ def _node(roster: Roster, number: int, offset: int, place: Place) -> Node:
         raft=f"{place.host}:{its.raft}",
         gossip=f"{place.host}:{its.gossip}" if gossips else "",
         gossip_rpc=f"{place.host}:{its.gossip_rpc}" if gossips else "",
-        # Always of loopback: the node serves it nowhere else, wherever it lives.
+        # The node serves its fault port on loopback only, wherever it runs.
         fault=f"{ports.HOST}:{its.fault}" if roster.fault_ports else "",
         entry=place.entry,
     )
 
 
 def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -> Roster:
-    """The roster whose nodes are started by ``given``; () leaves the choice to us. ``own``: what starts them by itself.
+    """Return the roster with ``given`` as its command. ``own`` is the default, which uses this Python.
 
-    The environment in which a cluster was made may be gone, or an older one: unless somebody chose the command, the
-    Python in it is replaced by the one that runs now. Arguments that follow (``--config``) stay.
+    If ``given`` is empty, the stored command stays. But the environment in which the cluster was made may be gone or
+    outdated, so unless the user chose the command, its Python is replaced by this one. Further arguments, such as
+    ``--config``, are kept.
     """
     if given:
         return replace(roster, command=given, told=given[: len(own)] != own)
@@ -170,7 +175,7 @@ def encode(roster: Roster) -> str:
     fields = asdict(roster)
     for name in ("told", "tls", "tokens"):
         if not fields[name]:
-            del fields[name]  # as versions that do not know it read and write the file
+            del fields[name]  # Older versions refuse fields that they do not know.
     for node in fields["nodes"]:
         if not node["commands"]:
             del node["commands"]
@@ -184,10 +189,7 @@ _NEWER = "cluster.json was written by a newer version of dkv-harness: use that o
 
 
 def decode(text: bytes | str) -> Roster:
-    """A roster from ``cluster.json``, saved by us or again by an editor (any UTF, with a byte order mark or without).
-
-    Refused if it is none, or of another format.
-    """
+    """Parse ``cluster.json``, in any UTF encoding. Raises Refused if it is damaged or of another format."""
     try:
         fields = json.loads(text)
         if (written := fields.pop("format")) != FORMAT:
@@ -212,7 +214,7 @@ def _decoded_node(fields: dict[str, Any]) -> Node:
 
 
 def _validated(read: Roster) -> Roster:
-    """The same; ValueError, or what an attribute of the wrong type brings about, if it cannot be one that we wrote."""
+    """Return the roster if it is plausible. Otherwise raise ValueError, or whatever a wrong type causes."""
     numbers = (read.offset, read.next_number, *(port for node in read.nodes for port in node.ports))
     if not read.nodes or not all(isinstance(number, int) and number >= 0 for number in numbers):
         raise ValueError("there are no nodes in it, or they have no ports")

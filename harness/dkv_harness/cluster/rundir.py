@@ -1,15 +1,15 @@
-"""The run directory: where a cluster's data, logs and bookkeeping lie, and how later commands find it.
+"""The run directory, which holds a cluster's data, logs and bookkeeping, and by which later commands find it.
 
     cluster.json        the roster (written atomically)
-    lock                held by the supervisor for as long as it lives; names its process
-    control.sock        the supervisor's ear
+    lock                held by the supervisor for as long as it lives; has its process id
+    control.sock        the supervisor's socket
     supervisor.log
-    gossip.key          of `up --gossip-key`
-    cluster.secrets/    of `up --tls` and `up --tokens`
-    nodes/n1/data/ , stderr.log , stdout.log
+    gossip.key          made by `up --gossip-key`
+    cluster.secrets/    made by `up --tls` and `up --tokens`
+    nodes/n1/           data/, stderr.log and stdout.log
 
-The lock answers "is it running?": the kernel releases it when its holder ends, however that came about, so a process id
-read from it while it is held can never be a recycled one.
+The lock tells whether the cluster is running. The kernel releases it when its holder ends, in whatever way. So a
+process id that is read from it while it is held can never be a recycled one.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from dkv_harness.errors import Refused, UsageError
 ENVIRONMENT = "DKV_RUN_DIR"
 DEFAULT = ".dkv"
 LOCK_ATTEMPTS, LOCK_PAUSE_S = 10, 0.01
-"""A reader that asks "is it running?" holds the lock for microseconds; an owner holds it for good."""
+"""Taking the lock is retried, because a command that only checks it holds it for microseconds."""
 READY = re.compile(r'"event": ?"ready"')
-"""Of the lines that a node writes to its standard output, a few a life."""
+"""Matches the ready event in a node's standard output, which gets only a few lines for each start."""
 GOSSIP_KEY_BYTES = 32
-"""AES-256, as `serf keygen` makes them."""
+"""The size of an AES-256 key, as `serf keygen` makes them."""
 LOG_LINE_BYTES_MAX = 4096
-"""Assumed upper mean length of a log line when the end of a log is read: bounds how much is read."""
+"""The assumed limit of a log line's mean length. It bounds how much is read for the last lines of a log."""
 
 
 class RunDir:
-    """Paths, and the few files that the harness itself writes."""
+    """The paths of a run directory, and access to the few files that the harness itself writes."""
 
     def __init__(self, path: Path) -> None:
         self.path = path.resolve()
@@ -100,7 +100,7 @@ class RunDir:
         return self.path / "nodes" / name / "stdout.log"
 
     def was_ready(self, name: str) -> bool:
-        """Whether the node ever said so, which it does when it has found its place in the cluster."""
+        """Whether the node has ever reported that it is ready, which it does once it has joined the cluster."""
         try:
             return any(READY.search(line) for line in self.out(name).read_text(errors="replace").splitlines())
         except FileNotFoundError:
@@ -126,14 +126,14 @@ class RunDir:
         os.replace(draft, self.path / "cluster.json")
 
     def make_gossip_key(self) -> None:
-        """A new key, for its owner's eyes only."""
+        """Write a new gossip key that only the file's owner can read."""
         self.path.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self.gossip_key, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             file.write(base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)) + b"\n")
 
     def take_lock(self) -> int | None:
-        """Become this directory's supervisor: a descriptor to keep open, or None if there is one already."""
+        """Take the supervisor's lock. Return a descriptor to keep open, or None if another supervisor has it."""
         descriptor = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         for _ in range(LOCK_ATTEMPTS):
             try:
@@ -179,7 +179,7 @@ class RunDir:
             return []
 
     def why_silent(self, name: str) -> list[str]:
-        """A line in place of the log of a node that could not write one."""
+        """Return a line that explains an empty log by a full disk, or no line if the disk has room."""
         place = self.log(name).parent
         if not place.is_dir() or shutil.disk_usage(place).free >= LOG_LINE_BYTES_MAX:
             return []
@@ -199,8 +199,10 @@ class RunDir:
 
 
 def find(given: str | None) -> RunDir:
-    """``--dir``, else ``DKV_RUN_DIR``, else ``.dkv`` under the current directory. Raises UsageError for an empty one,
-    which a shell makes of a variable that is not set: it must not mean another cluster."""
+    """Return the run directory: ``--dir``, else ``DKV_RUN_DIR``, else ``.dkv`` in the current directory.
+
+    An empty ``--dir``, which a shell makes of an unset variable, raises UsageError: it must not mean another cluster.
+    """
     if given == "":
         raise UsageError("--dir is empty: it wants a folder")
     found = RunDir(Path(given or os.environ.get(ENVIRONMENT) or DEFAULT))

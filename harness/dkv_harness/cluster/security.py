@@ -39,7 +39,7 @@ def prepare(run_dir: RunDir, roster: Roster) -> None:
 
 
 def credentials(run_dir: RunDir) -> Credentials:
-    """With these the testbed may do everything in the cluster of this directory."""
+    """Return the root credentials of the cluster in this directory."""
     return Credentials(
         run_dir.authority if run_dir.authority.exists() else None,
         first_token_in(run_dir.root_token.read_bytes()) if run_dir.root_token.exists() else None,
@@ -57,8 +57,10 @@ def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
 
 
 def own_names(host_name: str) -> list[str]:
-    """The names by which a user reaches this machine, without a look-up that could hang. Nodes that take no others in
-    ``Host`` are safe from a web page that has pointed its own name at 127.0.0.1."""
+    """Return the names by which a user reaches this machine, without a look-up that could hang.
+
+    Nodes that accept only these in ``Host`` are safe from a web page whose own name resolves to 127.0.0.1.
+    """
     short = host_name.lower().partition(".")[0]
     names = ("localhost", host_name.lower().rstrip("."), short, f"{short}.local")
     return [name for name in dict.fromkeys(names) if re.fullmatch(r"[a-z0-9][a-z0-9._-]*", name)]
@@ -94,7 +96,7 @@ def renew(run_dir: RunDir, roster: Roster) -> None:
 
 @contextmanager
 def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
-    """Inside, the node that is added next has a certificate, and no other ``add`` can take its name."""
+    """Issue a certificate for the next node, and keep any other ``add`` from taking its name within the block."""
     if not run_dir.authority.exists():
         yield
         return

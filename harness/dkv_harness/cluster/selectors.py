@@ -1,8 +1,7 @@
-"""Which nodes a person means by ``leader``, ``minority`` or ``n1,n2``.
+"""Resolves a *selector*, such as ``leader``, ``minority`` or ``n1,n2``, into the names of nodes. Pure.
 
-Pure: (selector, members, leader, rng) → names. Names must be members. Roles are drawn from ``candidates``, the members
-that the verb can act upon (all of them unless told otherwise), so that ``kill any`` never picks a dead node; the sizes
-of ``minority`` and ``majority`` are counted over all members, because that is what a quorum is counted over.
+A name must be a member's. A role is filled from ``candidates``, the members that the verb can act on, so that ``kill
+any`` never picks a dead node. The sizes of ``minority`` and ``majority`` are counted over all members, as a quorum is.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ _Choice = Callable[[Sequence[str], Sequence[str], str | None, "random.Random"], 
 
 
 def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
-    """Whether whom this means depends on who leads."""
+    """Whether the selector's meaning depends on which node leads."""
     return any(term in _BY_LEADER and term not in members for term in _terms(selector))
 
 
 def groups_named(selector: str) -> list[int]:
-    """The groups whose leaders it asks for, as ``leader:3`` does."""
+    """Return the groups whose leaders the selector asks for, as ``leader:3`` does."""
     return [int(match[1]) for term in _terms(selector) if (match := re.fullmatch(r"leader:([0-9]{1,9})", term))]
 
 
@@ -39,9 +38,9 @@ def select(
     candidates: Sequence[str] | None = None,
     group_leaders: Mapping[int, str | None] | None = None,
 ) -> list[str]:
-    """Names in the order of ``members``, each once. ``selector``: comma-separated names and roles.
+    """Return the nodes that a comma-separated list of names and roles selects, each once, in the members' order.
 
-    Raises UsageError for a name that is no member, Refused where a role has nobody in it just now.
+    Raises UsageError for an unknown name, and Refused if no node has a role at the moment.
     """
     able = members if candidates is None else candidates
     chosen: set[str] = set()

@@ -32,11 +32,13 @@ class Replica(msgspec.Struct, frozen=True):
 
 
 class Leader(msgspec.Struct, frozen=True):
+    """A group's leader, as a node names it."""
+
     id: str
 
 
 class Group(msgspec.Struct, frozen=True):
-    """``slots`` is their number."""
+    """One group of the table. ``slots`` is the number of slots that it owns."""
 
     id: int
     leader: Leader | None = None
@@ -56,6 +58,8 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Decision(msgspec.Struct, frozen=True):
+    """A decision of the balancer, with its time and reason."""
+
     at: str | float
     decision: str
     reason: str
@@ -66,7 +70,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Table(msgspec.Struct, frozen=True):
-    """The copy of ``node``. ``slots`` has each slot's group, and ``version`` is 0 until the cluster is sharded."""
+    """The shard table as ``node`` has it. ``slots`` has each slot's group. ``version`` is 0 before any sharding."""
 
     version: int
     settled: bool
@@ -81,7 +85,7 @@ class Table(msgspec.Struct, frozen=True):
     decisions: tuple[Decision, ...] = ()
 
     def moving(self) -> list[str]:
-        """A sentence for each thing that is on its way."""
+        """Return a sentence for each move of slots or replicas that is under way."""
         told = []
         if move := self.move:
             because = f", because {move.reason}" if move.reason else ""
@@ -95,7 +99,7 @@ class Table(msgspec.Struct, frozen=True):
 
 
 def table_of(body: Any) -> Table | None:
-    """None for what is no table, as the answer of a version without sharding."""
+    """Decode a table. Return None for anything else, such as the reply of a version without sharding."""
     try:
         return msgspec.convert(body, Table)
     except msgspec.ValidationError:
@@ -103,12 +107,12 @@ def table_of(body: Any) -> Table | None:
 
 
 def newest(tables: Iterable[Table | None], leader: str | None) -> Table | None:
-    """Among equals it is that of group 1's leader, which decides and so knows the reasons."""
+    """Return the newest table. Among equals, prefer that of group 1's leader, which knows the reasons for moves."""
     return max(filter(None, tables), key=lambda table: (table.version, table.node == leader), default=None)
 
 
 def named(slots: Iterable[int]) -> str:
-    """``slot 7``, ``slots 0-3,9``, or only how many they are if that would be long."""
+    """Format slots as ``slot 7`` or ``slots 0-3,9``, or only their number if that would be long."""
     ordered = sorted(slots)
     runs = [[slot for _, slot in run] for _, run in groupby(enumerate(ordered), lambda pair: pair[1] - pair[0])]
     if len(runs) > RANGES_SHOWN_MAX:

@@ -1,4 +1,7 @@
-"""From nothing, or from a stopped cluster's data, to one that truly serves: an acknowledged write, then every voter."""
+"""Starts a new or stopped cluster and waits until it serves: first for an acknowledged write, then for all voters.
+
+The steps are ``prepare``, ``launch`` and ``wait_serving``. ``give_up`` and ``end`` stop a cluster.
+"""
 
 from __future__ import annotations
 
@@ -30,32 +33,36 @@ from dkv_harness.terminal import counted
 NODE_COMMAND = (*module_command("dkv"), "serve")
 NODES_DEFAULT = 3
 NODES_PER_PROCESSOR = 10
-"""A node takes 0.7 s of a processor to start and 0.02 at rest, more with each other node that it hears from. Whoever
-wants to see a quorum at work has enough of nine."""
+"""A node needs 0.7 s of a processor to start, and 0.02 of one at rest, more with each peer.
+
+Nine nodes are enough to watch a quorum at work.
+"""
 NODE_BYTES = 100 << 20
-"""62 MiB at rest, and room for some data."""
+"""The memory that is reckoned for a node: 62 MiB at rest, and room for some data."""
 SERVE_S = 60.0
-"""For the first write: generous, because a node that fails ends its process, and that is noticed at once."""
+"""The timeout for the first write. It can be generous, because a node that fails ends, which is noticed at once."""
 VOTERS_S = 30.0
-"""For everybody to be a voter after it: some seconds for five on a busy machine."""
+"""The timeout, after the first write, for all nodes to become voters. Five need some seconds on a busy machine."""
 WRITE_S = 2.0
-"""For one attempt of the first write: longer than an election, so that a node that waits for one may answer."""
+"""The timeout of one attempt at the first write. It is longer than an election, for which the node may wait."""
 ATTEMPT_PAUSE_S = 0.02
-"""A refused connection costs nothing; this keeps the attempts from competing with the nodes for the processor."""
+"""The pause between attempts, so that they do not compete with the starting nodes for the processor."""
 REFUSED_S = 3.0
-"""For a definite refusal to be the last word: a leader whose disk is full hands over to one that has room."""
+"""How long a definite refusal must last to count. A leader with a full disk may hand over to one that has room."""
 NO_SPACE = "NO_SPACE"
-"""Told as retryable, because room may come: not by waiting."""
+"""Nodes report this error as retryable, but here it counts as definite: waiting makes no room."""
 PROBE_KEY = "dkv-harness/up"
 SUPERVISOR_LOG_LINES = 20
 STOP_SLACK_S = 5.0
-"""Beyond the grace: for SIGKILL to be done and the answer to come."""
+"""The time after the grace period for SIGKILL to work and for the supervisor's reply to come."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """``is_known``: the directory held a cluster. ``resumed``: and it has data, which it is started from. ``held``: its
-    ports, for ``launch``."""
+    """A cluster that is ready for ``launch``: its roster, and its ports, which are ``held``.
+
+    ``is_known`` says that the directory held a cluster already. It is ``resumed`` if that cluster also has data.
+    """
 
     roster: Roster
     is_known: bool
@@ -68,14 +75,14 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Serving:
-    """Seconds since the command began: to the first acknowledged write, to the moment when all nodes were voters."""
+    """A cluster that serves, and how many seconds after the command's start it reached each stage."""
 
     first_write_s: float
     all_voters_s: float | None
-    """None: not within VOTERS_S."""
+    """None if not all nodes became voters within VOTERS_S."""
     survey: Survey
     settled_s: float | None = None
-    """When the groups had their places; None if that did not come about."""
+    """When the groups had settled, or None if they did not."""
 
 
 def prepare(
@@ -91,10 +98,10 @@ def prepare(
     layout: Layout = ONE_GROUP,
     places: Places = lambda _: roster.HERE,
 ) -> Plan:
-    """The roster to start: the one in the directory, else a new one. Refused if it runs, or is another one.
+    """Load or make the roster, hold its ports, and make its keys and certificates.
 
-    ``encrypted``: a new one gossips by a key that is made for it; one that is there already does so or does not.
-    ``tls``, ``tokens``: switch them on, also for a cluster that ran without. They stay on.
+    Raises Refused if the directory's cluster is running, or differs from the one that is asked for. ``encrypted`` gives
+    a new cluster a gossip key, and cannot be switched on later. ``tls`` and ``tokens`` can, and then stay on.
     """
     if (pid := run_dir.supervisor_pid()) is not None:
         raise Refused(
@@ -124,7 +131,7 @@ def prepare(
 
 
 def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bool) -> None:
-    """Raises Refused if another cluster is asked for than the one that is there."""
+    """Raise Refused if the options ask for a different cluster than the directory holds."""
     if count not in (None, len(known.nodes)):
         raise Refused(
             f"{run_dir.path} holds a cluster of {len(known.nodes)} ({', '.join(known.names)}): `dkv-harness up` "
@@ -155,7 +162,7 @@ def room(processors: int, free_bytes: int) -> int:
 
 
 def words_of(node_command: str) -> tuple[str, ...]:
-    """A command as a shell would read it. Raises UsageError for one that is empty, or whose quotes do not end."""
+    """Split a command as a shell would. Raises UsageError if it is empty or has an unclosed quote."""
     try:
         words = tuple(shlex.split(node_command))
     except ValueError as error:
@@ -166,7 +173,7 @@ def words_of(node_command: str) -> tuple[str, ...]:
 
 
 def passed_over(plan: Plan, port_offset: int, fault_ports: bool | None) -> list[str]:
-    """What was asked for and is not so, a sentence each. ``fault_ports``: None if nobody said anything of them."""
+    """Return a warning for each option that had no effect. ``fault_ports`` is None if that option was not given."""
     told, known = [], plan.roster
     asked, got = (ports.ports_of(1, offset).rest for offset in (port_offset, known.offset))
     if plan.is_known and port_offset not in (0, known.offset):
@@ -180,7 +187,7 @@ def passed_over(plan: Plan, port_offset: int, fault_ports: bool | None) -> list[
 
 
 def _startable(known: Roster) -> Roster:
-    """The same. Refused if the program that starts its nodes is not there."""
+    """Return the roster, or raise Refused if the program that starts its nodes does not exist."""
     program = known.command[0] if known.command else ""
     if shutil.which(program) is None:
         raise Refused(f"{program!r}, which starts the nodes, is no program here: --node-command names another one")
@@ -188,7 +195,7 @@ def _startable(known: Roster) -> Roster:
 
 
 def _hold_ports(known: Roster) -> Held:
-    """The nodes' addresses are written in their data: they cannot move out of somebody's way."""
+    """Hold the ports of an existing cluster. It cannot move to others, because its addresses are in its data."""
     try:
         return ports.keep([node.ports for node in known.nodes], known.offset)
     except ports.Taken as taken:
@@ -207,8 +214,11 @@ def _hold_ports(known: Roster) -> Held:
 def launch(
     run_dir: RunDir, held: Held, *, attached: bool, allowed_hosts: Sequence[str] = ()
 ) -> subprocess.Popen[bytes]:
-    """Start the supervisor, which starts the nodes, and leave ``held`` to it. ``attached``: it dies with this process,
-    however that ends. ``allowed_hosts``: the names that the nodes take in ``Host``; without any they take all."""
+    """Start the supervisor, which starts the nodes, and hand the ``held`` ports over to it.
+
+    An ``attached`` supervisor dies with this process, however that ends. ``allowed_hosts`` are the names that the nodes
+    accept in ``Host``; if there are none, they accept all.
+    """
     command = [*module_command("dkv_harness.cluster.supervisor"), "--dir", str(run_dir.path)]
     if attached:
         command += ["--parent", str(os.getpid())]
@@ -220,20 +230,23 @@ def launch(
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            start_new_session=True,  # Ctrl-C in the terminal is for the command, which then stops everything in order
+            start_new_session=True,  # Ctrl-C must reach only this command, which then stops the nodes in order.
             pass_fds=held.descriptors,
         )
 
 
 def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: float) -> Serving:
-    """``began``: ``time.time()`` at the start of the command. NodeDied as soon as any node ends."""
+    """Wait for the first write, then for all voters, then for the groups. Raises NodeDied as soon as any node ends.
+
+    ``began`` is ``time.time()`` at the start of the command.
+    """
     deadline = AwakeDeadline(SERVE_S)
     wait_supervisor(cluster.run_dir, supervisor, deadline)
     cluster.say("waiting for the first write")
     try:
         writer = _first_write(cluster, deadline)
     except Refused:
-        if supervisor.poll() is not None:  # then nobody can be asked, which is no reason but a consequence
+        if supervisor.poll() is not None:  # Then the refusal is only a consequence.
             raise Refused(_with_supervisor_log(cluster.run_dir, "the supervisor ended")) from None
         raise
     first_write_s = time.time() - began
@@ -248,7 +261,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         moves.settle(cluster, known.layout.groups_for(len(names)) if known else 1, names)
         settled_s = time.time() - began
     except Undecided:
-        pass  # it serves: whoever started it sees in the table who does not vote
+        pass  # It serves, and the status table shows which nodes do not vote.
     _write_at_leader(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
     return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True), settled_s)
 
@@ -258,7 +271,7 @@ def _all_vote(survey: Survey, names: list[str]) -> bool:
 
 
 def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], deadline: AwakeDeadline) -> None:
-    """Until this supervisor answers. Refused, with the end of its log, if it does not."""
+    """Wait until this supervisor answers. Raises Refused, with the end of its log, if it does not."""
     while not _answers(run_dir, supervisor.pid):
         if supervisor.poll() is not None or deadline.is_over:
             raise Refused(_with_supervisor_log(run_dir, "the supervisor did not start"))
@@ -271,7 +284,7 @@ def _with_supervisor_log(run_dir: RunDir, what: str) -> str:
 
 
 def _answers(run_dir: RunDir, pid: int) -> bool:
-    """Whether it is ours that answers, not that of another ``up`` which was a moment quicker."""
+    """Whether our supervisor answers, and not that of another ``up`` which was a moment quicker."""
     try:
         return bool(ask(run_dir, "state")["pid"] == pid)
     except Refused:
@@ -279,7 +292,7 @@ def _answers(run_dir: RunDir, pid: int) -> bool:
 
 
 def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
-    """The address that acknowledged it. Refused if a node says again and again why it takes none."""
+    """Write until a node acknowledges, and return its address. Raises Refused if a node keeps refusing for good."""
     refusals, credentials = Refusals(), cluster.credentials
     while not deadline.is_over:
         for node in ask(cluster.run_dir, "state")["nodes"]:
@@ -300,7 +313,7 @@ def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
 
 
 def _raise_if_majority_damaged(cluster: Cluster) -> None:
-    """A damaged node waits for a healthy majority, so without one no write will ever be taken."""
+    """Raise Refused if no healthy majority is left. Damaged nodes wait for one, so no write would ever succeed."""
     run_dir, known = cluster.run_dir, cluster.run_dir.load()
     if known is None or not any(damage_log.read(run_dir.out(name)).is_pending for name in known.names):
         return
@@ -313,15 +326,17 @@ def _raise_if_majority_damaged(cluster: Cluster) -> None:
 
 
 class Refusals:
-    """What nodes said instead of taking the first write. Most of it passes: an election, a start. A full disk does not,
-    unless another node leads in a moment."""
+    """Tracks why nodes refuse the first write.
+
+    Most reasons pass, such as an election or a start. A full disk does not, unless another node takes over.
+    """
 
     def __init__(self) -> None:
         self.last = ""
         self._definite: dict[str, AwakeDeadline] = {}
 
     def hear(self, address: str, reply: Reply | None) -> None:
-        """Raises Refused when this node has said something definite, and nothing else, for REFUSED_S."""
+        """Note a reply. Raises Refused once this node has given only definite refusals for REFUSED_S."""
         if reply is None:
             return
         self.last = f"; the node at {address} says: {reply.error}"
@@ -335,7 +350,7 @@ class Refusals:
 
 
 def _write_at_leader(address: str, command: dict[str, str], credentials: Credentials) -> tuple[str, Reply | None]:
-    """Follows one redirect. Returns who was asked last, and the reply."""
+    """Send a command and follow one redirect. Return the last address that was asked, and its reply."""
     reply = _write(address, command, credentials)
     if reply is not None and reply.status == 307 and (leader := _location(reply)):
         return leader, _write(leader, command, credentials)

@@ -16,7 +16,7 @@ from dkv_harness.cluster.exchange import Reply, body_of
 from dkv_harness.cluster.shards import Leader, Replica
 
 DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
-"""Codes of the nodes' own troubles. Every election brings the second, every new member the third."""
+"""Codes of the troubles that nodes report. Every election causes the second, and every new member the third."""
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -30,7 +30,7 @@ class Trouble(msgspec.Struct, frozen=True):
 
     @property
     def serves(self) -> bool:
-        """Whether the node does what it should all the same."""
+        """Whether the node is ready despite this trouble."""
         return self.check is None
 
 
@@ -81,7 +81,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: str = ""
     version: str = ""
     feature_level: int = 1
-    """Version 0.1, which has the first level, does not tell it."""
+    """Version 0.1 does not report its level, which is 1."""
     config: dict[str, Any] = {}
     wall_ms: float | None = None
     clock_s: float | None = None
@@ -97,7 +97,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the node answers us and none of the other nodes: with a full disk it can promise nothing."""
+        """Whether the node answers us but not its peers, because with a full disk it can persist nothing."""
         return any(trouble.code == DISK_FULL for trouble in self.troubles)
 
 
@@ -111,7 +111,7 @@ class Digest(msgspec.Struct, frozen=True):
 
 
 def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
-    """Decode a reply that has just come. None if it is no status, or lacks the ``expected`` ``pid`` or ``id``."""
+    """Decode a reply that has just come. Return None if it is no status, or if a field differs from ``expected``."""
     if not (body := body_of(reply, **expected)):
         return None
     try:
@@ -123,7 +123,7 @@ def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
 
 
 def digest_of(reply: Reply | None) -> Digest | None:
-    """None if the reply is no digest."""
+    """Decode a reply of ``/hashkv``, or return None if it is no digest."""
     try:
         return msgspec.convert(body_of(reply), Digest)
     except msgspec.ValidationError:

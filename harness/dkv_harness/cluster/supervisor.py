@@ -1,8 +1,8 @@
-"""The parent of all nodes of one run directory: starts, signals and reaps them, and nothing else.
+"""The supervisor is the parent process of all nodes of one run directory. It starts, signals and reaps them.
 
-It knows no HTTP and no Raft; verbs ask it over the run directory's unix socket. Nodes die with it,
-and in the foreground it dies with the command that started it, so that nothing outlives a ``kill -9`` of either. It is
-a process of its own, with few imports, because nodes need one parent however many commands come and go.
+It knows no HTTP and no Raft. Verbs send it requests over the run directory's unix socket (``control``). The nodes die
+with it, and in the foreground it dies with the command that started it, so that nothing outlives a ``kill -9`` of
+either. It is a process of its own, with few imports, because the nodes need one parent while commands come and go.
 """
 
 from __future__ import annotations
@@ -27,20 +27,12 @@ from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
 
-# What starts a node: dkv's flags, made of the roster.
-#
-# Pure. dkv: a node that has its place in a cluster is told of nobody, and finds the others by what gossip left in its
-# data. The first one founds the cluster, until it is ``founded`` (its first write was acknowledged), and each of the
-# others joins by the one before it; afterwards whoever has no place joins by any other, so that no wiped directory
-# can ever found a second cluster. A foreign system's command lines stand in the roster, as its adapter made them.
-
-
 GOSSIP_PROFILE = "local"
 
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """Where a node's files lie. ``settled``: it was let into the cluster, and its data is there."""
+    """The paths of a node's files. ``settled`` says that the node has joined the cluster and still has its data."""
 
     data_dir: str
     gossip_key: str = ""
@@ -52,7 +44,12 @@ class Home:
 
 
 def command_line(roster: Roster, name: str, home: Home) -> list[str]:
-    """The command line that starts this node of dkv, where it lives."""
+    """Return the command line that starts a dkv node. Those of another system are in the roster already.
+
+    A settled node gets no ``--join``: it finds the others by the gossip state in its data. Until the cluster is
+    ``founded``, the first node founds it and each other one joins through the one before it. After that, a node that is
+    not settled joins through any other, so that a wiped directory can never found a second cluster.
+    """
     node = roster.node(name)
     return [*node.entry, *roster.command, *_dkv(roster, node, home)]
 
@@ -82,23 +79,27 @@ def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
 
 
 GRACE_S = 10.0
-"""Before SIGKILL: a node finishes what is in flight within 5 s and hands its leadership over."""
+"""The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
 FOUNDER_LEAD_S = 0.7
-"""A new cluster's other nodes can only wait for its founder. A node needs 0.7 s of processor time to start; on two
-cores this lead brings five nodes' first write to about 2 s (0.5 s: 2.4 s), and the last voter, at 4.7 s, not later.
+"""How long the first node of a new cluster starts alone, since the others could only wait for it.
+
+A node needs 0.7 s of processor time to start. With five nodes on two cores, this lead brings the first write to about 2
+s (2.4 s with a lead of 0.5 s), and does not delay the last voter, at 4.7 s.
 """
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
 POLL_S = 0.2
-"""Between two looks at the run directory: less than the next ``up`` takes to start, which wants the same ports."""
+"""How often the run directory is checked. The next ``up``, which wants the same ports, takes longer to start."""
 
 Request = dict[str, Any]
 Verb = Callable[[Request], Awaitable[Request]]
 
 
 class Supervisor:
-    """Owns the children and the roster. ``origin``: the directory in which nodes run. ``lock``: the descriptor of
-    the run directory's lock. ``parent``: the process that it must not outlive. ``allowed_hosts``: the nodes' setting.
+    """Owns the child processes and the roster.
+
+    ``origin`` is the nodes' working directory, and ``lock`` the descriptor of the run directory's lock. ``parent`` is a
+    process that the supervisor must not outlive. ``allowed_hosts`` is passed on to the nodes.
     """
 
     def __init__(
@@ -110,7 +111,7 @@ class Supervisor:
         self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
         self._held: list[ports.Held] = []
-        """Of nodes that were added. What holds the ports of the first ones was inherited, and stays open by itself."""
+        """The ports of added nodes. The holders of the first nodes' ports were inherited, and stay open."""
         self._done = asyncio.Event()
         self._is_going_down = False
         self._verbs: dict[str, Verb] = {
@@ -130,10 +131,11 @@ class Supervisor:
         """Start every node, then serve verbs until ``down`` or SIGTERM, or until it is abandoned."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._done.set)
-        # By SIGCHLD, which every system has.
+        # Children are reaped on SIGCHLD, because every system has that.
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # whoever started us may have blocked it
-        self._run_dir.control.unlink(missing_ok=True)  # of a supervisor that was killed; ours is the lock
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # Our parent may have blocked it.
+        # Left by a killed supervisor. We hold the lock, so it is not in use.
+        self._run_dir.control.unlink(missing_ok=True)
         server = await asyncio.start_unix_server(self._serve, self._run_dir.control.name, limit=LINE_BYTES_MAX)
         polling = asyncio.create_task(self._end_when_abandoned())
         try:
@@ -147,8 +149,12 @@ class Supervisor:
             server.close()
 
     async def _end_when_abandoned(self) -> None:
-        """Without its directory no verb can reach the cluster. The nodes are killed, because one that stops in order
-        writes files, and their paths may be the next cluster's. The parent is looked at where the kernel does not."""
+        """Kill the nodes and end once the run directory or the parent is gone.
+
+        Without its directory no verb can reach the cluster. The nodes are killed, because a node that stops in order
+        writes files, and their paths may be the next cluster's by now. The parent is polled for systems whose kernel
+        does not end us with it.
+        """
         while self._run_dir.has_lock(self._lock) and self._parent in (None, os.getppid()):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         self._is_going_down = True
@@ -156,7 +162,7 @@ class Supervisor:
         self._done.set()
 
     def _reap(self) -> None:
-        """One signal may stand for several children."""
+        """Check all children, because one SIGCHLD may stand for several."""
         for child in tuple(self._children.values()):
             child.reap()
 
@@ -171,7 +177,7 @@ class Supervisor:
             _log("a request was cut off or malformed", verb=verb, error=str(error))
         finally:
             writer.close()
-            if verb == "down":  # only now, so that whoever asked has the answer
+            if verb == "down":  # Only now, so that the caller has got its reply.
                 self._done.set()
 
     async def _answer(self, verb: str, request: Request) -> Request:
@@ -199,7 +205,7 @@ class Supervisor:
             await self._start({"names": others})
 
     async def _start(self, request: Request) -> Request:
-        """Those that run are left alone, but one that is ending is waited for and started anew."""
+        """Start ``names``. A running node is left alone, but one that is ending is waited for and started anew."""
         for child in sorted(map(self._known, request["names"]), key=lambda child: child.is_ending):
             if child.is_ending:
                 await child.ended.wait()
@@ -214,7 +220,7 @@ class Supervisor:
             if number not in _HARMLESS:
                 child.asked = "kill"
             child.is_ending |= child.running and number == signal.SIGKILL
-            child.throttle(1)  # Its own signals would undo a pause.
+            child.throttle(1)  # The throttle's SIGCONT would undo a pause.
             child.signal(number)
         if number == signal.SIGKILL and request.get("wait", True):
             waits = (asyncio.wait_for(child.ended.wait(), KILL_WAIT_S) for child in children)
@@ -228,7 +234,7 @@ class Supervisor:
         return {}
 
     async def _stop(self, request: Request) -> Request:
-        """SIGTERM to ``names``, all at once. Answers who had to be killed after ``grace_s``."""
+        """Send SIGTERM to all of ``names`` at once. The reply lists those that had to be killed after ``grace_s``."""
         children = [child for child in map(self._known, request["names"]) if child.running]
         willing = await asyncio.gather(*(child.stop(float(request["grace_s"])) for child in children))
         return {"killed": [child.name for child, by_itself in zip(children, willing, strict=True) if not by_itself]}
@@ -278,7 +284,7 @@ class Supervisor:
     def _launch(self, child: Child) -> None:
         run_dir, name = self._run_dir, child.name
         if run_dir.is_empty(name):
-            run_dir.out(name).unlink(missing_ok=True)  # what a wiped node had said is no longer true
+            run_dir.out(name).unlink(missing_ok=True)  # A wiped node's earlier events no longer hold.
         home = Home(
             str(run_dir.data(name)),
             str(run_dir.gossip_key),
@@ -320,7 +326,7 @@ class Supervisor:
 
 
 _HARMLESS = (signal.SIGSTOP, signal.SIGCONT)
-"""Signals after which a node that ends has still ended by itself."""
+"""The signals that do not count as killing a node: if it ends after one, it has ended by itself."""
 
 
 def _log(event: str, **fields: object) -> None:
@@ -340,7 +346,7 @@ def _log_ended(child: Child) -> None:
 
 
 def main() -> None:
-    """A process of its own. It exits with 1 if the directory has a supervisor already."""
+    """Run the supervisor. It exits with 1 if the directory has a supervisor already."""
     parser = argparse.ArgumentParser(prog="dkv_harness.cluster.supervisor")
     parser.add_argument("--dir", required=True)
     parser.add_argument("--parent", type=int, help="die with this process")

@@ -18,10 +18,7 @@ from dkv_harness.cluster.shards import Group, Table
 from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus, Trouble
 from dkv_harness.errors import Refused
 
-# How the nodes see one another by gossip, put together from their ``GET /nodes``.
-#
-# Pure. What a node thinks of itself counts only where nobody else has a word: a node that is cut off is alive to
-# itself.
+# ---- how the nodes see one another by gossip
 
 
 Seen = Mapping[str, tuple[str, ...]]
@@ -31,7 +28,7 @@ LEFT = "left"
 
 @dataclass(frozen=True, slots=True)
 class Stranger:
-    """A member of the Serf cluster whose process is none of ours: an agent, or a node that was started by hand."""
+    """A member of the Serf cluster that the testbed did not start: an agent, or a node that was started by hand."""
 
     name: str
     address: str
@@ -41,16 +38,18 @@ class Stranger:
 
 @dataclass(frozen=True, slots=True)
 class Sightings:
-    """``nodes``: by name; absent if gossip says nothing of it. ``strangers``: but for those that have left."""
+    """The gossip states of our ``nodes``, by name, and the ``strangers`` that have not left."""
 
     nodes: Mapping[str, Seen] = field(default_factory=dict)
     strangers: tuple[Stranger, ...] = ()
 
 
 def sightings(ours: Collection[str], views: Mapping[str, Any]) -> Sightings:
-    """``ours``: names; ``views``: of some of them the body of ``GET /nodes``; one that is none counts for nothing.
+    """Combine the nodes' gossip views, which are the bodies of their ``GET /nodes``. A malformed one is ignored.
 
-    A node that is being let in, or was just let go, stands among the others and not among the members.
+    ``ours`` has the names of the testbed's nodes. A node that is just joining or leaving is listed under "others", so
+    both lists are read. A node's view of itself counts only if no other node has one, because a node that is cut off
+    sees itself alive.
     """
     seen: dict[str, dict[str, list[str]]] = {}
     facts: dict[str, Mapping[str, Any]] = {}
@@ -70,17 +69,17 @@ def sightings(ours: Collection[str], views: Mapping[str, Any]) -> Sightings:
 
 
 def statuses(view: Any) -> dict[str, str]:
-    """Name → status: one node's own view, by its ``GET /nodes``."""
+    """Return name → gossip status, from the body of one node's ``GET /nodes``."""
     return {name: str(fact.get("status")) for name, fact in (*_members(view), *_others(view))}
 
 
 def decisions(view: Any) -> tuple[Mapping[str, Any], ...]:
-    """What the autopilot decided, newest last, by the ``GET /nodes`` of the node that leads."""
+    """Return the autopilot's decisions, newest last, from the body of the leader's ``GET /nodes``."""
     return tuple(_rows(view, "autopilot"))
 
 
 def described(seen: Seen) -> str:
-    """``alive``; where they do not agree ``alive 3, failed 1``; "" if nobody has a word."""
+    """Format a gossip state: ``alive``, or ``alive 3, failed 1`` if the nodes disagree, or "" if none knows."""
     ordered = sorted(seen, key=lambda status: (-len(seen[status]), status))
     return ordered[0] if len(ordered) == 1 else ", ".join(f"{status} {len(seen[status])}" for status in ordered)
 
@@ -110,7 +109,7 @@ def _by_others(name: str, seen: Mapping[str, list[str]]) -> Seen:
 
 
 class State(StrEnum):
-    """Of a node's process. KILLED by a verb, STOPPED by a verb or by leaving, DEAD by itself."""
+    """The state of a node's process. It was KILLED by a verb, STOPPED by a verb or by leaving, or is DEAD by itself."""
 
     RUNNING = "running"
     PAUSED = "paused"
@@ -121,18 +120,19 @@ class State(StrEnum):
 
 LED_SHOWN_MAX = 4
 LAG_MAX = 10_000
-"""Entries. A node that keeps up under the heaviest load is some hundred behind at the moment that it is asked."""
+"""More entries of lag are a trouble. A node that keeps up under the heaviest load is some hundred behind."""
 DAMAGED = "damaged"
-"""The code of that trouble, and what is shown as such a node's role."""
+"""The trouble code of a node with damaged files, which is also shown as its role."""
 CLOCK_S_MAX = 5.0
-"""Between a node's clock and that of most; the looks at a busy cluster may be a second or two apart."""
+"""A clock that is further from the median is a trouble. The polls of a busy cluster may be a second or two apart."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node. ``status`` is None if it did not answer or has no role yet; the two usage figures if not measured.
+    """One node of a survey.
 
-    ``gossip``: how the others see it, empty if nobody was asked or nobody knows it. ``gossip_rpc``: "" if it has none.
+    ``status`` is None if the node did not answer or has no role yet. Memory and CPU are None if they were not measured.
+    ``gossip`` is its state as the other nodes see it, and is empty if that is not known.
     """
 
     name: str
@@ -149,7 +149,7 @@ class Member:
     scheme: str = "http"
     zone: str = ""
     damage: str = ""
-    """What it says is wrong with its files. It has no ``status`` meanwhile, and counts for no majority."""
+    """The damage that the node reports. Meanwhile it has no ``status``, and counts towards no majority."""
 
     @property
     def url(self) -> str:
@@ -158,10 +158,11 @@ class Member:
 
 @dataclass(frozen=True)
 class Survey:
-    """All nodes at (nearly) one moment. ``cuts``: (sender, receiver) of every link that is silent.
+    """The state of all nodes at nearly one moment.
 
-    ``strangers``: whoever else gossip knows. ``autopilot``: the leader's own decisions (at, member, decision, reason).
-    In a sharded cluster the leader, the term and the voters are those of group 1.
+    ``cuts`` has (sender, receiver) of every cut link. ``strangers`` are the other members that gossip knows.
+    ``autopilot`` has the leader's decisions (at, member, decision, reason). In a sharded cluster the leader, the term
+    and the voters are those of group 1.
     """
 
     members: tuple[Member, ...]
@@ -184,7 +185,7 @@ class Survey:
 
     @property
     def group_leaders(self) -> dict[int, str | None]:
-        """A cluster that is not sharded is its group 1."""
+        """The leader of each group. A cluster that is not sharded counts as group 1."""
         groups = self.groups or {HOME: self}
         return {number: its.leader.name if its.leader else None for number, its in groups.items()}
 
@@ -196,18 +197,18 @@ class Survey:
 
     @property
     def stopped_groups(self) -> list[int]:
-        """Those whose keys cannot be written just now."""
+        """The groups whose keys cannot be written at the moment."""
         return [number for number, its in self.owners.items() if its.leader is None or its.can_lose < 0]
 
     @property
     def leader(self) -> Member | None:
-        """Who leads the highest term heard of, if that node answers."""
+        """Of the nodes that answer as leader, the one with the highest term."""
         leaders = [(m.status.term, m) for m in self.members if m.status is not None and m.status.role == "leader"]
         return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether this is another system that has no leader, or does not tell. Nobody knows then what it can lose."""
+        """Whether this is another system that has no leader, or reports none. Then ``can_lose`` has no meaning."""
         return {m.status.role for m in self.members if m.status is not None} == {"member"}
 
     @property
@@ -217,7 +218,7 @@ class Survey:
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """As the leader has them; without one as the node that has applied most; else all nodes."""
+        """The voters according to the leader, or else to the node that has applied most, or else all nodes."""
         leader = self.leader
         known = [m.status for m in self.members if m.status is not None and m.status.voters]
         if leader is not None and leader.status is not None and leader.status.voters:
@@ -228,15 +229,14 @@ class Survey:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Of all nodes, in order."""
+        """The names of all nodes, in order."""
         return tuple(member.name for member in self.members)
 
     @property
     def can_lose(self) -> int:
-        """How many more voters may fall silent before nothing can be written; negative: so many must come back.
+        """How many more voters may fail while writes still succeed. If negative, that many must come back.
 
-        The best connected one falls first: who holds two sides together is missed most. Of several groups the
-        weakest counts.
+        It assumes the worst: the best connected voter fails first. With several groups, the weakest one counts.
         """
         return min(its._spare_voters for its in (self, *self.owners.values()))
 
@@ -253,25 +253,25 @@ class Survey:
         return able - 1 if able else max(reaches, default=0) - needed
 
     def _reach(self, name: str, among: Collection[str]) -> int:
-        """How many of ``among`` it can talk with, itself included: a leader needs a quorum of them."""
+        """Count the nodes in ``among`` that ``name`` can talk with, itself included. A leader needs a quorum."""
         return sum(1 for other in among if not {(name, other), (other, name)} & self.cuts)
 
     def member(self, name: str) -> Member:
-        """The node of that name. Refused if there is none, which somebody else may just have seen to."""
+        """Return the node of this name. Raises Refused if there is none, as after another command has removed it."""
         for member in self.members:
             if member.name == name:
                 return member
         raise Refused(f"no node is called {name} (any more): there are {', '.join(self.names)}")
 
     def role(self, member: Member) -> str:
-        """In words: a node of a sharded cluster that leads says which groups."""
+        """Describe a node's role. In a sharded cluster, a leader's role names its groups."""
         led = [str(group) for group, name in self.group_leaders.items() if name == member.name]
         if self.groups and led:
             return f"leads {','.join(led)}" if len(led) <= LED_SHOWN_MAX else f"leads {len(led)} groups"
         return member.status.role if member.status else DAMAGED if member.damage else ""
 
     def lag(self, member: Member) -> int | None:
-        """Entries that are committed somewhere and not yet applied at this node, in all its groups."""
+        """Count the entries that are committed but not yet applied at this node, over all its groups."""
         commit = max((m.status.commit_index for m in self.members if m.status is not None), default=0)
         others = (its for number, its in self.groups.items() if number != HOME and member.name in its.names)
         elsewhere = sum(its.lag(its.member(member.name)) or 0 for its in others)
@@ -279,7 +279,7 @@ class Survey:
 
     @property
     def troubles(self) -> list[tuple[str, Trouble]]:
-        """(node, what is wrong with it): the leader's first, then in order."""
+        """All troubles as (node, trouble), with the leader's first."""
         clocks = sorted(m.status.clock_s for m in self.members if m.status is not None and m.status.clock_s is not None)
         usual_s = clocks[(len(clocks) - 1) // 2] if clocks else 0.0
         found = [(m.name, trouble) for m in self.members for trouble in self._troubles(m, usual_s)]
@@ -302,7 +302,7 @@ class Survey:
 
 
 class Health(StrEnum):
-    """The one word at the top."""
+    """The health of a cluster, which is the first word of the headline."""
 
     HEALTHY = "healthy"
     DEGRADED = "degraded"
@@ -317,7 +317,7 @@ def quorum(voters: int) -> int:
 
 
 def health(survey: Survey) -> Health:
-    """DEGRADED: it serves, and something that should run or be heard does not, or is not."""
+    """Return the cluster's health. DEGRADED means that it has a leader and a quorum, but a node or link is faulty."""
     if all(member.status is None for member in survey.members):
         return Health.DOWN
     if survey.is_leaderless:
@@ -335,7 +335,7 @@ def health(survey: Survey) -> Health:
 
 
 def serves(survey: Survey) -> bool:
-    """Reads and writes of every kind are taken."""
+    """Whether the cluster accepts all kinds of reads and writes."""
     leader = survey.leader
     if survey.is_leaderless:
         return True
@@ -345,11 +345,11 @@ def serves(survey: Survey) -> bool:
 
 
 def causes(survey: Survey) -> list[str]:
-    """What is wrong with nodes, a clause for each kind of trouble."""
-    found: dict[str, list[tuple[str, Trouble]]] = {}  # by what is said of the node
+    """Describe the nodes' troubles, with one clause for all nodes that have the same."""
+    found: dict[str, list[tuple[str, Trouble]]] = {}  # By the message without the node's name.
     silent = [member.name for member in survey.members if member.status is not None and member.status.is_silent]
     for name, trouble in survey.troubles:
-        # Where nobody leads the headline says so, and a full disk is reason enough to hear of no leader.
+        # Leave out "no leader" if the headline says so, or if the node's full disk explains it.
         if trouble.code != NO_LEADER or (survey.leader is not None and name not in silent):
             found.setdefault(trouble.message.removeprefix(name), []).append((name, trouble))
     return [
@@ -359,19 +359,19 @@ def causes(survey: Survey) -> list[str]:
 
 
 def quorum_runs(survey: Survey) -> bool:
-    """Enough voters have a process that goes on, whether they answer yet or not: else nobody can lead."""
+    """Whether a quorum of healthy voters is running, even if they do not answer yet. Otherwise none can lead."""
     voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
     running = [voter for voter in voters if voter.status is None or not voter.status.is_silent]
     return len(running) >= quorum(len(survey.voters))
 
 
 def electing(survey: Survey) -> bool:
-    """Nobody leads, and somebody may in a moment."""
+    """Whether there is no leader, but one may be elected in a moment."""
     return survey.leader is None and not survey.is_leaderless and quorum_runs(survey)
 
 
 def headline(survey: Survey, *figures: str) -> str:
-    """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5``, ``figures``, what is wrong with nodes."""
+    """Return a line such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5``, then figures and troubles."""
     state, voters, leader = health(survey), len(survey.voters), survey.leader
     parts = [state.upper()]
     if survey.is_leaderless:
@@ -403,7 +403,7 @@ def _groups_told(survey: Survey) -> str:
 
 
 def versions(survey: Survey) -> str:
-    """Which versions run, and on which nodes if they differ; "" if no node tells."""
+    """Say which versions run, and on which nodes if they differ. Return "" if no node reports one."""
     known = {member.name: member.status for member in survey.members if member.status and member.status.version}
     nodes: dict[str, list[str]] = {}
     for name, status in known.items():
@@ -418,7 +418,7 @@ def versions(survey: Survey) -> str:
 
 
 def changes(before: Survey, after: Survey) -> list[str]:
-    """What happened between two surveys, a sentence each: for whoever watches."""
+    """Return a sentence for each change between two surveys."""
     told: list[str] = []
     old = {member.name: member for member in before.members}
     for member in after.members:
@@ -431,7 +431,7 @@ def changes(before: Survey, after: Survey) -> list[str]:
 
 
 def leader_changes(before: Survey, after: Survey) -> list[str]:
-    """Whether another one leads, or nobody."""
+    """Return a sentence for each change of leader."""
     if after.groups:
         led = before.group_leaders
         return [
@@ -448,14 +448,14 @@ def leader_changes(before: Survey, after: Survey) -> list[str]:
 
 
 def new_decisions(before: Survey, after: Survey) -> list[str]:
-    """What the cluster decided to move in between, and why."""
+    """Return a sentence for each move that the balancer decided between two surveys."""
     if before.table is None or after.table is None:
         return []
     return [decision.sentence for decision in after.table.decisions if decision not in before.table.decisions]
 
 
 def trouble_changes(before: Survey, after: Survey) -> list[str]:
-    """What is wrong now, or no longer. Who hears of no leader or has no vote yet is told of by other changes."""
+    """Return a sentence for each trouble that began or ended. A missing leader or vote shows in other changes."""
     was, now = (
         {
             (name, trouble.code): trouble.message
@@ -469,7 +469,7 @@ def trouble_changes(before: Survey, after: Survey) -> list[str]:
 
 
 def member_changes(was: Member | None, now: Member) -> list[str]:
-    """What became of one node's process. ``was``: None if there was no such node."""
+    """Describe what became of one node's process. ``was`` is None if the node is new."""
     if was is None:
         return [f"{now.name} was added"]
     if was.pid is not None and now.pid is not None and was.pid != now.pid:
@@ -486,7 +486,7 @@ def member_changes(was: Member | None, now: Member) -> list[str]:
 
 
 def document(survey: Survey) -> dict[str, Any]:
-    """The survey for ``-o json``."""
+    """Return the survey as the document of ``-o json``."""
     leader = survey.leader
     return {
         "health": health(survey).value,

@@ -1,5 +1,6 @@
-"""What people see: tables and sentences on a terminal, or JSON lines for programs. rich is imported when first needed:
-while a cluster starts, its nodes need the processor more.
+"""The output of the verbs: tables and sentences for a terminal, JSON lines for programs, and the nodes' logs.
+
+rich is imported only when it is needed, because the nodes of a starting cluster need the processor more.
 """
 
 from __future__ import annotations
@@ -48,26 +49,26 @@ _HEALTH_STYLE = {
     Health.DOWN: "bold red",
 }
 WIDE = 120
-"""Columns in which running text is set where there is no terminal."""
+"""The width of running text if there is no terminal."""
 ENDLESS = 1000
-"""Columns of a file or a pipe for a table: there is no edge at which a cell would have to be cut."""
+"""The width for a table in a file or a pipe, which is so large that no cell is cut."""
 NONE = "–"
 PROMOTE = "promote"
 DECISIONS = 3
-"""Of the autopilot's, shown at most; `-o json` has all that the leader remembers."""
+"""How many of the autopilot's decisions are shown. `-o json` has all that the leader remembers."""
 _COLUMNS = ("name", "state", "role", "gossip", "term", "commit", "applied", "lag", "pid", "memory", "cpu", "url")
 _NARROW = (
     ("name", "state", "role", "gossip", "term", "lag", "address"),
     ("name", "state", "role", "gossip", "address"),
     ("name", "state", "role", "address"),
 )
-"""For terminals that have no room for all: names and addresses are shown whole, or not at all."""
+"""Smaller sets of columns for narrow terminals. Names and addresses are never cut."""
 _NONE_WRAPPED: Mapping[str, int] = {}
 _NUMBERS = frozenset({"term", "commit", "applied", "lag", "pid", "memory", "cpu"})
 
 
 class View:
-    """One command's output. ``as_json``: a JSON document a line on stdout and nothing else there."""
+    """The output of one command. With ``as_json``, stdout has one JSON document a line and nothing else."""
 
     def __init__(self, *, as_json: bool) -> None:
         self.as_json = as_json
@@ -75,7 +76,7 @@ class View:
     def done(
         self, told: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
     ) -> None:
-        """What happened, and how the cluster stands now."""
+        """Print what a verb did, and the cluster's state afterwards."""
         if self.as_json:
             state = _state(survey, broken) if survey is not None else {}
             self.line({"ok": True, "done": list(told), **fields, **state})
@@ -86,7 +87,7 @@ class View:
             self.survey(survey, broken)
 
     def survey(self, survey: Survey, broken: Broken | None = None) -> None:
-        """The headline, what is broken between the nodes, and a row a node."""
+        """Print the headline, the active faults, and a row for each node."""
         if self.as_json:
             self.line(_state(survey, broken))
             return
@@ -111,26 +112,26 @@ class View:
             console.print(Text(sentence, style="dim"))
 
     def failed(self, error: HarnessError) -> None:
-        """Why not, on stderr; with ``-o json`` on stdout as well-formed JSON."""
+        """Print an error: on stderr, or with ``-o json`` as a document on stdout."""
         if self.as_json:
             self.line({"ok": False, "error": str(error), "exit_code": error.exit_code})
         else:
             print(f"dkv-harness: {error}", file=sys.stderr)
 
     def say(self, sentence: str) -> None:
-        """One sentence for a person; an event for a program."""
+        """Print one sentence, or with ``-o json`` an event that has it."""
         if self.as_json:
             self.line({"event": sentence})
         else:
             print(sentence, flush=True)
 
     def line(self, value: dict[str, Any]) -> None:
-        """One JSON document."""
+        """Print one JSON document."""
         print(json.dumps(value), flush=True)
 
     @contextmanager
     def progress(self) -> Iterator[Say]:
-        """While inside: a spinner with the latest word of what is waited for; silent unless stderr is a terminal."""
+        """Show a spinner within the block, and yield a function that sets its text. Silent without a terminal."""
         if self.as_json or not sys.stderr.isatty():
             yield lambda _: None
             return
@@ -142,7 +143,7 @@ class View:
 
 
 def print_fitting(console: Any, tables: Iterable[Any]) -> None:
-    """The first of these tables that has room; the last one as it is: a terminal wraps it, and nothing is cut off."""
+    """Print the first of these tables that fits. If none does, print the last in full and let the terminal wrap it."""
     for table in tables:
         needed = console.measure(table, options=console.options.update(max_width=ENDLESS)).minimum
         if needed <= console.width:
@@ -158,7 +159,7 @@ def _state(survey: Survey, broken: Broken | None) -> dict[str, Any]:
 
 
 def _groups(survey: Survey) -> Iterator[tuple[str, str]]:
-    """Lines and their styles."""
+    """Yield the lines about a sharded cluster's groups, each with its style."""
     if (shown := placement(survey)) is None:
         return
     head, *rows = lines(shown, survey.names)
@@ -173,9 +174,9 @@ def _groups(survey: Survey) -> Iterator[tuple[str, str]]:
 def table_of(
     rows: Sequence[Mapping[str, Any]], columns: Sequence[str], wrapped: Mapping[str, int] = _NONE_WRAPPED
 ) -> Any:
-    """Lines that hold together: only columns in ``wrapped`` may break theirs, and have so much room at least.
+    """Return a rich table in which only the columns in ``wrapped`` may wrap, each with its minimum width there.
 
-    A row is its cells by column, each a text or rich's own, and "style", if it has any.
+    A row maps each column to a string or a rich text, and may have a "style".
     """
     from rich import box
     from rich.cells import cell_len
@@ -212,7 +213,7 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
 
 
 def _autopilot_lines(survey: Survey) -> list[str]:
-    """What the autopilot did, or would not do, to members; that it lets them in is what everybody expects."""
+    """Describe the autopilot's last decisions, except promotions, which are routine."""
     told = [decision for decision in survey.autopilot if decision.get("decision") != PROMOTE][-DECISIONS:]
     return [
         f"autopilot: {d.get('decision')} {d.get('member')} ({d.get('at')}), because {d.get('reason')}" for d in told
@@ -230,15 +231,15 @@ def _shown(number: float | None, unit: str = "", scale: int = 1) -> str:
     return NONE if number is None else f"{number / scale:.0f}{unit}"
 
 
-# Reading nodes' logs: the last lines, and those that follow.
+# ---- the nodes' logs
 
 
 FOLLOW_POLL_S = 0.2
-"""How late a new line is seen."""
+"""How often followed logs are polled for new lines."""
 
 
 Emit = Callable[[str, str], bool]
-"""(node, line) → whether anybody still reads."""
+"""Prints a line of a node's log, given (node, line). Returns False once the output is closed."""
 
 
 def show(run_dir: RunDir, names: Sequence[str], count: int, emit: Emit) -> None:
@@ -249,7 +250,7 @@ def show(run_dir: RunDir, names: Sequence[str], count: int, emit: Emit) -> None:
 
 
 def follow(run_dir: RunDir, names: Sequence[str], emit: Emit) -> None:
-    """``emit`` every line written from now on, until interrupted or unheard."""
+    """``emit`` every line that is written from now on, until interrupted or until the output is closed."""
     files = {name: _at_end(run_dir, name) for name in names}
     rest = dict.fromkeys(names, b"")
     try:
