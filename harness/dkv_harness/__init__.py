@@ -1,1 +1,1 @@
-"""The testbed: starts a cluster of real processes, breaks it, and tells how it stands."""
+"""The testbed: it starts clusters of real processes, injects faults, and checks what the clients saw."""

@@ -1,4 +1,4 @@
-"""``dkv-harness`` and ``python -m dkv_harness``."""
+"""The entry point of ``dkv-harness`` and ``python -m dkv_harness``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dkv_harness.errors import explained
 
 
 def main() -> None:
-    """Run one verb; exits 0 (fine), 1 (refused or failed), 2 (unknown) or 64 (wrong usage)."""
+    """Run one verb, and exit with its exit code."""
     terminal.prepare()
     signals.install()
     code: Any = 0
@@ -20,7 +20,7 @@ def main() -> None:
             verbs(prog_name="dkv-harness")
         except SystemExit as end:
             code = end.code
-        sys.stdout.flush()  # Python would do it later, and tell of a failure in its own way
+        sys.stdout.flush()  # Python would flush at exit, but report a failure in its own way.
     except OSError as error:
         print(f"dkv-harness: {explained(error)}", file=sys.stderr)
         code = code or 1

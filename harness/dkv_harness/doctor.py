@@ -1,8 +1,10 @@
-"""Tries every kind of fault on a small real cluster of this machine, and says which of them work.
+"""Tries every kind of fault on a small real cluster, and reports which kinds work on this machine.
 
-works: done by the best means there is, and seen to work. substitute: by the nodes' own hook, where the kernel cannot be
-had. not available: why. Kinds that end processes are tried together, on a node each, so that few restarts are waited
-for; a majority does not matter here. Whoever is broken in the end is not mended: the cluster is thrown away.
+A kind *works* if it was injected by the best means and had an effect. It has a *substitute* if the nodes' own hook
+stands in for the kernel's network. Otherwise it is *not available*, with a reason.
+
+Kinds that end processes are tried together, each on its own node, to save restarts. A majority does not matter here.
+The last faults are not healed, because the cluster is thrown away.
 """
 
 from __future__ import annotations
@@ -30,14 +32,14 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 NODES = 3
 LOOK_S = 0.1
 READY_S = 20.0
-"""For all nodes to serve again."""
+"""The timeout for all nodes to serve again."""
 DEADLY_S = 4.0
-"""For a node to come to the point at which it is to end: an election or a write away."""
+"""The timeout for a node to reach the point at which it is to die, which is an election or a write away."""
 DEADLY_POLL_S = 0.1
 LASTS_S = 0.1
-"""Of a fault that blinks."""
+"""The duration of a trial fault."""
 MESSAGES_S = 0.25
-"""For messages to be shaped: two heartbeats."""
+"""How long shaped messages are given to pass: two heartbeats."""
 RELAY_DELAY_S = 0.001
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)
@@ -82,7 +84,7 @@ PARTS = {
     **dict.fromkeys(("zero-block", "cut-file", "lose-file", "damaged-election"), ("flip-bit",)),
     "purge": ("partition-minority-leader", "remove"),
 }
-"""Kinds that are not tried, and those that are made of the same means."""
+"""The kinds that are not tried, each with the simpler kinds that use the same means."""
 
 
 class State(StrEnum):
@@ -95,7 +97,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``by``: what does it: signals, kernel, hook, …"""
+    """The result for one kind of fault. ``by`` names the means, such as signals or the kernel."""
 
     kind: str
     family: str
@@ -119,7 +121,7 @@ BY = {
 
 
 class Doctor:
-    """``kernel_reason``: why the kernel's network cannot be had, "" if it is used. ``say`` hears of progress."""
+    """Tries the faults. ``kernel_reason`` says why the kernel's network is unavailable, or is "" if it is used."""
 
     def __init__(self, target: Target, kernel_reason: str, say: Callable[[str], None]) -> None:
         self._target, self._kernel_reason, self._say = target, kernel_reason, say
@@ -221,7 +223,7 @@ class Doctor:
             await asyncio.sleep(LOOK_S)
 
     async def _wait_ports(self, world: World) -> None:
-        """Every node that was started again can be told of a fault again."""
+        """Wait until the fault port of every restarted node answers again."""
         if world.hooks is not None:
             for name in world.view.nodes:
                 await world.tell(name, world.hooks.heal)

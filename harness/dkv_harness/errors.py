@@ -1,4 +1,4 @@
-"""How a verb can end badly, with the exit code that scripts may rely on."""
+"""The errors with which a verb can end, each with an exit code that scripts may rely on."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dkv.errors import VerbExit
 
 
 class HarnessError(Exception):
-    """A sentence for a person: what happened, what it means, what to do."""
+    """The base of all expected errors. The message tells the user what happened, what it means and what to do."""
 
     exit_code = VerbExit.REFUSED
 
@@ -20,7 +20,7 @@ class Refused(HarnessError):
 
 
 class Undecided(HarnessError):
-    """The verb was begun and its end was not seen: look at ``status``."""
+    """The verb was begun, but its outcome is unknown. ``dkv-harness status`` shows more."""
 
     exit_code = VerbExit.UNKNOWN
 
@@ -36,7 +36,7 @@ class AdapterCode:
 
 
 class AdapterBug(Exception):
-    """An adapter broke its contract. It is no HarnessError, which the loops that poll nodes take for a passing one."""
+    """An adapter broke its contract. This is no HarnessError, because polling loops would take that as temporary."""
 
 
 _MEANINGS = {
@@ -55,7 +55,7 @@ _MEANINGS = {
 
 @contextmanager
 def in_words() -> Iterator[None]:
-    """Inside, what the operating system refuses becomes a Refused that a person understands."""
+    """Within the block, turn an OSError into a Refused with a plain message."""
     try:
         yield
     except OSError as error:
@@ -63,13 +63,13 @@ def in_words() -> Iterator[None]:
 
 
 def explained(error: OSError) -> str:
-    """Which file it is about, and what is the matter with it."""
+    """Describe an OSError: which file it is about, and what is wrong."""
     what = _MEANINGS.get(error.errno or 0, error.strerror or str(error) or type(error).__name__)
     return f"{error.filename}: {what}" if error.filename else f"a file could not be written or read: {what}"
 
 
 class NodeDied(Refused):
-    """A node ended while somebody waited for it; carries the last lines of its log."""
+    """A node ended while a verb waited for it. The message has the last lines of its log."""
 
     def __init__(self, name: str, exit_code: int | None, log_lines: list[str]) -> None:
         self.name, self.exit_code_of_node, self.log_lines = name, exit_code, log_lines
@@ -78,12 +78,12 @@ class NodeDied(Refused):
 
 
 def describe_exit(exit_code: int | None) -> str:
-    """``Popen.returncode`` in words: negative means "by that signal"."""
+    """Describe a ``Popen.returncode``. A negative one is the number of a signal."""
     if exit_code is None:
         return "in an unknown way"
     return f"by signal {-exit_code}" if exit_code < 0 else f"with exit code {exit_code}"
 
 
 def how_to_install(extra: str) -> str:
-    """The advice for a missing extra. dkv is in no package index, where its name may be a stranger's."""
+    """Return the advice for a missing extra. dkv is in no package index, where its name may be another project's."""
     return f"run `pip install '.[{extra}]'` in the checkout of dkv"

@@ -1,9 +1,8 @@
-"""These functions end the commands that give verdicts.
+"""Ends the commands that give verdicts, with the right exit code.
 
-Invariant: exit code 1 says that the system is wrong, and nothing else ever does.
-
-Python itself exits with 1 after a traceback, and so do libraries that could not write; a script would take that for a
-violation.
+Invariant: exit code 1 always means that the system under test violated a check. Python itself exits with 1 after a
+traceback, and so do libraries that cannot write, and a script would take that for a violation. So all other failures
+are caught here.
 """
 
 from __future__ import annotations
@@ -29,15 +28,15 @@ VERDICTS = {
 
 
 class Results:
-    """What a verb writes beside its exit code."""
+    """Tracks whether a verb could write all its results, such as its verdict and its reports."""
 
     def __init__(self) -> None:
         self.whole = True
-        """Whether all of it could be written."""
+        """Whether everything was written so far."""
 
     @contextmanager
     def writing(self, what: str) -> Iterator[None]:
-        """Inside, ``what`` is written; if that fails it is told, and everything else goes on."""
+        """Write ``what`` within the block. If that fails, print a message and go on."""
         try:
             yield
             sys.stdout.flush()
@@ -48,17 +47,17 @@ class Results:
                 print(f"dkv-harness: {what} could not be written: {why}", file=sys.stderr)
 
     def code(self, verdict: int) -> int:
-        """The exit code: trouble, unless the verdict is a violation, which outweighs that too."""
+        """Return the verdict's exit code, or TROUBLE if a result was not written. A violation outweighs that."""
         return verdict if self.whole or verdict == VerdictExit.INVALID else VerdictExit.TROUBLE
 
 
 def wants_json(context: click.Context, output: str | None) -> bool:
-    """By the verb's own ``-o``, else by the one before the verb."""
+    """Whether the output is JSON, by the verb's own ``-o`` or else by the one before the verb."""
     return (output or (context.obj or {}).get("output")) == "json"
 
 
 def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
-    """Exit with what ``work`` says."""
+    """Run ``work`` and exit with the code that it returns. Any exception becomes a message and a code other than 1."""
     try:
         code = work(as_json)
         sys.stdout.flush()  # what was printed is a result as well
@@ -78,7 +77,7 @@ def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
 
 
 def _unexpected(error: Exception) -> str:
-    """The sentence for an exception that nobody meant to raise. For a bug the traceback is printed."""
+    """Return the message for an unexpected exception. If it is a bug, also print the traceback."""
     in_adapter = str(error) if isinstance(error, AdapterBug) else _raised_in_adapter(error)
     if not in_adapter and isinstance(error, OSError):
         return f"something could not be written or read: {explained(error)}"
@@ -89,7 +88,7 @@ def _unexpected(error: Exception) -> str:
 
 
 def _raised_in_adapter(error: Exception) -> str:
-    """Which method of an adapter the testbed had called, and what it raised; "" if the error passed through none."""
+    """Say which method of an adapter raised the error, or return "" if the error passed through none."""
     for frame, line in traceback.walk_tb(error.__traceback__):
         if isinstance(owner := frame.f_locals.get("self"), AdapterCode):
             return (

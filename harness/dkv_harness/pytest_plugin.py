@@ -1,4 +1,4 @@
-"""For other people's tests: a real cluster as a fixture.
+"""A pytest plugin that gives users' own tests a real cluster as a fixture.
 
     def test_mine(dkv_cluster):
         cluster = dkv_cluster(n=5, faults="kill,partition", seed=7, time_s=10)
@@ -13,7 +13,7 @@ A test makes faults of its own by ``with cluster.kill("leader"):``, or ``cut``, 
 The test may be a coroutine as well (``cluster.async_client()``). ``dkv_cluster_factory`` is the same for fixtures that
 outlive a test, as ``tmp_path_factory`` is for directories; its clusters are stopped when the session ends.
 
-Known to pytest by its entry point (``pytest11``). Where the run is kept after a failure is said in it.
+pytest finds the plugin by its ``pytest11`` entry point. A failure's message says where the run's report is.
 """
 
 from __future__ import annotations
@@ -33,10 +33,14 @@ if TYPE_CHECKING:
 
 
 class MakeCluster(Protocol):
-    """``n`` nodes that serve. ``faults``: families and kinds as of ``dkv-harness chaos``, from the start on and for
-    ``time_s`` at most; "none": only what the test does itself. ``more``: groups, replicas, zones, tls, tokens, fuse,
-    writeback_s, network, node_command, port_offset, force (more nodes than this machine can be expected to hold).
-    ``system``: another store, by its name or its adapter."""
+    """Starts a cluster of ``n`` nodes, and returns it when it serves.
+
+    - ``faults``: families and kinds as for ``dkv-harness chaos``, which are injected from the start for at most
+      ``time_s``. With "none" there are only the faults that the test makes itself.
+    - ``system``: another store than dkv, by its name or its adapter.
+    - ``more``: groups, replicas, zones, tls, tokens, fuse, writeback_s, network, node_command, port_offset, and force,
+      which allows more nodes than this machine can be expected to hold.
+    """
 
     @overload
     def __call__(
@@ -76,7 +80,7 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ma
 
 
 def _clusters(directory: Path, again: str) -> Iterator[MakeCluster]:
-    from dkv_harness.fixtures.cluster import (  # most tests of most projects never ask for it
+    from dkv_harness.fixtures.cluster import (  # Imported late, because most tests never ask for a cluster.
         ForeignCluster,
         PytestCluster,
     )
@@ -91,5 +95,5 @@ def _clusters(directory: Path, again: str) -> Iterator[MakeCluster]:
         trial.start()
         return trial
 
-    with ExitStack() as made:  # one that cannot be stopped in order keeps no other one from it
+    with ExitStack() as made:  # If stopping one cluster fails, the others are still stopped.
         yield make

@@ -17,11 +17,11 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 ECHO_S = 1.0
-"""A signal so soon after the last one is the same request: `timeout` and a closing terminal each send two."""
+"""A signal within this time of the last one is ignored: `timeout` and a closing terminal each send two."""
 
 _signalled_s: float | None = None
 _cancel: Callable[[], None] | None = None
-"""Set while ``run`` has a loop."""
+"""Cancels the main task. It is set only while ``run`` has a loop."""
 
 
 def install() -> None:

@@ -17,13 +17,13 @@ from collections.abc import Sequence
 from typing import Any, TextIO
 
 JOINERS = "\u200c\u200d"
-"""Part of words and emoji; they only change the letters beside them."""
+"""The zero-width joiners, which are kept because they are part of words and emoji."""
 MISTAKABLE = re.compile(r"[+-]?[\d.]+([eE][+-]?\d+)?|true|false|null|nil|nothing|\s.*|.*\s|.*\".*|", re.DOTALL)
-"""As a text, it looks like something else: a number, nothing at all."""
+"""Matches strings that without quotes would look like something else, such as a number or nothing at all."""
 
 
 def clean(text: str) -> str:
-    """On one line, and without anything that a terminal would obey or nobody sees."""
+    """Escape line breaks, control characters and invisible characters."""
     if text.isprintable():
         return text
     return "".join(
@@ -36,19 +36,19 @@ def _escape(character: str) -> str:
 
 
 def shortened(text: str, chars_max: int) -> str:
-    """Both ends of a long text, since a traceback tells the most in its last line."""
+    """Shorten a long text in the middle. The end is kept, because a traceback tells the most in its last line."""
     half = chars_max // 2
     return text if len(text) <= chars_max else f"{text[: half - 2]} … {text[-half + 1 :]}"
 
 
 def bare(text: str) -> str:
-    """A text without quotes, if it cannot be taken for anything else then."""
+    """Return the text as it is, or in quotes if it could be mistaken for something else."""
     return json.dumps(text, ensure_ascii=False) if MISTAKABLE.fullmatch(text) else text
 
 
 def table(rows: Sequence[Sequence[str]], numbers_from: int = 99) -> list[str]:
-    """Clean lines of columns that line up, two blanks between them; from column ``numbers_from`` on to the right."""
-    from rich.cells import cell_len  # letters with marks, and those of double width
+    """Format rows as lines of aligned, escaped columns. Columns from ``numbers_from`` on are aligned right."""
+    from rich.cells import cell_len  # It knows combining marks and characters of double width.
 
     cells = [[clean(cell) for cell in row] for row in rows]
     if not cells:
@@ -65,18 +65,15 @@ def table(rows: Sequence[Sequence[str]], numbers_from: int = 99) -> list[str]:
 
 
 def counted(how_many: int, one: str, many: str = "") -> str:
-    """``1 round``, ``5 rounds``."""
+    """Format a count, as in ``1 round`` or ``5 rounds``."""
     return f"{how_many:,} {one if how_many == 1 else many or one + 's'}"
 
 
-# Standard output and error as they are: a pipe that nobody reads any more, a terminal that knows only ASCII.
-#
-# A verb's result is its exit code, so a reader who has seen enough (``| head -1``, ``| grep -q``) changes nothing of
-# it; a verb that would go on for ever asks ``unheard``.
+# ---- standard output and error that survive a closed pipe and a terminal that knows only ASCII
 
 
 ERRORS = "dkv-harness"
-"""The name of ``plainly`` among Python's ways to treat characters that an encoding does not have."""
+"""The name under which ``plainly`` is registered as an error handler for encodings."""
 _PLAIN = {
     **dict(zip("·–—─━×µ●○■‖▲▌█▒░┃’“”", '-----xu*o#|^|#+.|\'""', strict=True)),
     **dict(zip("┌└┘│▶▼‘", "+++|>v'", strict=True)),
@@ -94,16 +91,20 @@ _PLAIN = {
     "❌": "no",
     "\ufffd": "?",
 }
-"""What this program writes itself, as a terminal that knows only ASCII can show it."""
+"""ASCII replacements for the special characters that this program writes."""
 
 
 class Outlet(io.FileIO):
-    """Writes to a descriptor until the reader is gone, and from then on to nobody."""
+    """A file that discards all output once its reader is gone.
+
+    A verb's result is its exit code, and a reader that has seen enough (``| head -1``, ``| grep -q``) must not change
+    that. A verb that would run for ever calls ``unheard`` to know when to stop.
+    """
 
     unheard = False
 
     def write(self, data: Any, /) -> int:
-        """Raises OSError as ever, for a full disk say, but once: what is left in buffers cannot be written either."""
+        """Write the data. An error such as a full disk is raised only once, and later output is discarded."""
         if self.unheard:
             return memoryview(data).nbytes
         try:
@@ -117,9 +118,9 @@ class Outlet(io.FileIO):
 
 
 def plainly(error: UnicodeError) -> tuple[str | bytes, int]:
-    """A character that the encoding does not have: in ASCII if it has a counterpart there, else as Python writes it.
+    """Replace a character that the encoding lacks by its ASCII counterpart, or else by a backslash escape.
 
-    A byte of a file's name that was no text is that byte again.
+    An undecodable byte of a file name is written as that byte again.
     """
     if not isinstance(error, UnicodeEncodeError):
         raise error
@@ -133,7 +134,7 @@ codecs.register_error(ERRORS, plainly)
 
 
 def prepare() -> None:
-    """Make this process's standard output and error such streams."""
+    """Replace this process's standard output and error by streams that use ``Outlet`` and ``plainly``."""
     sys.stdout, sys.stderr = _opened(sys.stdout, 1), _opened(sys.stderr, 2)
 
 
@@ -152,6 +153,6 @@ def _opened(stream: TextIO | None, descriptor: int) -> TextIO:
 
 
 def unheard() -> bool:
-    """Whether nobody reads standard output any more."""
+    """Whether standard output has lost its reader."""
     raw = getattr(getattr(sys.stdout, "buffer", None), "raw", None)
     return isinstance(raw, Outlet) and raw.unheard

@@ -1,1 +1,1 @@
-"""The commands of ``dkv-harness``: a file for each verb or group of verbs."""
+"""The command line of ``dkv-harness``, with a file for each *verb* (subcommand) or group of verbs."""

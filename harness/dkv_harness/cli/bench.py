@@ -1,4 +1,4 @@
-"""The verbs ``bench`` (dkv beside its peers, measured in turn), ``compare`` (two runs of it) and ``loadtests``."""
+"""The verbs ``bench``, which measures dkv beside its peers, ``compare`` for two such runs, and ``loadtests``."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 
     Whatever ends it early, what was measured until then is kept.
     """
-    from dkv_harness.bench import commands  # other verbs start nodes, which need the processor more than our imports do
+    from dkv_harness.bench import commands  # Imported late, so that the other verbs start quickly.
 
     def work(as_json: bool) -> int:
         if not linux.has_timers():

@@ -1,4 +1,4 @@
-"""The verbs ``chaos`` (a run, the same run again, the search for a smaller one that fails) and ``doctor``."""
+"""The verbs ``chaos``, which runs, replays or shrinks a test under faults, and ``doctor``."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ PLANNED = (
     "system",
     "settings",
 )
-"""What a plan holds: a run that is done again has it from there."""
+"""The options that are stored in a plan. ``--replay`` and ``--shrink`` take them from there."""
 WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
     *("watch", "pipeline", "lock", "append", "set", "counter"),
 )
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1
-"""It takes about so long to inject a fault and to see that it worked."""
+"""The shortest ``--every``. Injecting a fault and checking its effect takes about this long."""
 LASTING_S_MIN = 0.2
-"""A plan has no shorter faults."""
+"""The shortest ``--lasting``. No plan has shorter faults."""
 SEEDS_MAX = 100_000
-"""More would take weeks."""
+"""The most seeds in one command. More would take weeks."""
 
 
 class Number(click.FloatRange):
-    """Not "nan", which is in every range."""
+    """A float in a range. Unlike ``click.FloatRange``, it refuses "nan"."""
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
         number = super().convert(value, parameter, context)
@@ -57,7 +57,7 @@ class Number(click.FloatRange):
 
 
 class Interval(Number):
-    """Seconds, also written with a unit."""
+    """A duration in seconds, or with the unit ms, s or m."""
 
     name = "time"
 
@@ -69,7 +69,7 @@ class Interval(Number):
 
 
 class Age(Interval):
-    """A time, or "never", which is infinite."""
+    """A duration, or "never", which is infinite."""
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
         return math.inf if value == "never" else super().convert(value, parameter, context)
@@ -233,7 +233,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
 
     def work(as_json: bool) -> int:
         from dkv_harness.chaos import (
-            commands,  # other verbs start nodes, which need the processor more than our imports do
+            commands,  # Imported late, so that the other verbs start quickly.
         )
 
         return commands.chaos(as_json=as_json, **options)
@@ -242,7 +242,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
 
 
 def _refuse_what_a_plan_holds(context: click.Context) -> None:
-    """Raises click.UsageError for options that a run which is done again would pass over in silence."""
+    """Raise click.UsageError for options that ``--replay`` or ``--shrink`` would silently ignore."""
     given = [name for name in ("replay", "shrink") if context.params[name] is not None]
     if len(given) > 1:
         raise click.UsageError("--replay does a run again, --shrink looks for a smaller one: one of them at a time.")
@@ -262,7 +262,7 @@ def doctor(context: click.Context, /, output: str | None, port_offset: int) -> N
     """Try every kind of fault on this machine: works, substitute, or not available; about 15 seconds."""
 
     def work(as_json: bool) -> int:
-        from dkv_harness.cli.examination import examine  # as heavy as chaos itself: other verbs start without it
+        from dkv_harness.cli.examination import examine  # Imported late: it is as heavy as chaos itself.
 
         return examine(as_json=as_json, port_offset=port_offset)
 

@@ -47,7 +47,7 @@ PROMISES = (
 
 
 def _model(context: click.Context, parameter: click.Parameter, name: str | None) -> str | Model | None:
-    """Code is imported only when the command line names it, never for the header of a file."""
+    """Resolve ``--model``. A user's code is imported only if the command line names it, never for a file's header."""
     if name is None or name in MODELS:
         return name
     if ":" not in name:
@@ -146,7 +146,7 @@ def check(
         raise click.UsageError("--picture needs a name that ends in .svg, one FILE, and --promise")
 
     def work(as_json: bool) -> int:
-        from dkv_harness.checker.checker import STEPS_MAX  # other verbs start nodes, which need the processor more
+        from dkv_harness.checker.checker import STEPS_MAX  # Imported late, so that the other verbs start quickly.
         from dkv_harness.checker.meaning import Meaning
 
         first = None if initial is None else _value(initial)
@@ -159,7 +159,7 @@ def check(
 def _judge(
     files: Sequence[Path], meaning: Meaning, steps: int, page: Path | None, picture: Path | None, as_json: bool
 ) -> int:
-    """The exit code."""
+    """Judge each file, write the results, and return the exit code."""
     from dkv_harness.cli import checking
 
     gc.set_threshold(1_000_000, 100, 100)  # A history is millions of objects that stay, and has no cycles.
@@ -167,7 +167,7 @@ def _judge(
     for number, file in enumerate(files):
         try:
             verdict = checking.check_file(file, meaning, steps)
-        except Exception as error:  # nothing is wrong with the others
+        except Exception as error:  # The other files can still be judged.
             traceback.print_exc()
             verdict = checking.FileVerdict(str(file), trouble=f"a defect of this program, please report it: {error!r}")
         verdicts.append(verdict)

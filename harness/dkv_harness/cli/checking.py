@@ -1,4 +1,4 @@
-"""Judging a history file: read it, whatever its format, judge every key, explain what is refuted, say it in text."""
+"""The work of ``dkv-harness check``: reads and judges a history file, and presents the result as text, JSON or HTML."""
 
 from __future__ import annotations
 
@@ -29,16 +29,13 @@ from dkv_harness.report import files as reports
 from dkv_harness.report.recording import Recording
 from dkv_harness.terminal import clean, table
 
-# Verdicts for people: keys and operations as lines of columns.
-
-
 WORDS = {Validity.VALID: "linearizable", Validity.INVALID: "NOT linearizable", Validity.UNKNOWN: "unknown"}
 KEYS_SHOWN_MAX = 20
-"""Of those without violation; the rest is counted."""
+"""The table of keys is filled up to this many rows with valid keys. The other valid ones are only counted."""
 
 
 def of_keys(keys: Sequence[KeyVerdict]) -> list[str]:
-    """Those that matter; nothing if there is only one, and nothing wrong with it."""
+    """Return the lines of the table of keys. There are none for a single valid key."""
     bad = [key for key in keys if key.validity is not Validity.VALID]
     good = [key for key in keys if key.validity is Validity.VALID]
     if not bad and len(keys) <= 1:
@@ -57,7 +54,7 @@ def of_keys(keys: Sequence[KeyVerdict]) -> list[str]:
 
 
 def of_operations(operations: Sequence[Operation]) -> list[str]:
-    """With times, or the numbers of events where there are none."""
+    """Return the lines of a table of operations, with times or, if the history has none, the numbers of events."""
     rows: list[tuple[str, ...]] = [("process", "operation", "outcome", "began", "ended", "node")]
     timeless = not any(operation.invoke_s or operation.return_s for operation in operations)
     for operation in operations:
@@ -80,12 +77,12 @@ def _outcome(operation: Operation) -> str:
 
 
 def count(number: int, noun: str) -> str:
-    """``1,712 operations``."""
+    """Format a count, as in ``1,712 operations``."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 SPACE_S = 0.001
-"""Between events that have no times, where they are drawn."""
+"""The time that a drawing puts between events that have no times."""
 TIMELESS = Assumption(
     name="times",
     held=False,
@@ -112,9 +109,11 @@ IN_DIRECTORIES = ("history.jsonl", "history.edn", "history.txt")
 
 @dataclass(frozen=True, slots=True)
 class FileVerdict:
-    """``judgement`` is None if the file could not be understood: ``trouble`` says why, and the verdict is unknown.
-    ``doubt``: why it is unknown although every key was decided. ``assessment`` is there if a promise was named, and
-    is the verdict then."""
+    """The result for one file.
+
+    If the file could not be understood, ``judgement`` is None and ``trouble`` says why. ``doubt`` says why the verdict
+    is unknown although every key was decided. If a promise was named, ``assessment`` gives the verdict.
+    """
 
     path: str
     format: str = ""
@@ -128,20 +127,20 @@ class FileVerdict:
 
     @property
     def validity(self) -> Validity:
-        """Of the whole file."""
+        """The verdict on the whole file."""
         if self.assessment is not None:
             return self.assessment.standing.validity
         return self.judgement.validity if self.judgement is not None and not self.doubt else Validity.UNKNOWN
 
 
 def exit_code(verdicts: Iterable[FileVerdict]) -> int:
-    """1 if any is refuted, else 2 if any is unknown, else 0."""
+    """Return 1 if any file is invalid, else 2 if any is unknown, else 0."""
     found = {verdict.validity for verdict in verdicts}
     return next((VERDICTS[v] for v in (Validity.INVALID, Validity.UNKNOWN) if v in found), VerdictExit.VALID)
 
 
 def check_file(path: Path, meaning: Meaning = AS_TOLD, steps_max: int = STEPS_MAX) -> FileVerdict:
-    """``path``: a history, or the directory of a run (ours or Jepsen's) with one in it. Never raises for a bad file."""
+    """Judge a history file, or the history in a run's directory. A bad file gives an unknown verdict, not an error."""
     try:
         history = _read(_found(path))
         if meaning.model is None and history.header is not None:
@@ -158,13 +157,14 @@ def check_file(path: Path, meaning: Meaning = AS_TOLD, steps_max: int = STEPS_MA
 
 
 def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int) -> FileVerdict:
-    """Raises HistoryError."""
+    """Judge a history that was read. Raises HistoryError."""
     events, loose = history.events, history.loose
     if history.header is None:
         events, loose = as_numbers(events), as_numbers(loose)
     checker, judgement = judge(events, meaning, steps_max)
     doubt = note = ""
-    if judgement.validity is Validity.INVALID and loose:  # only what no order of equal times explains is wrong
+    # A violation counts only if no order of equal times explains it.
+    if judgement.validity is Validity.INVALID and loose:
         other, found = judge(loose, meaning, steps_max)
         if found.validity is Validity.INVALID:
             events, checker, judgement = loose, other, found
@@ -178,7 +178,8 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
         doubt = NOTHING_ACKNOWLEDGED
     elif judgement.validity is Validity.VALID and not history.beginnings:
         doubt = NO_BEGINNINGS
-    elif judgement.refuted and not doubt and history.header is None:  # ours says what it means
+    # Our own format leaves no room for other meanings.
+    elif judgement.refuted and not doubt and history.header is None:
         note = other_meaning(events, meaning, steps_max)
     if not history.sessions:
         note = f"{note}; {NO_SESSIONS}" if note else NO_SESSIONS
@@ -213,7 +214,7 @@ def _found(path: Path) -> Path:
 
 
 def _read(path: Path) -> files.History:
-    """Raises HistoryError also for what a reader had not thought of: a verdict must not come of a misreading."""
+    """Read a history. An unexpected error of a reader becomes a HistoryError too, so that the verdict is unknown."""
     try:
         return files.read(path)
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
@@ -221,7 +222,7 @@ def _read(path: Path) -> files.History:
 
 
 def page(verdict: FileVerdict) -> str:
-    """The verdict and the whole history as one file of HTML. Raises HistoryError if nothing could be judged."""
+    """Return the verdict and the whole history as an HTML page. Raises HistoryError if nothing could be judged."""
     if verdict.judgement is None:
         raise HistoryError(verdict.trouble)
     timed = any(operation.invoke_s or operation.return_s for operation in verdict.operations)
@@ -253,7 +254,7 @@ def page(verdict: FileVerdict) -> str:
 
 
 def picture(verdict: FileVerdict) -> str | None:
-    """The cycle that violates the promise, as SVG. None if there is no such cycle."""
+    """Return the cycle that violates the promise as SVG, or None if there is no such cycle."""
     anomaly = verdict.assessment.standing.anomaly if verdict.assessment else None
     return drawing.svg(anomaly) if anomaly and anomaly.cycle else None
 
@@ -280,7 +281,7 @@ def _from_the_start(operations: Sequence[Operation]) -> Callable[[Operation], Op
 
 
 def _spaced(operation: Operation) -> Operation:
-    """With the places of its events for their times."""
+    """Return the operation with times that are made from the positions of its events."""
     end_s = None if operation.returned == NEVER else operation.returned * SPACE_S
     return replace(operation, invoke_s=operation.invoked * SPACE_S, return_s=end_s)
 
@@ -294,7 +295,7 @@ def _plainly(operation: Operation) -> Operation:
 
 
 def _plain(value: Any) -> Any:
-    """As JSON has it."""
+    """Convert a value into JSON's types."""
     if isinstance(value, dict):
         return {str(key): _plain(item) for key, item in value.items()}
     if isinstance(value, frozenset):
@@ -304,11 +305,11 @@ def _plain(value: Any) -> Any:
     return value if value is None or isinstance(value, str | int | float) else str(value)
 
 
-# ---- for people
+# ---- text and JSON
 
 
 def render(verdict: FileVerdict) -> str:
-    """Several lines: the verdict, the keys that matter, and for each violation the sentence and its operations."""
+    """Return the text for a terminal: the verdict, the table of keys, and each violation with its operations."""
     return "\n".join(map(clean, _lines(verdict)))
 
 
@@ -320,7 +321,7 @@ def _lines(verdict: FileVerdict) -> Iterator[str]:
     keys = list(judgement.keys.values())
     total = sum(key.operations for key in keys)
     size = f"{count(total, 'operation')} on {count(len(keys), 'key')}"
-    if judgement.model in (TRANSACTIONS.name, STORE.name, BANK.name):  # of any number of keys
+    if judgement.model in (TRANSACTIONS.name, STORE.name, BANK.name):  # These judge many keys as one object.
         size = count(total, "operation")
     promised = verdict.assessment
     word = f"{promised.asked} {KEPT[verdict.validity]}" if promised else WORDS[verdict.validity]
@@ -362,7 +363,7 @@ def _of_linearizability(verdict: FileVerdict, keys: Sequence[KeyVerdict]) -> Ite
 
 
 def document(verdict: FileVerdict) -> dict[str, Any]:
-    """For programs."""
+    """Return the document of ``-o json``."""
     judgement = verdict.judgement
     found: dict[str, Any] = {"file": verdict.path, "validity": str(verdict.validity)}
     if judgement is None:
@@ -389,7 +390,7 @@ def document(verdict: FileVerdict) -> dict[str, Any]:
 
 
 def summary(verdicts: Sequence[FileVerdict], promise: str | None = None) -> str:
-    """Of several files, in a line."""
+    """Return a line that counts the verdicts of several files."""
     words = {**WORDS, Validity.VALID: f"kept {promise}", Validity.INVALID: f"VIOLATED {promise}"} if promise else WORDS
     counts = {word: sum(verdict.validity is validity for verdict in verdicts) for validity, word in words.items()}
     return f"{count(len(verdicts), 'file')}: " + ", ".join(f"{count} {word}" for word, count in counts.items() if count)

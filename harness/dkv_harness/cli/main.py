@@ -1,4 +1,4 @@
-"""The command line: options, verbs, exit codes. Each verb tells what happened and how the cluster stands afterwards."""
+"""The entry of the command line, and the verbs that act on a local cluster. Most print its state afterwards."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ DKV = "dkv"
 OF_ANY_SYSTEM = frozenset(
     {"up", "down", "clean", "status", "top", "ui", "logs", "kill", "stop", "start", "restart", "pause", "resume"}
 )
-"""The other verbs need dkv's fault ports, members or files."""
+"""The verbs that work for any system. The others need dkv's fault ports, members or files."""
 UP_OF_DKV = ("groups", "replicas", "zones", "fault_ports", "encrypted", "tls", "tokens")
 
 Body = Callable[..., None]
@@ -77,7 +77,7 @@ def _wrong_usage() -> Iterator[None]:
 
 
 class Verbs(click.Group):
-    """Every command line that click refuses, a verb's too, ends with ``VerbExit.USAGE``."""
+    """The group of all verbs. A command line that click refuses ends with the exit code ``VerbExit.USAGE``."""
 
     def make_context(self, *arguments: Any, **extra: Any) -> click.Context:
         with _wrong_usage():
@@ -108,7 +108,7 @@ def verbs(context: click.Context, directory: str | None, output: str) -> None:
 
 
 def verb(name: str) -> Callable[[Body], click.Command]:
-    """A verb ``name`` whose body gets ``view`` and ``run_dir`` first; a HarnessError becomes its exit code."""
+    """Register a function as the verb ``name``. It gets ``view`` and ``run_dir`` first, and may raise HarnessError."""
 
     def decorate(body: Body) -> click.Command:
         @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
@@ -135,7 +135,7 @@ def verb(name: str) -> Callable[[Body], click.Command]:
 
 
 def _system_in(run_dir: RunDir) -> str:
-    """Whose cluster this is. A roster that cannot be read is left to the verbs that need it."""
+    """Return the name of the directory's system. If the roster is unreadable, assume dkv and let the verb fail."""
     with suppress(Refused):
         if (roster := run_dir.load()) is not None:
             return roster.system
@@ -143,7 +143,7 @@ def _system_in(run_dir: RunDir) -> str:
 
 
 def _adapted(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedCluster | None:
-    """The run directory's cluster, if it is another system's."""
+    """Return the run directory's cluster if it is another system's, and else None."""
     if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
         return None
     from dkv_harness.systems.adapted_cluster import AdaptedCluster  # dkv's own verbs start without these imports
@@ -230,7 +230,7 @@ def up(
     force: bool,
 ) -> None:
     """Start COUNT nodes (default 3), or the stopped cluster of the run directory from its data."""
-    began = linux.process_began()  # the user's own stopwatch, with the interpreter's start
+    began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)
     if (system := _system_for(run_dir, system)) != DKV:
@@ -263,7 +263,7 @@ def up(
 
 
 def _system_for(run_dir: RunDir, asked: str | None) -> str:
-    """The system that ``up`` starts. Refused if the run directory holds another one."""
+    """Return the system that ``up`` starts. Raises Refused if the run directory holds another one."""
     if (known := run_dir.load()) is None:
         return asked or DKV
     if asked not in (None, known.system):
@@ -301,7 +301,7 @@ def _up_adapted(
 
 
 def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey) -> None:
-    """``up`` in the foreground, until somebody ends it."""
+    """Stay in the foreground until the user or another command stops the cluster."""
     try:
         foreground.watch(cluster, supervisor, survey, view)
     except foreground.Ended:
@@ -330,7 +330,7 @@ def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: 
         few = ("a single voter", "two voters")[len(survey.voters) - 1]
         told.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")
     told += not_done
-    if plan.roster.offset:  # whoever types the usual addresses talks to another cluster, or to nobody
+    if plan.roster.offset:  # The usual addresses would reach another cluster, or none.
         told.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
         told.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):

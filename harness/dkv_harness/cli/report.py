@@ -19,7 +19,7 @@ from dkv_harness.exits import wants_json
 @click.pass_context
 def report(context: click.Context, run: Path, output: str | None) -> None:
     """Write report.html, report.txt and junit.xml of the chaos run in the directory RUN."""
-    from dkv_harness.report import files  # other verbs start nodes, which need the processor more than our imports do
+    from dkv_harness.report import files  # Imported late, so that the other verbs start quickly.
 
     as_json = wants_json(context, output)
     try:

@@ -1,4 +1,4 @@
-"""The verb ``scenario``."""
+"""The options of the verb ``scenario``. ``dkv_harness.scenarios`` does the work."""
 
 from __future__ import annotations
 

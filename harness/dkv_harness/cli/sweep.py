@@ -1,4 +1,4 @@
-"""The verb ``sweep``."""
+"""The options of the verb ``sweep``. ``dkv_harness.sweep`` does the work."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def sweep(context: click.Context, /, output: str | None, **options: Any) -> None
 
     def work(as_json: bool) -> int:
         from dkv_harness.sweep import (
-            commands,  # other verbs start nodes, which need the processor more than our imports do
+            commands,  # Imported late, so that the other verbs start quickly.
         )
 
         return commands.sweep(as_json=as_json, **options)
