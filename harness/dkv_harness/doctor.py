@@ -32,14 +32,14 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 NODES = 3
 LOOK_S = 0.1
 READY_S = 20.0
-"""The timeout for all nodes to serve again."""
+"""For all nodes to serve again."""
 DEADLY_S = 4.0
-"""The timeout for a node to reach the point at which it is to die, which is an election or a write away."""
+"""For a node to come to the point at which it is to end: an election or a write away."""
 DEADLY_POLL_S = 0.1
 LASTS_S = 0.1
-"""The duration of a trial fault."""
+"""Of a fault that blinks."""
 MESSAGES_S = 0.25
-"""How long shaped messages are given to pass: two heartbeats."""
+"""For messages to be shaped: two heartbeats."""
 RELAY_DELAY_S = 0.001
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)

@@ -286,11 +286,10 @@ def draw(
 ) -> tuple[Plan, list[Operation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
-    - ``kinds``: the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``).
-    - ``settings``: settings of the nodes that override the drawn ones.
-    - ``every_s``: a fixed interval between faults, in place of a drawn one.
-    - ``without``: the operations that the system lacks.
-    - ``lasting_s``: a fixed duration for every fault.
+    ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``).
+
+    ``settings``: of the nodes, in place of drawn ones. ``every_s``: the faults come at this pace and not at a
+    drawn one. ``without``: operations that the system lacks. ``lasting_s``: of every fault.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.

@@ -82,7 +82,7 @@ WORKLOADS: dict[str, Workload] = {
 WORKLOADS["watch"] = WORKLOADS["register"]
 """The run adds watchers to these clients."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]
-"""The run adds clients that pipeline their requests."""
+"""With clients beside them that send requests ahead of their replies."""
 
 
 @dataclass(frozen=True, slots=True)
