@@ -16,6 +16,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from dkv_harness.cluster.cluster import Say
+from dkv_harness.cluster.columns import CELLS, NUMBERS, node_row
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.placement import legend, lines, placement
 from dkv_harness.cluster.rundir import RunDir
@@ -52,7 +53,6 @@ WIDE = 120
 """The width of running text if there is no terminal."""
 ENDLESS = 1000
 """The width for a table in a file or a pipe, which is so large that no cell is cut."""
-NONE = "–"
 PROMOTE = "promote"
 DECISIONS = 3
 """How many of the autopilot's decisions are shown. `-o json` has all that the leader remembers."""
@@ -64,7 +64,6 @@ _NARROW = (
 )
 """Smaller sets of columns for narrow terminals. Names and addresses are never cut."""
 _NONE_WRAPPED: Mapping[str, int] = {}
-_NUMBERS = frozenset({"term", "commit", "applied", "lag", "pid", "memory", "cpu"})
 
 
 class View:
@@ -185,7 +184,7 @@ def table_of(
     table = Table(box=box.SIMPLE_HEAD, padding=(0, 2, 0, 0), show_edge=False)
     for column in columns:
         room = wrapped.get(column) or max(cell_len(str(cell)) for cell in (column, *(row[column] for row in rows)))
-        justify: Any = "right" if column in _NUMBERS else "left"
+        justify: Any = "right" if column in NUMBERS else "left"
         table.add_column(column, justify=justify, no_wrap=column not in wrapped, min_width=room)
     for row in rows:
         table.add_row(*(row[column] for column in columns), style=row.get("style"))
@@ -193,23 +192,11 @@ def table_of(
 
 
 def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
-    status, state = member.status, member.state
-    return {
-        "name": member.name,
-        "state": f"{state} ({member.exit_code})" if state is State.DEAD else str(state),
-        "role": survey.role(member) or ("no answer" if state is State.RUNNING else NONE),
-        "gossip": described(member.gossip) or NONE,
-        "term": _shown(status.term if status else None),
-        "commit": _shown(status.commit_index if status else None),
-        "applied": _shown(status.applied_index if status else None),
-        "lag": _shown(survey.lag(member)),
-        "pid": _shown(member.pid),
-        "memory": _shown(member.memory_bytes, " MiB", 2**20),
-        "cpu": _shown(member.cpu_percent, " %"),
-        "url": member.url,
-        "address": member.rest,
-        "style": "red" if member.damage else _STATE_STYLE[member.state],
-    }
+    row = node_row(survey, member)
+    cells = {title: cell(row) for title, cell in CELLS.items()}
+    if member.state is State.DEAD:
+        cells["state"] += f" ({member.exit_code})"
+    return {**cells, "style": "red" if member.damage else _STATE_STYLE[member.state]}
 
 
 def _autopilot_lines(survey: Survey) -> list[str]:
@@ -225,10 +212,6 @@ def _stranger_line(stranger: Stranger) -> str:
     return clean(
         f"gossip knows {stranger.name} too, which is not a node of this testbed: {', '.join(filter(None, about))}"
     )
-
-
-def _shown(number: float | None, unit: str = "", scale: int = 1) -> str:
-    return NONE if number is None else f"{number / scale:.0f}{unit}"
 
 
 # ---- the nodes' logs

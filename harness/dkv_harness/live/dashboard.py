@@ -9,9 +9,10 @@ from enum import StrEnum
 
 import msgspec
 
+from dkv_harness.cluster.columns import NodeRow, node_row
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.status import NO_LEADER, NO_VOTE
-from dkv_harness.cluster.survey import Member, State, Survey, described, headline, health
+from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus
+from dkv_harness.cluster.survey import Member, State, Survey, headline, health
 from dkv_harness.live.looks import FeedEntry, Gap, Leadership, Look
 from dkv_harness.live.meters import Pace, Traffic
 
@@ -30,31 +31,17 @@ class Condition(StrEnum):
     FAILING = "failing"
 
 
-class Card(msgspec.Struct, frozen=True):
-    """What the dashboard shows of one node.
+class Card(NodeRow, frozen=True):
+    """What the dashboard shows of one node, beyond its row in the table.
 
-    - ``state``: the state of its process. ``gossip``: its state as the other nodes see it.
-    - ``role``: its role in Raft, or why none is known.
-    - ``first``, ``checkpoint``, ``applied``, ``commit``, ``last``: indexes of its log.
+    - ``first``, ``checkpoint``, ``last``: indexes of its log.
     - ``leads``: whether it leads the cluster or one of its groups. A leader of an older term does not count.
     - ``trouble``: its worst trouble, in a word or two.
     """
 
-    name: str
-    rest: str
-    state: str
-    role: str
-    gossip: str
-    term: int | None = None
-    lag: int | None = None
     first: int = 0
     checkpoint: int = 0
-    applied: int = 0
-    commit: int = 0
     last: int = 0
-    pid: int | None = None
-    memory_bytes: int | None = None
-    cpu_percent: float | None = None
     leads: bool = False
     standing: Condition = Condition.WELL
     trouble: str = ""
@@ -121,32 +108,18 @@ def cards(look: Look) -> tuple[Card, ...]:
 
 
 def _card(look: Look, member: Member) -> Card:
-    status = look.statuses.get(member.name)
+    row, status = node_row(look.survey, member), member.status or NodeStatus()
+    if member.state is State.DEAD and not row.role:
+        row = msgspec.structs.replace(row, role=f"exit code {member.exit_code}")
     standing, trouble = _condition(look.survey, member)
-    about = Card(
-        name=member.name,
-        rest=member.rest,
-        state=member.state.value,
-        role=look.survey.role(member) or _silence(member),
-        gossip=described(member.gossip),
-        pid=member.pid,
-        memory_bytes=member.memory_bytes,
-        cpu_percent=member.cpu_percent,
+    return Card(
+        **msgspec.structs.asdict(row),
+        first=status.first_index,
+        checkpoint=status.checkpoint_index,
+        last=max(status.last_index, status.applied_index),
         leads=member.name in look.survey.group_leaders.values(),
         standing=standing,
         trouble=trouble,
-    )
-    if status is None or member.status is None:
-        return about
-    return msgspec.structs.replace(
-        about,
-        term=status.term,
-        lag=look.survey.lag(member),
-        first=status.first_index,
-        checkpoint=status.checkpoint_index,
-        applied=status.applied_index,
-        commit=status.commit_index,
-        last=max(status.last_index, status.applied_index),
     )
 
 
@@ -163,12 +136,6 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
     failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
     return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
-
-
-def _silence(member: Member) -> str:
-    if member.state is State.DEAD:
-        return f"exit code {member.exit_code}"
-    return "no answer" if member.state is State.RUNNING else ""
 
 
 def wires(look: Look) -> tuple[Wire, ...]:

@@ -8,7 +8,7 @@ import shutil
 import sys
 import termios
 import tty
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from datetime import datetime
 from textwrap import wrap
@@ -21,6 +21,7 @@ from rich.text import Text
 
 from dkv_harness import signals
 from dkv_harness.cluster import placement
+from dkv_harness.cluster.columns import CELLS, NUMBERS
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
@@ -41,29 +42,16 @@ MARKS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "runni
 WIDE = 96
 """From this width of the terminal on, there is room to draw each node's log."""
 LOG, LANE_MIN = 14, 12
-NONE = "–"
-_Cell = Callable[[Card], str]
-_NARROW: dict[str, _Cell] = {
-    "node": lambda card: card.name,
-    "state": lambda card: card.state,
-    "role": lambda card: card.role or NONE,
-    "gossip": lambda card: card.gossip or NONE,
-    "term": lambda card: _shown(card.term),
-    "lag": lambda card: _shown(card.lag),
-}
-_FACTS: dict[str, _Cell] = {
-    **_NARROW,
-    "applied": lambda card: _shown(None if card.term is None else card.applied),
-    "cpu": lambda card: _shown(card.cpu_percent, " %"),
-}
-_NUMBERS = frozenset({"term", "lag", "applied", "cpu"})
+_NARROW = ("name", "state", "role", "gossip", "term", "lag")
+_COLUMNS = (*_NARROW, "applied", "cpu")
+_TITLES = {"name": "node"}
 
 
 def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
     """Return the table's lines: a header, a row for each node, and the recent gaps without a leader."""
     shown = dashboard.cards[:rows_max]
-    facts = _FACTS if width >= WIDE else _NARROW
-    cells = {title: [visible(cell(card)) for card in shown] for title, cell in facts.items()}
+    columns = _COLUMNS if width >= WIDE else _NARROW
+    cells = {_TITLES.get(name, name): [visible(CELLS[name](card)) for card in shown] for name in columns}
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
     log = LOG if width >= WIDE else 0
     lane = max(LANE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
@@ -94,7 +82,7 @@ def term_style(term: int) -> str:
 
 def _set(title: str, text: str, sizes: dict[str, int]) -> str:
     room = " " * (sizes[title] - cell_len(text))
-    return room + text if title in _NUMBERS else text + room
+    return room + text if title in NUMBERS else text + room
 
 
 def _log(dashboard: Dashboard, card: Card, size: int) -> Text:
@@ -140,10 +128,6 @@ def _gaps(dashboard: Dashboard) -> list[Text]:
 def _length(gap: Gap) -> str:
     """Format a gap's length. A gap that no poll fell into is shown with ``<``, because only its bound is known."""
     return f"{'' if gap.seen else '< '}{duration(gap.until_s - gap.since_s)}"
-
-
-def _shown(number: float | None, unit: str = "") -> str:
-    return NONE if number is None else f"{number:.0f}{unit}"
 
 
 # ---- the whole frame
