@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from dkv_harness.checker import zones
+from dkv_harness.checker import algorithms
 from dkv_harness.checker.actions import Model
 from dkv_harness.checker.explanation import explain, named
 from dkv_harness.checker.models import MODELS, infer, starting_with
@@ -49,7 +49,7 @@ class KeyJudge:
         self.key = key
         self.operations = [o for o in operations if o.type is not EventType.FAIL or o.error == MISMATCH]
         self.count = len(operations)
-        self.search: zones.Searches | Serial | Orders | None = None
+        self.search: algorithms.Searches | Serial | Orders | None = None
         self.validity: Validity | None = None
         model = model.at(key)
         if model.machine is not None:
@@ -60,11 +60,11 @@ class KeyJudge:
                 self.search = machine.search()
             return
         actions = model.actions(operations)
-        decided = zones.decide(model, actions) if initial is None else None
+        decided = algorithms.decide(model, actions) if initial is None else None
         if decided is not None:
             self.validity = Validity.VALID if decided else Validity.INVALID
         else:
-            self.search = zones.search(model, actions, initial)
+            self.search = algorithms.search(model, actions, initial)
 
     def settle(self, steps_max: int) -> KeyVerdict:
         """Search with growing budgets until the key is decided or ``steps_max`` steps are spent."""

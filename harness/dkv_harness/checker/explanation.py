@@ -13,6 +13,7 @@ from typing import Any
 
 from dkv_harness.checker import cycles, ranks
 from dkv_harness.checker.actions import OBSERVERS, Action, Kind, Model, value_of
+from dkv_harness.checker.algorithms import decide, search
 from dkv_harness.checker.cycles import Contradiction, Link
 from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.checker.minimal import Reduction, shortest_prefix, until
@@ -21,7 +22,6 @@ from dkv_harness.checker.serial import Serial
 from dkv_harness.checker.transactions import are_lists, is_transactional
 from dkv_harness.checker.verdicts import Explanation, Outcome
 from dkv_harness.checker.words import answerer, interval, shown
-from dkv_harness.checker.zones import decide, search
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
 from dkv_harness.terminal import counted

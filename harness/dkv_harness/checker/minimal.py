@@ -17,8 +17,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace as replaced
 
 from dkv_harness.checker.actions import CHANGES, OBSERVERS, Action, Kind, Model
+from dkv_harness.checker.algorithms import decide, search
 from dkv_harness.checker.verdicts import Outcome
-from dkv_harness.checker.zones import decide, search
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
 

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from dkv_harness.checker.algorithms import decide, search
 from dkv_harness.checker.explanation import SHOWN_MAX, explain
 from dkv_harness.checker.models import starting_with
 from dkv_harness.checker.transactions import TRANSACTIONS
 from dkv_harness.checker.verdicts import Outcome
-from dkv_harness.checker.zones import decide, search
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
 

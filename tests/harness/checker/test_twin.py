@@ -6,13 +6,13 @@ import random
 from collections import Counter
 
 import pytest
+from dkv_harness.checker.algorithms import decide
 from dkv_harness.checker.checker import judge
 from dkv_harness.checker.depth_first import DepthFirst
 from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.problem import Problem
 from dkv_harness.checker.search import Search
 from dkv_harness.checker.verdicts import Outcome
-from dkv_harness.checker.zones import decide
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Validity
