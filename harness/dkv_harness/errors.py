@@ -45,7 +45,7 @@ _MEANINGS = {
     errno.EROFS: "that file system can only be read",
     errno.ENOSPC: "no space is left on that disk",
     errno.EDQUOT: "the quota of that disk is used up",
-    errno.ENOTDIR: "what stands in its path is a file and no folder",
+    errno.ENOTDIR: "a part of its path is a file, not a folder",
     errno.EEXIST: "there is a file of that name, and no folder",
     errno.ENOENT: "there is no such file or folder",
     errno.EMFILE: "too many files are open: `ulimit -n` tells how many may be",

@@ -100,7 +100,7 @@ def test_exit_codes(valid: Path, tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("")
     assert run(valid, tmp_path / "empty").exit_code == 2
     assert run(valid, tmp_path / "garbage").exit_code == 2
-    assert "no history" in run(tmp_path / "garbage").output
+    assert "not a history" in run(tmp_path / "garbage").output
     assert "cannot be read: No such file" in run(tmp_path / "absent").output
     (tmp_path / "none").mkdir()
     assert "this directory has no history" in run(tmp_path / "none").output

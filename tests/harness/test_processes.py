@@ -124,7 +124,7 @@ def test_a_node_whose_files_cannot_be_written(harness: Harness) -> None:
     (harness.directory / "nodes" / "n1").touch()
     done = harness.up("1")
     assert done.code == 1
-    assert "nodes/n1/stdout.log: what stands in its path is a file and no folder" in done.last["error"]
+    assert "nodes/n1/stdout.log: a part of its path is a file, not a folder" in done.last["error"]
 
 
 @pytest.mark.parametrize("given", ["0", "3700"])

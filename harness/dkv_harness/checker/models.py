@@ -210,5 +210,5 @@ def infer(operations: Sequence[Operation]) -> Model:
         known = "; ".join(f"{name} ({', '.join(model.translate)})" for name, model in MODELS.items() if model.translate)
         known += "".join(f"; {name}" for name, model in MODELS.items() if model.machine)
         known += "; or a class of your own, with --model package.module:Class"
-        raise HistoryError(f"{', '.join(strange)}: that is no operation which can be judged here. There is {known}")
+        raise HistoryError(f"{', '.join(strange)}: this operation cannot be judged. There is {known}")
     return model

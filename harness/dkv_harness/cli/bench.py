@@ -18,7 +18,9 @@ from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "ycsb", "full", "shards", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
-_OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+_OUTPUT = click.option(
+    "-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs."
+)
 
 
 @click.command("bench", epilog=exit_codes("dkv-harness bench"))
@@ -41,7 +43,7 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
 @click.option("--seconds", type=click.IntRange(1, 3600), default=4, show_default=True, help="Length of one sample.")
 @click.option("--only", multiple=True, metavar="WORDS", help="Narrow the matrix: see above. May be repeated.")
 @click.option("--figures", default="none", show_default=True, help="Groups of single figures, with commas, or all.")
-@click.option("--repetitions", type=click.IntRange(1), help="Of each figure (default: that of its group).")
+@click.option("--repetitions", type=click.IntRange(1), help="Runs of each figure (default: set by its group).")
 @click.option(
     "--out", type=click.Path(path_type=Path), help="The run's directory (default: results/TIME-bench-MATRIX)."
 )
@@ -51,10 +53,10 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
     metavar="RUN",
     help="Add to this run what it does not have, instead of --out.",
 )
-@click.option("--seed", type=int, help="Of all that is drawn (default: a new one; the manifest has it).")
+@click.option("--seed", type=int, help="The random seed (default: a new one; the manifest has it).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
-@click.option("--node-command", help="What starts a node of dkv, before its flags.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
+@click.option("--node-command", help="The command that starts a node of dkv.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @_OUTPUT
 @click.pass_context
 def bench(context: click.Context, /, output: str | None, **options: Any) -> None:

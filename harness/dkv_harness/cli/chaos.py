@@ -64,7 +64,7 @@ class Interval(Number):
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
         found = re.fullmatch(r"(\d*\.?\d+)(ms|s|m|)", str(value))
         if found is None:
-            self.fail(f"{value!r} is no time such as 1s, 500ms or 2m.", parameter, context)
+            self.fail(f"{value!r} is not a duration such as 1s, 500ms or 2m.", parameter, context)
         return super().convert(float(found[1]) * {"ms": 0.001, "m": 60}.get(found[2], 1), parameter, context)
 
 
@@ -191,7 +191,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="Unflushed writes of this age, such as Linux's 30s, and those from before the load survive a power loss. "
     "Default: never, unless the adapter asks for it.",
 )
-@click.option("--node-command", help="What starts a node, before its flags.")
+@click.option("--node-command", help="The command that starts a node.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
 @click.option(
@@ -213,7 +213,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Torment a real cluster under load, judge what its clients saw, and say what went wrong.
+    """Inject faults into a real cluster under load, check what its clients saw, and explain any violation.
 
     \b
     Examples:

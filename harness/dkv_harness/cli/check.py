@@ -95,21 +95,22 @@ def _by_key(context: click.Context, parameter: click.Parameter, told: str | None
     type=click.Choice(["absent", "unknown"]),
     default="absent",
     show_default=True,
-    help="What a read of nil saw: that nothing was there, or (Knossos) nobody knows what.",
+    help="What a read of nil means: that the key was absent, or (as in Knossos) that the result is unknown.",
 )
-@click.option("--initial", help="What a register had in it at the beginning, as JSON or a word (default: nothing).")
+@click.option("--initial", help="A register's initial value, as JSON or a word (default: nothing).")
 @click.option(
-    "--initial-values", metavar="JSON|FILE", callback=_by_key, help='The same by key or account: {"x": 1, "y": 2}.'
+    "--initial-values",
+    metavar="JSON|FILE",
+    callback=_by_key,
+    help='Initial values by key or account: {"x": 1, "y": 2}.',
 )
 @click.option("--allow-negative-balances", is_flag=True, help="The accounts of a bank may be overdrawn.")
 @click.option(
     "--picture",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Draw the cycle that violates --promise there, as SVG.",
+    help="Draw the cycle that violates --promise into this SVG file.",
 )
-@click.option(
-    "--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the one FILE there, as a page of HTML."
-)
+@click.option("--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the history into this HTML file.")
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def check(

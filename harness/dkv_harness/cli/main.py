@@ -103,7 +103,7 @@ class Verbs(click.Group):
 @click.version_option(dkv.__version__, prog_name="dkv-harness")
 @click.pass_context
 def verbs(context: click.Context, directory: str | None, output: str) -> None:
-    """Start a local dkv cluster, break it, grow it, and see how it stands."""
+    """Start a local dkv cluster, inject faults, change its members, and see its state."""
     context.obj = {"directory": directory, "output": output}
 
 
@@ -169,7 +169,7 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 
 @verb("up")
 @click.argument("count", type=click.IntRange(1), required=False)
-@click.option("-d", "--detach", is_flag=True, help="Return when it serves; `down` stops it.")
+@click.option("-d", "--detach", is_flag=True, help="Run in the background: return once the cluster serves.")
 @click.option(
     "--system",
     metavar="NAME",
@@ -184,7 +184,7 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
 @click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")
-@click.option("--node-command", help="What starts a node, before its flags (default: this Python's dkv serve).")
+@click.option("--node-command", help="The command that starts a node (default: this Python's dkv serve).")
 @click.option(
     "--port-offset",
     type=click.IntRange(0, ports.OFFSET_MAX),
@@ -372,7 +372,7 @@ def down(view: View, run_dir: RunDir) -> None:
 
 @verb("status")
 def status(view: View, run_dir: RunDir) -> None:
-    """How the cluster stands; exit code 1 if it cannot serve."""
+    """Show the cluster's health and its nodes. Exits with 1 if it cannot serve."""
     if run_dir.supervisor_pid() is None:
         roster = run_dir.load()
         known = (
@@ -388,7 +388,7 @@ def status(view: View, run_dir: RunDir) -> None:
 @verb("top")
 @click.option("--once", is_flag=True, help="Print one frame, after two seconds, and end.")
 def top(view: View, run_dir: RunDir, once: bool) -> None:
-    """How the cluster stands while one looks at it, on one screen; q or Ctrl-C ends it."""
+    """Show the cluster live in the terminal, until q or Ctrl-C."""
     from dkv_harness.live import screen
 
     screen.top(run_dir, view, _ask_status, once=once)
@@ -404,7 +404,7 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
     help="Where it listens: 0.0.0.0 in a container. Whoever can reach the port can control the cluster.",
 )
 def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
-    """The same as a page for browsers on this machine, with controls; Ctrl-C ends it."""
+    """Show the cluster live in a browser, with controls, until Ctrl-C."""
     from dkv_harness.live import server
 
     options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]
@@ -413,7 +413,7 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
 
 @verb("logs")
 @click.argument("selector", default="all")
-@click.option("-f", "--follow", is_flag=True, help="Go on until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Print new lines until Ctrl-C.")
 @click.option(
     "-n",
     "--lines",
@@ -423,7 +423,7 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     help="How many of the last lines to show.",
 )
 def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: int) -> None:
-    """The last lines of nodes' logs, also of nodes that are dead."""
+    """Print the last lines of nodes' logs, also of dead nodes."""
     roster = run_dir.load()
     if roster is None:
         raise Refused(f"there is no cluster in {run_dir.path}")
@@ -460,7 +460,7 @@ def _signal_number(text: str) -> int:
             return int(signal.Signals(int(text)))
         return int(signal.Signals[f"SIG{text.upper().removeprefix('SIG')}"])
     except (KeyError, ValueError):
-        raise UsageError(f"{text!r} is no signal: write KILL, TERM, STOP, … or a number") from None
+        raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
 
 
 def _process_verb(name: str, summary: str, act: Callable[[Cluster, str], list[str]]) -> None:
@@ -476,7 +476,7 @@ _process_verb("start", "Start nodes that do not run, from their data, and wait u
 _process_verb("restart", "Stop nodes, all at once, and start them again.", Cluster.restart)
 _process_verb("roll", "Restart nodes one after the other, each when the last is ready.", Cluster.restart_in_turn)
 _process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.", Cluster.pause)
-_process_verb("resume", "Let paused nodes go on (SIGCONT).", Cluster.resume)
+_process_verb("resume", "Resume paused nodes (SIGCONT).", Cluster.resume)
 _process_verb(
     "leave",
     "Have one node leave the cluster and end by itself.",
@@ -486,7 +486,7 @@ _process_verb(
 
 @verb("add")
 def add(view: View, run_dir: RunDir) -> None:
-    """Start one node more and wait until it votes and has its share of the groups."""
+    """Add a node, and wait until it votes and has its share of the groups."""
     _act(view, run_dir, lambda cluster: membership.add(cluster) + moves.after_change(cluster))
 
 
@@ -499,7 +499,7 @@ def remove(view: View, run_dir: RunDir, name: str) -> None:
 
 @verb("transfer")
 @click.argument("name", required=False)
-@click.option("--group", type=click.IntRange(1), help="In a sharded cluster: whose leadership. [default: 1]")
+@click.option("--group", type=click.IntRange(1), help="The group whose leadership moves. [default: 1]")
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
     """Hand the leadership to the node NAME, or to the follower that is most up to date."""
     if group is None:
@@ -531,9 +531,9 @@ def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
 @verb("partition")
 @click.argument("sides", metavar="SIDE[/SIDE...]")
 def partition(view: View, run_dir: RunDir, sides: str) -> None:
-    """Cut the links between groups of nodes: n1,n2/n3,n4,n5. Of a single SIDE: from the rest.
+    """Cut the links between groups of nodes: n1,n2/n3,n4,n5. A single SIDE is cut off from the rest.
 
-    What was cut before is whole again; a node on no side hears everybody. A side is a SELECTOR.
+    This replaces all earlier cuts. A node on no side keeps all its links. Each side is a SELECTOR.
     """
     _act(view, run_dir, lambda cluster: partitions.partition(cluster, sides))
 
@@ -551,7 +551,7 @@ def isolate(view: View, run_dir: RunDir, selector: str) -> None:
 def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None:
     """Delay messages between two nodes (slow n1 n2 50ms), or all of the selected ones (slow leader 50ms).
 
-    Each way, so a round trip takes twice as much longer; 0ms takes it back.
+    The delay applies in each direction, so a round trip grows by twice the DELAY. 0ms removes it.
     """
     if len(ends) > 2:
         raise UsageError("slow takes one SELECTOR or two, and a duration: slow n1 n2 50ms")
@@ -585,9 +585,9 @@ def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
 @verb("heal")
 @click.argument("ends", metavar="[FROM TO]", nargs=-1)
 def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
-    """Make every link whole again, and take back every other fault that a node was told of, and throttling.
+    """Heal all faults of links, clocks and disks, disarm crash points, and end throttling.
 
-    With FROM and TO, each a SELECTOR: only that direction is whole again.
+    With FROM and TO, each a SELECTOR, only that direction of the link is healed.
     """
     if len(ends) not in (0, 2):
         raise UsageError("heal takes no node, or two: heal n1 n2")

@@ -30,7 +30,7 @@ from dkv_harness.exits import ended, wants_json
 @click.option("--replicas", type=click.IntRange(3, 9), help="Nodes that hold each group but the first. Default: 5.")
 @click.option("--tls", is_flag=True, help="As in `dkv-harness chaos`, without renewals.")
 @click.option("--tokens", is_flag=True, help="As in `dkv-harness chaos`.")
-@click.option("--node-command", help="What starts a node, before its flags; in an upgrade, one of the new version.")
+@click.option("--node-command", help="The command that starts a node; in an upgrade, of the new version.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-NAME).")
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")

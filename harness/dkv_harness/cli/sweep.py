@@ -31,7 +31,7 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--only", multiple=True, metavar="CRASH", help="Only this crash, by its name, such as fsync@7/leader/power."
 )
-@click.option("--node-command", help="What starts a node, before its flags.")
+@click.option("--node-command", help="The command that starts a node.")
 @click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @click.option(
     "--out",
@@ -41,9 +41,10 @@ from dkv_harness.exits import ended, wants_json
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def sweep(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Let a node die at every named point and at one fsync after the other, and see that it forgot nothing.
+    """Crash a node at every crash point and at one fsync after the other, and check that it lost nothing.
 
-    Each time nobody else who is left knows what was acknowledged. The verdict is unknown if a point was not reached.
+    After each crash, the restarted node is the only connected one that had the last acknowledged writes. The verdict
+    is unknown if a crash point was not reached.
     """
 
     def work(as_json: bool) -> int:

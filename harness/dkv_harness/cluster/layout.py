@@ -30,7 +30,7 @@ class Layout:
             raise UsageError(f"a group has 1 to {REPLICAS_MAX} replicas, not {self.replicas}")
         for zone in self.zones:
             if not _ZONE.fullmatch(zone):
-                raise UsageError(f"{zone!r} is no name of a zone: write letters, digits, - and _, as in rack1,rack2")
+                raise UsageError(f"{zone!r} is not a zone name: write letters, digits, - and _, as in rack1,rack2")
 
     @property
     def groups_min(self) -> int:

@@ -162,7 +162,7 @@ def _directed(cluster: Cluster, source: str, target: str) -> frozenset[Link]:
     senders, receivers = (cluster.choose(end, lambda _: True, survey) for end in (source, target))
     directed = frozenset((a.name, b.name) for a in senders for b in receivers if a != b)
     if not directed:
-        raise UsageError(f"{source} → {target} is no link between two nodes")
+        raise UsageError(f"{source} → {target} is not a link between two nodes")
     return directed
 
 

@@ -207,5 +207,5 @@ def find(given: str | None) -> RunDir:
         raise UsageError("--dir is empty: it wants a folder")
     found = RunDir(Path(given or os.environ.get(ENVIRONMENT) or DEFAULT))
     if not (there := next(place for place in (found.path, *found.path.parents) if place.exists())).is_dir():
-        raise Refused(f"{there} is no folder, so no cluster can lie in it: --dir names another place")
+        raise Refused(f"{there} is not a folder, so no cluster can lie in it: --dir names another place")
     return found

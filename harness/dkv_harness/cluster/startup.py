@@ -190,7 +190,7 @@ def _startable(known: Roster) -> Roster:
     """Return the roster, or raise Refused if the program that starts its nodes does not exist."""
     program = known.command[0] if known.command else ""
     if shutil.which(program) is None:
-        raise Refused(f"{program!r}, which starts the nodes, is no program here: --node-command names another one")
+        raise Refused(f"{program!r}, which starts the nodes, was not found: --node-command names another one")
     return known
 
 

@@ -201,7 +201,7 @@ def _scalar(kind: str, token: str, line: int) -> Any:
     if RATIO.match(token):
         above, below = map(int, token.split("/"))
         if below == 0:
-            raise EdnError(f"line {line}: {token} divides by nothing")
+            raise EdnError(f"line {line}: {token} divides by zero")
         return above / below
     return Symbol(token)
 

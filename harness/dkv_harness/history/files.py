@@ -30,7 +30,7 @@ OWN = re.compile(r'\s*+\{[^{}\n]*"format"')
 COMMENT = re.compile(r"^[ \t]*+//.*$", re.MULTILINE)
 GZIP = b"\x1f\x8b"
 UNKNOWN = (
-    "this is no history that can be read: neither JSON lines, nor EDN (Jepsen, Knossos, Elle), nor Jepsen's log or "
+    "this is not a history that can be read: neither JSON lines, nor EDN (Jepsen, Knossos, Elle), nor Jepsen's log or "
     "history.txt, nor CSV with columns named process, f and value. "
     'The simplest to write is a line for each event, as {"process":0,"type":"invoke","f":"write",'
     '"key":"k","value":1}, and when it ends the same with "type":"ok"'
@@ -159,7 +159,7 @@ def _unpacked(content: bytes) -> bytes:
     try:
         return zlib.decompressobj(wbits=31).decompress(content)
     except zlib.error as error:
-        raise HistoryError(f"this begins like a file of gzip and is none: {error}") from error
+        raise HistoryError(f"this looks like gzip but cannot be decompressed: {error}") from error
 
 
 def _own(text: str) -> History:

@@ -81,7 +81,7 @@ def unfolded(rows: Sequence[Map]) -> Unfolded:
 def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     told = row.get("type", "ok") if ended else row.get("type") or "info"
     if str(told) not in OUTCOMES:
-        raise HistoryError(f"line {row.line}: {told!r} is no type of event: invoke, ok, fail, info")
+        raise HistoryError(f"line {row.line}: {told!r} is not a type of event: invoke, ok, fail, info")
     if "type" not in row and row.get("error") and ended:
         raise HistoryError(f"line {row.line} has an error and no type: say fail if it did not happen, else info")
     if not ended and OUTCOMES[told] == "ok":

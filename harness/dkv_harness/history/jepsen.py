@@ -129,7 +129,7 @@ def of_edn(text: str) -> list[Row]:
     try:
         return [row for value in read_all(text) for row in _rows(value)]
     except EdnError as error:
-        raise HistoryError(f"this is no EDN: {error}") from error
+        raise HistoryError(f"this is not valid EDN: {error}") from error
 
 
 def of_json(text: str) -> list[Row]:
@@ -144,7 +144,7 @@ def of_json(text: str) -> list[Row]:
         except ValueError as error:
             if rows and "\n" not in text[start:]:
                 break  # The last line is incomplete.
-            raise HistoryError(f"line {line} is no JSON: {error}") from error
+            raise HistoryError(f"line {line} is not valid JSON: {error}") from error
         rows += _rows(as_edn(value, line))
         line += text.count("\n", start, position)
     return rows
@@ -378,7 +378,7 @@ def _event(row: Row, process: Any, numbers: _ProcessNumbers, names: _KeyNames, f
     try:
         kind = EventType(row["type"])
     except ValueError:
-        raise HistoryError(f"{row['type']!r} is no type of event: invoke, ok, fail, info") from None
+        raise HistoryError(f"{row['type']!r} is not a type of event: invoke, ok, fail, info") from None
     value, key = row.get("value"), row.get("key")
     if form is Form.KEYED and value is not None:
         pair = value.value if isinstance(value, Tagged) else value

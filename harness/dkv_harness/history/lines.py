@@ -49,7 +49,7 @@ def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -
         except msgspec.MsgspecError as error:
             if number < len(lines):
                 number += text.count("\n", 0, start)
-                raise HistoryError(f"line {number} is no event of a history: {error}") from error
+                raise HistoryError(f"line {number} is not an event of a history: {error}") from error
     return found
 
 

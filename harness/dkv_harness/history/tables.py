@@ -57,7 +57,7 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
                 raise HistoryError(f"line {line} names no operation: remove it if it is a remark or a sum")
             found.append(row)
     except csv.Error as error:
-        raise HistoryError(f"line {above + reader.line_num} is no CSV: {error}") from error
+        raise HistoryError(f"line {above + reader.line_num} is not valid CSV: {error}") from error
     finally:
         csv.field_size_limit(limit_before)
     if any(row.get("type") == "invoke" for row in found):  # An event has one value, in whichever column it stands.

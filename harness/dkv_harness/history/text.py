@@ -54,9 +54,9 @@ def _unmarked(content: bytes) -> str:
 
 def _complaint(content: bytes, error: UnicodeDecodeError) -> str:
     if error.encoding != "utf-8":
-        return f"this is no text in {error.encoding.upper()}, although it begins like one: {error.reason}"
+        return f"this is not text in {error.encoding.upper()}, although it begins like one: {error.reason}"
     line = content.count(b"\n", 0, error.start) + 1
     return (
-        f"line {line} is no text in UTF-8 (it has the byte {content[error.start]:#04x}): save the file as UTF-8, or "
+        f"line {line} is not text in UTF-8 (it has the byte {content[error.start]:#04x}): save the file as UTF-8, or "
         "turn it into that with iconv"
     )

@@ -63,7 +63,7 @@ def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
     found = [_moment(row, name) for row in rows]
     kinds = {kind for kind, _ in found if kind}
     if len(kinds) > 1:
-        raise HistoryError(f"the rows tell their times in {' and '.join(sorted(kinds))}: nobody can compare them")
+        raise HistoryError(f"the rows tell their times in {' and '.join(sorted(kinds))}: they cannot be compared")
     told = [moment for _, moment in found]
     return told, _seconds(told, SCALES[name] if kinds == {"numbers"} else 1 / SECOND_NS)
 
@@ -80,7 +80,7 @@ def _moment(row: Map, name: str) -> tuple[str, Moment | None]:
             return _instant(instant, row.line)
         told = _number(told) if NUMBER.match(told) else None
     if isinstance(told, bool) or not isinstance(told, int | float) or not math.isfinite(told):
-        raise HistoryError(f"line {row.line}: {name} is {row[name]!r:.60}, which is no time: {FORMS}")
+        raise HistoryError(f"line {row.line}: {name} is {row[name]!r:.60}, which is not a time: {FORMS}")
     return "numbers", int(told) if told == int(told) else told
 
 
@@ -97,7 +97,7 @@ def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
     try:
         whole = datetime.fromisoformat(f"{day}T{clock}{zone or ''}")
     except ValueError as error:
-        raise HistoryError(f"line {line}: {found.group()!r} is no time: {error}") from None
+        raise HistoryError(f"line {line}: {found.group()!r} is not a time: {error}") from None
     seconds = int((whole if zone else whole.replace(tzinfo=UTC)).timestamp())
     kind = "dates with a time zone" if zone else "dates without a time zone"
     return kind, seconds * SECOND_NS + int((fraction or "").ljust(9, "0"))

@@ -91,7 +91,7 @@ def from_json(data: bytes) -> Plan:
     try:
         plan = msgspec.json.decode(clean(data), type=Plan, strict=False)
     except (msgspec.DecodeError, NoText) as error:
-        raise UsageError(f"this is no plan: {error}") from None
+        raise UsageError(f"this is not a plan: {error}") from None
     if (plan.format, plan.version) != (FORMAT, VERSION):
         raise UsageError(f"a plan of format {plan.format} {plan.version}: this testbed reads {FORMAT} {VERSION}")
     faults = [msgspec.structs.replace(fault, parameters=_numbers(fault.parameters)) for fault in plan.faults]

@@ -213,7 +213,7 @@ def test_a_file_is_what_it_was_however_it_was_saved(text: str, save: Callable[[s
 
 
 def test_a_legacy_code_page_is_named_with_its_line() -> None:
-    with pytest.raises(HistoryError, match=r"line 2 is no text in UTF-8.*0xe4.*save the file as UTF-8"):
+    with pytest.raises(HistoryError, match=r"line 2 is not text in UTF-8.*0xe4.*save the file as UTF-8"):
         files.parse(OWN.encode("latin-1"))
 
 
@@ -354,16 +354,16 @@ def test_times_are_nanoseconds() -> None:
 
 
 REFUSED = {
-    "hello world": "no history",
-    "{:process 0 :type :invoke": "no EDN",
+    "hello world": "not a history",
+    "{:process 0 :type :invoke": "not valid EDN",
     "{:process 0 :type :invoke :f :read}\n{:process 0 :f :read}": "line 2: a row without type",
     "[1 2 3]": "maps",
     "INFO  jepsen.core - Setting up nodes": "no line of this log",
-    "We ran jepsen.util, and all was well": "no history",
+    "We ran jepsen.util, and all was well": "not a history",
     "\x1f\x8bnot packed": "gzip",
     "\x1f\xe9 in another code": "UTF-8",
-    '{"process":0,"type":"invoke","f":"read"}\n{"process":0,"ty\n{"process":1}': "line 2 is no JSON",
-    "{:process 0 :type :maybe :f :read}": "line 1: .*no type of event",
+    '{"process":0,"type":"invoke","f":"read"}\n{"process":0,"ty\n{"process":1}': "line 2 is not valid JSON",
+    "{:process 0 :type :maybe :f :read}": "line 1: .*not a type of event",
     "{:type :ok :f :read :value 1}": "only ends",
     "{:process 0 :type :invoke :f :read} {:process 1 :type :ok :f :write :value 1}": "never began",
     "{:process 0 :type :invoke :f :read} {:process 0 :type :invoke :f :write}": "has not ended",

@@ -86,5 +86,5 @@ def test_an_endless_number_is_refused() -> None:
 @pytest.mark.parametrize("filler", "[ \n,")
 def test_recognising_a_format_takes_no_quadratic_time(filler: str) -> None:
     """Quadratic time would be hours, and end the test by its timeout."""
-    with pytest.raises(HistoryError, match="no history that can be read"):
+    with pytest.raises(HistoryError, match="not a history that can be read"):
         files.parse(f"{'x' * (filler == '[')}{filler * 1_000_000}x".encode())
