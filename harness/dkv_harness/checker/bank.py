@@ -17,15 +17,19 @@ from dkv_harness.checker.words import answerer, shown
 from dkv_harness.history.operations import HistoryError, Operation
 
 
-class _Books(NamedTuple):
-    """Until the first read, ``balances`` count from an unknown beginning, and ``lows`` has the lowest of each."""
+class _Balances(NamedTuple):
+    """The bank's state in the search: one balance for each account.
+
+    If no initial balances were given, then until the first read ``balances`` holds each account's change since the
+    beginning, and ``lows`` the lowest that this change has been. Otherwise ``lows`` is None.
+    """
 
     balances: tuple[int, ...]
     lows: tuple[int, ...] | None = None
 
 
 class Bank(Machine):
-    """``overdrafts`` allows negative balances."""
+    """Judges the history of a bank. ``overdrafts`` allows negative balances."""
 
     NAMES = ("read", "transfer")
 
@@ -40,7 +44,7 @@ class Bank(Machine):
         self._accounts = sorted({*model.initials, *named}.union(*self._reads.values()))
 
     def wrong_total(self) -> Finding | None:
-        """A read that is no snapshot of any transfers, however old."""
+        """Find a read whose total is wrong. Such a read is no snapshot of the bank, not even a stale one."""
         first = [] if self.model.initials else list(self._reads)[:1]
         total = sum((self._reads[first[0]] if first else self.model.initials).values())
         for read, balances in self._reads.items():
@@ -67,39 +71,39 @@ class Bank(Machine):
         for read, balances in self._reads.items():
             moves.append(Move.of(read, partial(self._read, self._row(balances)), only_looks=read.invoked > settled))
         start = self._row(self.model.initials)
-        return Orders(_Books(start, None if self.model.initials else start), moves)
+        return Orders(_Balances(start, None if self.model.initials else start), moves)
 
-    def told(self, state: _Books) -> str:
+    def told(self, state: _Balances) -> str:
         amounts = ", ".join(f"{each}: {amount}" for each, amount in zip(self._accounts, state.balances, strict=True))
         return f"{'balances' if state.lows is None else 'changes'} of {{{amounts}}}"
 
     def _row(self, balances: Mapping[str, int]) -> tuple[int, ...]:
         return tuple(balances.get(account, 0) for account in self._accounts)
 
-    def _move(self, source: str, target: str, amount: int, books: _Books) -> Iterator[_Books]:
+    def _move(self, source: str, target: str, amount: int, books: _Balances) -> Iterator[_Balances]:
         balances = tuple(
             balance + amount * ((account == target) - (account == source))
             for account, balance in zip(self._accounts, books.balances, strict=True)
         )
         if self._overdrafts:
-            yield _Books(balances, books.lows)
+            yield _Balances(balances, books.lows)
         elif books.lows is not None:
-            yield _Books(balances, tuple(map(min, books.lows, balances)))
+            yield _Balances(balances, tuple(map(min, books.lows, balances)))
         elif min(balances) >= 0:
-            yield _Books(balances)
+            yield _Balances(balances)
 
-    def _read(self, seen: tuple[int, ...], books: _Books) -> Iterator[_Books]:
+    def _read(self, seen: tuple[int, ...], books: _Balances) -> Iterator[_Balances]:
         if books.lows is None:
             fits = seen == books.balances
         else:
             accounts = zip(seen, books.balances, books.lows, strict=True)
             fits = self._overdrafts or all(balance - change + low >= 0 for balance, change, low in accounts)
         if fits:
-            yield _Books(seen)
+            yield _Balances(seen)
 
 
 def _balances(read: Operation) -> dict[str, int]:
-    """Accounts are named by texts, because JSON has no other keys."""
+    """Return the balances that a read found. Account names become strings, because JSON has no other keys."""
     told = dict(enumerate(read.result)) if isinstance(read.result, list | tuple) else read.result
     if not isinstance(told, Mapping) or not all(each is None or type(each) is int for each in told.values()):
         raise HistoryError(f"a read of a bank returns a whole number for each account, not {shown(told)}")

@@ -1,10 +1,12 @@
-"""The few operations that show a violation: what can be left out is, as long as the rest is not linearizable by itself.
+"""Shrinks a key's history to a few operations that are not linearizable by themselves.
 
-Leaving out must not invent a violation, such as a read of a value whose write is gone. So every step is one that a
-linearizable history survives: take a linearization of the whole; without the operations left out it is one of the rest,
-provided that each look that stays keeps every change that may have brought about what it saw. For a register those are
-the changes to that value that were not certainly overwritten before; a look that loses one goes as well, and a cas or
-delete that loses one stays as a blind write. Where states grow by steps, a look keeps every step whose element it saw.
+Leaving operations out must not create a violation, such as a read of a value whose write is gone. So every reduction is
+one that keeps a linearizable history linearizable. That holds if each remaining observer keeps every change that may
+have produced what it saw:
+
+- For a register, these are the changes to that value that were not certainly overwritten before. An observer that loses
+  one of them is left out too. A cas or delete that loses one becomes an unconditional write.
+- For a state that grows by steps, these are the steps whose elements the observer saw.
 """
 
 from __future__ import annotations
@@ -15,27 +17,30 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace as replaced
 
 from dkv_harness.checker.actions import CHANGES, OBSERVERS, Action, Kind, Model
+from dkv_harness.checker.algorithms import decide, search
 from dkv_harness.checker.verdicts import Outcome
-from dkv_harness.checker.zones import decide, search
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
 
 STEPS_MAX = 100_000
-"""For one trial; one that is not decided by then counts as linearizable."""
+"""The budget for checking one subset. An undecided subset counts as linearizable."""
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
-FRESHER_MAX = 20
+LATER_OVERWRITES_MAX = 20
 
 
 def shortest_prefix(operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool]) -> int:
-    """The position of the return at which the history stops being linearizable. ``refuted(operations)`` must hold."""
+    """Return the position of the completion at which the history stops being linearizable.
+
+    ``refuted(operations)`` must hold.
+    """
     ends = sorted(operation.returned for operation in operations if operation.returned != NEVER)
     place = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: refuted(until(operations, end)))
     return ends[place]
 
 
 def until(operations: Sequence[Operation], position: int) -> list[Operation]:
-    """The history up to and with ``position``: what was open then is of unknown outcome."""
+    """Return the history up to and including ``position``. Operations that were open then get an unknown outcome."""
     return [
         operation if operation.returned <= position else _open(operation)
         for operation in operations
@@ -50,7 +55,7 @@ def _open(operation: Operation) -> Operation:
 
 
 class Reduction:
-    """Of one key's actions, by index; ``reduce`` gives those that are left."""
+    """Shrinks the actions of one key. Its methods name actions by their indices."""
 
     def __init__(self, model: Model, actions: Sequence[Action]) -> None:
         self._model, self._actions = model, actions
@@ -59,32 +64,35 @@ class Reduction:
         self._needs = self._dependencies()
 
     def reduce(self) -> list[Action]:
-        """Leave out halves, quarters, … and single ones, until nothing more can go. They must not be linearizable."""
-        kept = self._latest()
+        """Return a small subset of the actions that is not linearizable. The actions must have been refuted.
+
+        Halves, quarters and at last single actions are left out, until no more can go or the budget is spent.
+        """
+        kept = self._refuted_suffix()
         size = max(1, len(kept) // 2)
         while True:
             smaller = self._without_chunks(kept, size)
             if size == 1 and len(smaller) == len(kept):
-                return [self._actions[index] for index in self._fresher(smaller)]
+                return [self._actions[index] for index in self._with_later_overwrites(smaller)]
             kept = smaller
             size = max(1, min(size // 2, len(kept) // 2))
 
-    def _fresher(self, kept: list[int]) -> list[int]:
-        """Instead of a change that only overwrites, the last one that does it as well."""
+    def _with_later_overwrites(self, kept: list[int]) -> list[int]:
+        """Replace each change that only serves to overwrite a value by the latest change that does so too."""
         needed = set().union(*(self._needs[index] for index in kept))
         for old in kept:
             if self._actions[old].kind not in CHANGES or old in needed:
                 continue
             later = [index for index in range(old + 1, kept[-1]) if self._actions[index].kind in CHANGES]
-            for index in later[: -FRESHER_MAX - 1 : -1]:
+            for index in later[: -LATER_OVERWRITES_MAX - 1 : -1]:
                 other = sorted({*kept, index} - {old})
                 if index not in kept and self.closed(set(other)) == other and self.refuted(other):
                     kept = other
                     break
         return kept
 
-    def _latest(self) -> list[int]:
-        """The shortest end of the history that will do, by doubling: what is recent says most."""
+    def _refuted_suffix(self) -> list[int]:
+        """Return a short suffix of the history that is refuted, by doubling. Recent operations explain the most."""
         count, size = len(self._actions), 4
         while size < count:
             end = self.closed(set(range(count - size, count)))
@@ -105,15 +113,17 @@ class Reduction:
         return kept
 
     def closed(self, kept: set[int]) -> list[int]:
-        """Without the looks that lack a change which they need."""
+        """Return ``kept`` in order, without the observers that lack a change which they need."""
         lacking = [index for index in kept if self._actions[index].kind in OBSERVERS and not self._needs[index] <= kept]
         return sorted(kept.difference(lacking))
 
     def refuted(self, kept: Sequence[int]) -> bool:
-        """Whether these (``closed``) are not linearizable by themselves: then neither is the whole."""
+        """Whether these actions are not linearizable by themselves. ``kept`` must be a result of ``closed``."""
         self._trials += 1
         here = set(kept)
-        actions = [self._actions[index] if self._needs[index] <= here else self._blind(index) for index in kept]
+        actions = [
+            self._actions[index] if self._needs[index] <= here else self._as_plain_write(index) for index in kept
+        ]
         decided = decide(self._model, actions)
         if decided is not None:
             self._steps += len(kept)
@@ -123,11 +133,11 @@ class Reduction:
         self._steps += trial.steps + len(kept)
         return outcome is Outcome.NOT
 
-    def _blind(self, index: int) -> Action:
+    def _as_plain_write(self, index: int) -> Action:
         action = self._actions[index]
         return replaced(action, kind=Kind.SETS, need=None)
 
-    # ---- who needs whom
+    # ---- which changes each action needs
 
     def _dependencies(self) -> list[frozenset[int]]:
         if self._stepped:
@@ -149,8 +159,12 @@ class Reduction:
     def _makers(
         self, look: Action, changes: Sequence[int], ends: Sequence[int], latest: Sequence[int]
     ) -> frozenset[int]:
-        """The changes that may have left what ``look`` found. If all were overwritten before it, the last of them, and
-        for what was not to be found the last that brought it about: without it nobody would see what is wrong."""
+        """Return the changes that may have produced the state that ``look`` found.
+
+        If all of them were overwritten before ``look`` began, return the last one, so that the explanation shows the
+        stale value. If ``look`` had to find anything but a certain state, return in that case the last change to that
+        state.
+        """
         if look.kind is Kind.SETS:
             return frozenset()
         before = bisect_left(ends, look.operation.invoked)
@@ -176,7 +190,11 @@ class Reduction:
         return frozenset(sorted(possible, key=lambda index: self._actions[index].operation.returned)[-1:])
 
     def _latest_effects(self) -> list[int]:
-        """By when each action took effect, if it did: when it returned, or somebody saw what it alone gives."""
+        """Return for each action the position by which it took effect, if it did.
+
+        That is its return or, if no other action produces its value, the first return of an action that found the
+        value.
+        """
         seen: dict[object, int] = {}
         for action in self._actions:
             if action.kind is Kind.SEES or (action.kind is Kind.SWAPS and action.known):
@@ -190,7 +208,7 @@ class Reduction:
         ]
 
     def _contributors(self, look: Action) -> frozenset[int]:
-        """The steps and overwrites that may be part of what ``look`` saw."""
+        """Return the steps and overwrites that may be part of the state that ``look`` saw."""
         if look.kind is not Kind.SEES:
             return frozenset()
         return frozenset(
@@ -198,12 +216,12 @@ class Reduction:
             for index, action in enumerate(self._actions)
             if action.kind is not Kind.SEES
             and action.operation.invoked < look.operation.returned
-            and self._part(action, look.need)
+            and self._is_part_of(action, look.need)
         )
 
-    def _part(self, action: Action, state: object) -> bool:
+    def _is_part_of(self, action: Action, state: object) -> bool:
         if isinstance(state, str):
             return state.startswith(action.gives) if action.kind is Kind.SETS else action.gives in state
         if isinstance(state, tuple | frozenset):
             return action.gives in state
-        return True  # a sum has parts that cannot be told apart
+        return True  # The parts of a sum cannot be told apart.

@@ -1,4 +1,4 @@
-"""The verbs ``bench`` (dkv beside its peers, measured in turn), ``compare`` (two runs of it) and ``loadtests``."""
+"""The verbs ``bench``, which measures dkv beside its peers, ``compare`` for two such runs, and ``loadtests``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "ycsb", "full", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
-_OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), help="For people or programs.")
+_OUTPUT = click.option(
+    "-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs."
+)
 
 
 @click.command("bench", epilog=exit_codes("dkv-harness bench"))
@@ -54,7 +56,7 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
     help="Of --matrix events, with commas: how dkv is loaded. common (as the peers), AsyncClient, Client; or none.",
 )
 @click.option("--figures", default="none", show_default=True, help="Groups of single figures, with commas, or all.")
-@click.option("--repetitions", type=click.IntRange(1), help="Of each figure (default: that of its group).")
+@click.option("--repetitions", type=click.IntRange(1), help="Runs of each figure (default: set by its group).")
 @click.option(
     "--out", type=click.Path(path_type=Path), help="The run's directory (default: results/TIME-bench-MATRIX)."
 )
@@ -64,10 +66,10 @@ _OUTPUT = click.option("-o", "--output", type=click.Choice(["table", "json"]), h
     metavar="RUN",
     help="Add to this run what it does not have, instead of --out.",
 )
-@click.option("--seed", type=int, help="Of all that is drawn (default: a new one; the manifest has it).")
+@click.option("--seed", type=int, help="The random seed (default: a new one; the manifest has it).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
-@click.option("--node-command", help="What starts a node of dkv, before its flags.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As of `up`.")
+@click.option("--node-command", help="The command that starts a node of dkv.")
+@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
 @_OUTPUT
 @click.pass_context
 def bench(context: click.Context, /, output: str | None, **options: Any) -> None:
@@ -116,7 +118,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 
     Whatever ends it early, what was measured until then is kept.
     """
-    from dkv_harness.bench import commands  # other verbs start nodes, which need the processor more than our imports do
+    from dkv_harness.bench import commands  # Imported late, so that the other verbs start quickly.
 
     def work(as_json: bool) -> int:
         if not linux.has_timers():

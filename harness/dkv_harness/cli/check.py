@@ -47,7 +47,7 @@ PROMISES = (
 
 
 def _model(context: click.Context, parameter: click.Parameter, name: str | None) -> str | Model | None:
-    """Code is imported only when the command line names it, never for the header of a file."""
+    """Resolve ``--model``. A user's code is imported only if the command line names it, never for a file's header."""
     if name is None or name in MODELS:
         return name
     if ":" not in name:
@@ -95,21 +95,22 @@ def _by_key(context: click.Context, parameter: click.Parameter, told: str | None
     type=click.Choice(["absent", "unknown"]),
     default="absent",
     show_default=True,
-    help="What a read of nil saw: that nothing was there, or (Knossos) nobody knows what.",
+    help="What a read of nil means: that the key was absent, or (as in Knossos) that the result is unknown.",
 )
-@click.option("--initial", help="What a register had in it at the beginning, as JSON or a word (default: nothing).")
+@click.option("--initial", help="A register's initial value, as JSON or a word (default: nothing).")
 @click.option(
-    "--initial-values", metavar="JSON|FILE", callback=_by_key, help='The same by key or account: {"x": 1, "y": 2}.'
+    "--initial-values",
+    metavar="JSON|FILE",
+    callback=_by_key,
+    help='Initial values by key or account: {"x": 1, "y": 2}.',
 )
 @click.option("--allow-negative-balances", is_flag=True, help="The accounts of a bank may be overdrawn.")
 @click.option(
     "--picture",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Draw the cycle that violates --promise there, as SVG.",
+    help="Draw the cycle that violates --promise into this SVG file.",
 )
-@click.option(
-    "--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the one FILE there, as a page of HTML."
-)
+@click.option("--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the history into this HTML file.")
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context
 def check(
@@ -146,7 +147,7 @@ def check(
         raise click.UsageError("--picture needs a name that ends in .svg, one FILE, and --promise")
 
     def work(as_json: bool) -> int:
-        from dkv_harness.checker.checker import STEPS_MAX  # other verbs start nodes, which need the processor more
+        from dkv_harness.checker.checker import STEPS_MAX  # Imported late, so that the other verbs start quickly.
         from dkv_harness.checker.meaning import Meaning
 
         first = None if initial is None else _value(initial)
@@ -159,7 +160,7 @@ def check(
 def _judge(
     files: Sequence[Path], meaning: Meaning, steps: int, page: Path | None, picture: Path | None, as_json: bool
 ) -> int:
-    """The exit code."""
+    """Judge each file, write the results, and return the exit code."""
     from dkv_harness.cli import checking
 
     gc.set_threshold(1_000_000, 100, 100)  # A history is millions of objects that stay, and has no cycles.
@@ -167,7 +168,7 @@ def _judge(
     for number, file in enumerate(files):
         try:
             verdict = checking.check_file(file, meaning, steps)
-        except Exception as error:  # nothing is wrong with the others
+        except Exception as error:  # The other files can still be judged.
             traceback.print_exc()
             verdict = checking.FileVerdict(str(file), trouble=f"a defect of this program, please report it: {error!r}")
         verdicts.append(verdict)

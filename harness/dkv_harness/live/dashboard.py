@@ -9,52 +9,46 @@ from enum import StrEnum
 
 import msgspec
 
+from dkv_harness.cluster.columns import NodeRow, node_row
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.status import NO_LEADER, NO_VOTE
-from dkv_harness.cluster.survey import Member, State, Survey, described, headline, health
-from dkv_harness.live.looks import Gap, Happening, Look, Reign
+from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus
+from dkv_harness.cluster.survey import Member, State, Survey, headline, health
+from dkv_harness.live.looks import FeedEntry, Gap, Leadership, Look
 from dkv_harness.live.meters import Pace, Traffic
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
 
 class Condition(StrEnum):
-    """How a node is, which decides its colour. An impaired one was set aside on purpose, or serves with a trouble."""
+    """A node's condition, which decides its colour.
+
+    An impaired node was paused or stopped on purpose, or has a trouble but still serves, or only waits for a leader or
+    for its vote.
+    """
 
     WELL = "well"
     IMPAIRED = "impaired"
     FAILING = "failing"
 
 
-class Card(msgspec.Struct, frozen=True):
-    """A node. ``state``: of its process; ``role``: in words, also if it has none; ``gossip``: how the others see it.
+class Card(NodeRow, frozen=True):
+    """What the dashboard shows of one node, beyond its row in the table.
 
-    The indexes, of its log: where it begins, what the last checkpoint holds, what is applied, committed, appended.
-    ``leads``: the cluster, or one of its groups; a leader of an older term does not. ``trouble``: its worst, in a word.
+    - ``first``, ``checkpoint``, ``last``: indexes of its log.
+    - ``leads``: whether it leads the cluster or one of its groups. A leader of an older term does not count.
+    - ``trouble``: its worst trouble, in a word or two.
     """
 
-    name: str
-    rest: str
-    state: str
-    role: str
-    gossip: str
-    term: int | None = None
-    lag: int | None = None
     first: int = 0
     checkpoint: int = 0
-    applied: int = 0
-    commit: int = 0
     last: int = 0
-    pid: int | None = None
-    memory_bytes: int | None = None
-    cpu_percent: float | None = None
     leads: bool = False
     standing: Condition = Condition.WELL
     trouble: str = ""
 
 
 class Wire(msgspec.Struct, frozen=True):
-    """A directed link. ``up``: whether the sender has a connection."""
+    """A directed link between two nodes. ``up`` says whether the sender has a connection."""
 
     source: str
     target: str
@@ -66,9 +60,10 @@ class Wire(msgspec.Struct, frozen=True):
 
 
 class Dashboard(msgspec.Struct, frozen=True):
-    """``at_s``: when; ``since_s``: since when somebody looks. ``happenings``: oldest first.
+    """Everything that is shown at the time ``at_s``.
 
-    ``broken``: cut and slowed links in words.
+    ``since_s`` is when the monitoring began. ``broken`` describes the cut and slowed links. ``happenings`` is the feed,
+    oldest first.
     """
 
     at_s: float
@@ -80,17 +75,17 @@ class Dashboard(msgspec.Struct, frozen=True):
     broken: tuple[str, ...] = ()
     can_cut: bool = False
     traffic: Traffic = Traffic()
-    reigns: tuple[Reign, ...] = ()
+    reigns: tuple[Leadership, ...] = ()
     gaps: tuple[Gap, ...] = ()
-    happenings: tuple[Happening, ...] = ()
+    happenings: tuple[FeedEntry, ...] = ()
     disagreements: tuple[str, ...] = ()
     placement: Placement | None = None
     adapted: bool = False
-    """The nodes are another system's, so nothing is known of their links, their clients and their data."""
+    """Whether the nodes are another system's. Then nothing is known of their links, their clients and their data."""
 
 
 def answer(look: Look, writes: Pace) -> str:
-    """Such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
+    """Return the headline, as in ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
 
     A commit is one entry of the log, which may hold the writes of many clients.
     """
@@ -103,47 +98,33 @@ def answer(look: Look, writes: Pace) -> str:
 
 
 def state(look: Look) -> str:
-    """``healthy``, ``degraded``, …; ``nothing`` where no cluster runs."""
+    """Return the cluster's health as a word, such as ``healthy``, or ``nothing`` if no cluster runs."""
     return health(look.survey).value if look.survey.members else "nothing"
 
 
 def cards(look: Look) -> tuple[Card, ...]:
-    """In the order of the survey."""
+    """Return a card for each node, in the order of the survey."""
     return tuple(_card(look, member) for member in look.survey.members)
 
 
 def _card(look: Look, member: Member) -> Card:
-    status = look.statuses.get(member.name)
+    row, status = node_row(look.survey, member), member.status or NodeStatus()
+    if member.state is State.DEAD and not row.role:
+        row = msgspec.structs.replace(row, role=f"exit code {member.exit_code}")
     standing, trouble = _condition(look.survey, member)
-    about = Card(
-        name=member.name,
-        rest=member.rest,
-        state=member.state.value,
-        role=look.survey.role(member) or _silence(member),
-        gossip=described(member.gossip),
-        pid=member.pid,
-        memory_bytes=member.memory_bytes,
-        cpu_percent=member.cpu_percent,
+    return Card(
+        **msgspec.structs.asdict(row),
+        first=status.first_index,
+        checkpoint=status.checkpoint_index,
+        last=max(status.last_index, status.applied_index),
         leads=member.name in look.survey.group_leaders.values(),
         standing=standing,
         trouble=trouble,
     )
-    if status is None or member.status is None:
-        return about
-    return msgspec.structs.replace(
-        about,
-        term=status.term,
-        lag=look.survey.lag(member),
-        first=status.first_index,
-        checkpoint=status.checkpoint_index,
-        applied=status.applied_index,
-        commit=status.commit_index,
-        last=max(status.last_index, status.applied_index),
-    )
 
 
 def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
-    """And the trouble that is the reason, unless the node's state or role says it."""
+    """Return a node's condition, and the trouble that causes it unless the node's state or role shows the cause."""
     if member.state in (State.PAUSED, State.STOPPED):
         return Condition.IMPAIRED, ""
     if member.status is None:
@@ -151,20 +132,14 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
         return Condition.WELL, ""
-    # Where nobody leads, the nodes that wait for a leader must not look like those that are the cause.
+    # Without a leader, the nodes that merely wait for one must not look like the nodes that are the cause.
     waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
     failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
     return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 
-def _silence(member: Member) -> str:
-    if member.state is State.DEAD:
-        return f"exit code {member.exit_code}"
-    return "no answer" if member.state is State.RUNNING else ""
-
-
 def wires(look: Look) -> tuple[Wire, ...]:
-    """Every ordered pair of nodes."""
+    """Return the link for every ordered pair of nodes."""
     names, found = look.survey.names, []
     for source in names:
         status = look.statuses.get(source)
@@ -188,12 +163,12 @@ def wires(look: Look) -> tuple[Wire, ...]:
 
 
 def rate(per_s: float) -> str:
-    """``1.2 k/s``, ``12/s``, ``0.4/s``. The page's script rounds alike."""
+    """Format a rate, as in ``1.2 k/s``, ``12/s`` or ``0.4/s``. The page's script rounds in the same way."""
     return f"{per_s / 1000:.1f} k/s" if per_s >= 1000 else f"{per_s:.{1 if 0 < per_s < 10 else 0}f}/s"
 
 
 def duration(seconds: float) -> str:
-    """``0.42 ms``, ``4.1 ms``, ``310 ms``, ``2.5 s``."""
+    """Format a duration, as in ``0.42 ms``, ``4.1 ms``, ``310 ms`` or ``2.5 s``."""
     if seconds >= 1:
         return f"{seconds:.1f} s"
     milliseconds = seconds * 1000

@@ -1,6 +1,6 @@
-"""A ``Look`` is what ``Monitor`` found in one round of asking a cluster; ``Timeline`` makes a dashboard of it.
+"""The result of one poll of a cluster (``Look``), and what follows from successive polls: events and leaderships.
 
-Pure. Its answers are a moment old at most: only each node's status is asked for every time.
+Pure. All times are those of the polls, by the harness's clock.
 """
 
 from __future__ import annotations
@@ -27,10 +27,14 @@ from dkv_harness.live.meters import Meters
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """``at_s``: seconds since 1970, by the harness's clock. By node: who has not answered is in none of the mappings.
+    """What ``Monitor`` found in one poll, at ``at_s`` seconds since 1970.
 
-    ``supervisor``: its process id; another one means another life of the cluster. ``can_cut``: the nodes have fault
-    ports. ``ends``: when the node's process ended last, if it did. Without members: no cluster runs.
+    Each node's status is fetched at every poll, and the other answers may be a second or two old. The mappings are by
+    node, and lack the nodes that have not answered. If the survey has no members, no cluster runs.
+
+    - ``supervisor``: the supervisor's process id. A different one means that the cluster was started anew.
+    - ``ends``: when each node's process last ended, if it did.
+    - ``can_cut``: whether the nodes have fault ports, through which links can be cut.
     """
 
     at_s: float
@@ -43,18 +47,17 @@ class Look:
     ends: Mapping[str, float] = field(default_factory=dict)
     can_cut: bool = False
     adapted: bool = False
-    """The nodes are another system's, and tell only their roles, terms and indexes."""
+    """Whether the nodes are another system's, which report only their roles, terms and indexes."""
 
 
-# What changed between two looks: sentences for the feed, marks for the lanes.
-#
-# Pure. Times are those of the looks, by the harness's clock.
+# ---- what changed between two polls
 
 
-class Happening(msgspec.Struct, frozen=True):
-    """``kind``: what a process became (running, paused, …), or leader, members, shards, links, trouble, watch.
+class FeedEntry(msgspec.Struct, frozen=True):
+    """An event for the feed, which is also marked on its node's lane of the timeline.
 
-    ``node``: "" for many.
+    ``kind`` is a process's new state (running, paused, …), or leader, members, shards, links, trouble or watch.
+    ``node`` is empty if the event is not about one node.
     """
 
     at_s: float
@@ -63,54 +66,55 @@ class Happening(msgspec.Struct, frozen=True):
     node: str = ""
 
 
-def happenings(before: Look | None, after: Look) -> list[Happening]:
-    """Oldest first. ``before``: None if nobody had looked yet."""
+def happenings(before: Look | None, after: Look) -> list[FeedEntry]:
+    """Return the events between two polls, oldest first. ``before`` is None at the first poll."""
     at_s, now = after.at_s, after.survey
     if not now.members:
-        return [Happening(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
+        return [FeedEntry(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
     if before is None or not before.survey.members:
-        return [Happening(at_s, f"{'a cluster was started' if before else 'first look'}: {headline(now)}", "watch")]
+        return [FeedEntry(at_s, f"{'a cluster was started' if before else 'first look'}: {headline(now)}", "watch")]
     was = {member.name: member for member in before.survey.members}
     told = [h for member in now.members for h in _of_member(was.get(member.name), member, at_s)]
     gone = [name for name in before.survey.names if name not in now.names]
-    told += [Happening(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
+    told += [FeedEntry(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
     told += _of_voters(before, after)
-    told += [Happening(at_s, text, "leader") for text in leader_changes(before.survey, now)]
-    told += [Happening(at_s, text, "shards") for text in new_decisions(before.survey, now)]
-    told += [Happening(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
+    told += [FeedEntry(at_s, text, "leader") for text in leader_changes(before.survey, now)]
+    told += [FeedEntry(at_s, text, "shards") for text in new_decisions(before.survey, now)]
+    told += [FeedEntry(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
     if before.broken != after.broken:
         now_so, was_so = after.broken.sentences(), before.broken.sentences()
         news = [text for text in now_so if text not in was_so] or now_so or ["every link is whole again"]
-        told += [Happening(at_s, text, "links") for text in news]
+        told += [FeedEntry(at_s, text, "links") for text in news]
     return told
 
 
-def _of_member(was: Member | None, now: Member, at_s: float) -> list[Happening]:
-    return [Happening(at_s, text, now.state.value if was else "members", now.name) for text in member_changes(was, now)]
+def _of_member(was: Member | None, now: Member, at_s: float) -> list[FeedEntry]:
+    return [FeedEntry(at_s, text, now.state.value if was else "members", now.name) for text in member_changes(was, now)]
 
 
-def _of_voters(before: Look, after: Look) -> list[Happening]:
-    """Only from leader to leader: without one, voters are a guess."""
+def _of_voters(before: Look, after: Look) -> list[FeedEntry]:
+    """Return the changes of voters, if both polls found a leader. Without a leader the voters are only a guess."""
     if before.survey.leader is None or after.survey.leader is None:
         return []
     old, new = before.survey.voters, after.survey.voters
     changed = [(name, "votes now") for name in new if name not in old]
     changed += [(name, "is no voter any more") for name in old if name not in new]
-    return [Happening(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
+    return [FeedEntry(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
 
 
-# Who led when: leaderships in the order of their terms, and the gaps between them.
-#
-# Pure. A leadership lasts until its process ended, or until its followers heard of it last, which they tell: a gap
-# begins to within a heartbeat. It ends with the first look that finds another leader.
+# ---- leaderships, and the gaps between them
 
 
 KEPT_S = 120.0
-"""What the lanes show."""
+"""How far back the timeline reaches."""
 
 
-class Reign(msgspec.Struct, frozen=True):
-    """``until_s``: when it was last seen or heard. ``missed``: a look since then found no leader."""
+class Leadership(msgspec.Struct, frozen=True):
+    """The time for which one node led in one term.
+
+    ``until_s`` is when the leader was last seen, when its followers last heard from it, or when its process ended. So
+    the start of a gap is known to within a heartbeat. ``missed`` says that a later poll found no leader.
+    """
 
     leader: str
     term: int
@@ -120,7 +124,11 @@ class Reign(msgspec.Struct, frozen=True):
 
 
 class Gap(msgspec.Struct, frozen=True):
-    """Time without a leader. ``open``: there is none yet. Not ``seen``: no look fell into it, so it was shorter."""
+    """A time without a leader, which ends with the first poll that finds one.
+
+    ``open`` says that there is no leader yet. If the gap was not ``seen``, no poll fell into it, so it was shorter than
+    its bounds say.
+    """
 
     since_s: float
     until_s: float
@@ -128,10 +136,10 @@ class Gap(msgspec.Struct, frozen=True):
     open: bool = False
 
 
-def reigned(reigns: tuple[Reign, ...], look: Look) -> tuple[Reign, ...]:
-    """With what one more look found; what ended before the lanes begin is forgotten."""
+def updated_leaderships(reigns: tuple[Leadership, ...], look: Look) -> tuple[Leadership, ...]:
+    """Return the leaderships updated by one more poll, without those that ended before the timeline begins."""
     before, last = reigns[:-1], reigns[-1] if reigns else None
-    latest: tuple[Reign, ...]
+    latest: tuple[Leadership, ...]
     leader = look.survey.leader
     if leader is None:
         if last is None:
@@ -140,21 +148,21 @@ def reigned(reigns: tuple[Reign, ...], look: Look) -> tuple[Reign, ...]:
     elif last is not None and (last.leader, last.term) == (leader.name, look.survey.term):
         latest = (msgspec.structs.replace(last, until_s=look.at_s, missed=False),)
     else:
-        new = Reign(leader.name, look.survey.term, look.at_s, look.at_s)
+        new = Leadership(leader.name, look.survey.term, look.at_s, look.at_s)
         latest = (new,) if last is None else (msgspec.structs.replace(last, until_s=_last_sign_s(last, look)), new)
     return tuple(reign for reign in before if reign.until_s > look.at_s - KEPT_S) + latest
 
 
-def gaps(reigns: tuple[Reign, ...], now_s: float) -> tuple[Gap, ...]:
-    """Between leaderships, and since the last one if nobody leads."""
+def gaps(reigns: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
+    """Return the gaps between the leaderships, and the open gap after the last one if there is no leader."""
     found = [Gap(was.until_s, now.since_s, was.missed) for was, now in pairwise(reigns)]
     if reigns and reigns[-1].missed:
         found.append(Gap(reigns[-1].until_s, now_s, open=True))
     return tuple(found)
 
 
-def _last_sign_s(reign: Reign, look: Look) -> float:
-    """When it was seen last, or heard by a node that still follows it, or ended."""
+def _last_sign_s(reign: Leadership, look: Look) -> float:
+    """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended."""
     heard = [
         look.at_s - (status.leader_contact_s or 0.0)
         for status in look.statuses.values()

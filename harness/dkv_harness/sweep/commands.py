@@ -38,21 +38,21 @@ from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 ROLES = {"leader": (findings.LEADER,), "follower": (findings.FOLLOWER,), "both": (findings.LEADER, findings.FOLLOWER)}
 HOWS = {True: (findings.POWER,), False: (findings.KILL,), None: (findings.KILL, findings.POWER)}
 SWEEP = "sweep.json"
-"""In the run's directory, beside what a chaos run leaves: every crash and what came of it."""
+"""The file in the run's directory that lists every crash and its outcome."""
 ASK_S = 0.3
-"""For a leader to begin to hand over; what comes of it is seen by who dies."""
+"""The timeout of a request to transfer leadership. The transfer only has to begin, so its reply does not matter."""
 
 
 def sweep(*, as_json: bool, **options: Any) -> int:
-    """The exit code. Raises HarnessError for trouble that is not the system's."""
+    """Run the sweep and return the exit code. Raises HarnessError for trouble that is not dkv's fault."""
     crashes = _crashes(options)
     given: Path | None = options["out"]
     out = given or Path(tempfile.mkdtemp(prefix="dkv-sweep-"))
-    told = (lambda _: None) if as_json else _teller(len(crashes))
+    told = (lambda _: None) if as_json else _progress_printer(len(crashes))
     try:
         verdict, done = _execute(crashes, out, options, told)
     except BaseException:
-        if given is None:  # nobody was told of it
+        if given is None:  # The user never learned of the temporary directory.
             shutil.rmtree(out, ignore_errors=True)
         raise
     kept = given is not None or verdict.validity is not Validity.VALID
@@ -63,7 +63,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
             reports.write(out)
     else:
         shutil.rmtree(out)
-    guilty = _guilty(verdict, done)
+    guilty = _exposing_crash(verdict, done)
     again = _again(guilty, options) if guilty else None
     left_out = [] if options["only"] else findings.left_out(findings.chosen(options["points"]), crashes)
     run = str(out) if kept else None
@@ -102,12 +102,14 @@ def _execute(
         "dkv", files.cluster, nodes, kernel=None, port_offset=offset, node_command=node_command, settings=settings
     )
 
-    run = Sweep(Experiment(target, plan, files, SubprocessChecker()), crashes, _elector(files.cluster), tell)
+    run = Sweep(
+        Experiment(target, plan, files, SubprocessChecker()), crashes, _leadership_transfer(files.cluster), tell
+    )
     return run_to_end(run.run()), run.findings
 
 
-def _elector(path: Path) -> Callable[[str, str], Any]:
-    """Asks a leader, as an operator does, and does not wait until another one leads: one of the two is to die."""
+def _leadership_transfer(path: Path) -> Callable[[str, str], Any]:
+    """Return a function that asks a leader to hand over. It does not wait for that, because one of the two will die."""
 
     def ask(leader: str, target: str) -> None:
         roster = RunDir(path).load()
@@ -121,8 +123,8 @@ def _elector(path: Path) -> Callable[[str, str], Any]:
     return elect
 
 
-def _guilty(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
-    """The crash by which it shows."""
+def _exposing_crash(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
+    """Return the crash that exposed the violation, or None if there is no violation."""
     wrong = [check for check in verdict.checks if check.validity is Validity.INVALID]
     stuck = [finding for finding in done if finding.validity is Validity.INVALID]
     if stuck:
@@ -131,14 +133,14 @@ def _guilty(verdict: Verdict, done: Sequence[Finding]) -> Finding | None:
 
 
 def _again(finding: Finding, options: dict[str, Any]) -> str:
-    """The command that repeats just this crash."""
+    """Return the command that repeats just this crash."""
     command = ["dkv-harness", "sweep", "--only", finding.crash.name, "--nodes", str(options["nodes"])]
     if options["node_command"]:
         command += ["--node-command", options["node_command"]]
     return shlex.join(command)
 
 
-def _teller(planned: int) -> Callable[[Finding], None]:
+def _progress_printer(planned: int) -> Callable[[Finding], None]:
     def tell(finding: Finding) -> None:
         print(clean(findings.line(finding, planned)), file=sys.stderr, flush=True)
 
