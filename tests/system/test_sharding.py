@@ -191,8 +191,12 @@ def test_a_group_for_each_node_takes_pipelines_shared_calls_and_split_batches(st
 
     async def shared():
         async with AsyncClient([node.ready["rest"] for node in nodes], timeout=PATIENCE_S) as client:
-            for _ in range(2):  # The first calls learn of the table.
-                await asyncio.gather(*(client.set(key, key) for key in KEYS))
+            async with asyncio.timeout(PATIENCE_S):  # A call waits only briefly for the table, and then does without.
+                while not client._session.nodes.routes.leaders.keys() >= set(map(slot_of, KEYS)):
+                    await client.get(KEYS[0])
+            for key in KEYS[:30]:  # Each node says in a reply that calls may share a connection.
+                await client.set(key, key)
+            await asyncio.gather(*(client.set(key, key) for key in KEYS))
             assert await asyncio.gather(*map(client.get, KEYS)) == KEYS
             pool = (await client._lease()).pool
             assert {group for node in pool._nodes.values() for group, _ in node.shared} == {1, 2, 3}
