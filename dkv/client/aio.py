@@ -22,16 +22,18 @@ import aiohttp
 
 from dkv.client import calls, cleanup, tokens
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
+from dkv.client.connection_aio import Exchange
 from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import AsyncLock, Election, Holder, LockState, Revocation, Terms, revoke
 from dkv.client.pool_aio import Pool
+from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Event, Raise, Send
+from dkv.client.steps import Done, Raise, Send
 from dkv.client.sync import Client
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
@@ -382,23 +384,53 @@ class AsyncClient(Forkable):
             return done.value
 
     async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
+        lease = self._leases.get(asyncio.get_running_loop())
+        if lease is None or lease.pool.is_closed:
+            lease = await self._lease()
+        pool = lease.pool
+        exchanges: list[Exchange] = []
         with self._lock:
             operation = session.operation(call, only, timeout_s)
             step = operation.start(self._clock())
-        while True:
-            if isinstance(step, Done):
+        try:
+            while True:
+                if isinstance(step, Done):
+                    with self._lock:
+                        session.observe(step)
+                    return step
+                if isinstance(step, Raise):
+                    raise step.error
+                if pool.is_closed and not exchanges:
+                    pool = (await self._lease()).pool
+                if session.probes.due:
+                    await self._send_probes(session)
+                if isinstance(step, Send):
+                    exchanges.append(pool.begin(step))
+                    ended = await pool.next_end(exchanges, step.wake_s)
+                else:
+                    ended = await pool.next_end(exchanges, min(step.seconds, step.wake_s))
                 with self._lock:
-                    session.observe(step)
-                return step
-            if isinstance(step, Raise):
-                raise step.error
-            event: Event = None
-            if isinstance(step, Send):
-                event = await (await self._lease()).pool.exchange(step)
-            else:
-                await asyncio.sleep(step.seconds)
-            with self._lock:
-                step = operation.advance(event, self._clock())
+                    now = self._clock()
+                    step = operation.wake(now) if ended is None else operation.advance(ended[1], now, ended[0])
+        finally:
+            if exchanges or not isinstance(step, Done):
+                pool.abandon(exchanges)
+                with self._lock:
+                    operation.close()
+
+    async def _send_probes(self, session: Session) -> None:
+        lease = await self._lease()
+        with self._lock:
+            probes = session.probes.take()
+        for probe in probes:
+            task = asyncio.create_task(self._probe(lease.pool, probe))
+            lease.probes.add(task)
+            task.add_done_callback(lease.probes.discard)
+
+    async def _probe(self, pool: Pool, probe: Probe) -> None:
+        outcome = await pool.exchange(probe.send)
+        with self._lock:
+            probe.report(outcome, self._clock())
 
     async def _connected(self) -> aiohttp.ClientSession:
         return (await self._lease()).streams()
@@ -433,6 +465,7 @@ class _Lease:
         self._streams: aiohttp.ClientSession | None = None
         self._is_ours = True
         self.pool = Pool(tls, self._make_socket)
+        self.probes: set[asyncio.Task[None]] = set()
         self.end = self._closing_with_the_loop()
 
     def streams(self) -> aiohttp.ClientSession:
@@ -451,6 +484,9 @@ class _Lease:
 
     async def _close(self) -> None:
         """Both close their sockets before they first wait, so a cancellation leaves none open."""
+        for task in self.probes:
+            if not task.get_loop().is_closed():
+                task.cancel()
         try:
             await self.pool.close()
         finally:

@@ -72,6 +72,10 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     queue: str = ""
     is_split: bool = False
     has_ids: bool = False
+    wait_s: float = 0.0
+    """How long the node may hold the request while it waits for a lock."""
+    opens_snapshot: bool = False
+    """The node that answers keeps a state for the later pages of a scan."""
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:

@@ -13,21 +13,30 @@ from typing import Final, cast
 
 from dkv.client.http1 import ReplyStream, Target
 from dkv.client.protocol import Reply
-from dkv.client.steps import Failed, Failure
+from dkv.client.steps import Failed, Failure, Send
 from dkv.runtime.certificates import explain
 
 _NEVER: Final = float("inf")
 
 
-class _Exchange:
-    __slots__ = ("data", "deadline", "outcome")
+class Exchange:
+    """One request until its outcome. ``deadline`` is by the loop's clock. ``waiter`` is woken at the end."""
 
-    def __init__(self, data: bytes, deadline: float, outcome: asyncio.Future[Reply | Failed]) -> None:
-        self.data, self.deadline, self.outcome = data, deadline, outcome
+    def __init__(self, send: Send, deadline: float) -> None:
+        self.send, self.deadline, self.data = send, deadline, b""
+        self.is_over = False
+        """It has an outcome or was abandoned. Abandoning it disturbs no other exchange."""
+        self.outcome: Reply | Failed | None = None
+        self.waiter: asyncio.Future[None] | None = None
+        self.connection: Connection | None = None
+        self.is_shared = self.has_place = False
+        self.connecting: asyncio.Task[None] | None = None
 
-    def end(self, result: Reply | Failed) -> None:
-        if not self.outcome.done():
-            self.outcome.set_result(result)
+    def end(self, outcome: Reply | Failed) -> None:
+        if not self.is_over:
+            self.is_over, self.outcome = True, outcome
+            if self.waiter is not None and not self.waiter.done():
+                self.waiter.set_result(None)
 
 
 class Connection(asyncio.Protocol):
@@ -38,38 +47,36 @@ class Connection(asyncio.Protocol):
         self.target, self._in_flight_max, self._loop = target, in_flight_max, asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._stream = ReplyStream()
-        self._unsent: deque[_Exchange] = deque()
-        self._sent: deque[_Exchange] = deque()
+        self._unsent: deque[Exchange] = deque()
+        self._sent: deque[Exchange] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = _NEVER
         self._is_due = False
         self.is_open, self.is_closed = True, False
-        self.idle_since_s = self._loop.time()
+        self.made_at = self.idle_since_s = self._loop.time()
 
     @property
     def is_idle(self) -> bool:
         return not self._sent and not self._unsent
 
-    def exchange(self, data: bytes, deadline: float) -> asyncio.Future[Reply | Failed]:
-        """``deadline`` is by the loop's clock. To cancel the future disturbs no other exchange."""
-        exchange = _Exchange(data, deadline, self._loop.create_future())
+    def begin(self, exchange: Exchange, data: bytes) -> None:
+        exchange.connection, exchange.data = self, data
         if self.is_closed:
             exchange.end(Failed(Failure.NOT_SENT, "the server hung up"))
-            return exchange.outcome
+            return
         self._unsent.append(exchange)
-        if deadline < self._timer_due:
-            self._arm(deadline)
+        if exchange.deadline < self._timer_due:
+            self._arm(exchange.deadline)
         if self._in_flight_max == 1:
             self._send()
         elif not self._is_due:  # What the tasks ask in one pass of the loop leaves in one write.
             self._is_due = True
             self._loop.call_soon(self._send)
-        return exchange.outcome
 
     def retire(self) -> None:
         """It takes no new exchanges."""
         self.is_open = False
-        if all(each.outcome.done() for each in (*self._sent, *self._unsent)):
+        if all(each.is_over for each in (*self._sent, *self._unsent)):
             self.close()
 
     def close(self) -> None:
@@ -99,7 +106,7 @@ class Connection(asyncio.Protocol):
         requests: list[bytes] = []
         while self._unsent and len(self._sent) < self._in_flight_max:
             exchange = self._unsent.popleft()
-            if not exchange.outcome.done():
+            if not exchange.is_over:
                 self._sent.append(exchange)
                 requests.append(exchange.data)
                 exchange.data = b""

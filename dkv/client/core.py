@@ -7,19 +7,25 @@ with the last refusal; nothing is begun that could hardly be answered before the
 
 All attempts under an id carry one mark (``dkv.protocol.marks``). A call gets another one only if the cluster has
 refused the first, and it is certain that no attempt was applied.
+
+A call may have several requests open (``hedging``). A mutation with an unanswered request counts as possibly applied.
 """
 
 from __future__ import annotations
 
+import math
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 from msgspec.structs import replace
 
 from dkv import slots
-from dkv.client import marks, routes
+from dkv.client import hedging, marks, routes
 from dkv.client.calls import ID_HEADER, Call, part_of
+from dkv.client.hedging import Attempt
+from dkv.client.latencies import CallLatency
 from dkv.client.nodes import SHUN_S, Nodes
+from dkv.client.probes import LAST_ON_CONNECTION, Probes
 from dkv.client.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
 from dkv.client.retry import Retry
 from dkv.client.split_outcomes import SplitOutcomes, unknown
@@ -66,9 +72,15 @@ REACH_SHARE: Final = 0.8
 """Of the time for which the cluster has forgotten no id. A call that is younger has had no attempt forgotten, even
 where the clocks of client and leader run a tenth apart each."""
 
-LAST_ON_CONNECTION: Final = {"Connection": "close"}
-"""For what an operation asks beside its call. After such a route a node serves the connection by its slower path for
-good, and announces no pipelining on it."""
+POLL_S_MIN: Final = 0.01
+POLL_S_MAX: Final = 0.1
+POLL_SHARE: Final = 0.05
+"""A call that is late, or waits for a leader, checks what its client has learnt after each twentieth of its age."""
+
+CHANGE_SHUN_S_MIN: Final = 0.02
+"""For a node that refuses during a change of leader: about as long as a handover takes."""
+
+_NEVER: Final = math.inf
 
 IDS_KEPT_S: Final = 300.0
 """For how long a write is sent again. Nodes keep ids for ten minutes at most, and a request may reach them late."""
@@ -84,6 +96,8 @@ _REACTIONS: Final = {
     "NOT_LEADER": _Reaction.FOLLOW,
     "BUSY": _Reaction.ELSEWHERE,
     "SHUTTING_DOWN": _Reaction.ELSEWHERE,
+    "NOT_READY": _Reaction.ELSEWHERE,
+    "LEADERSHIP_LOST": _Reaction.ELSEWHERE,
     "NO_LEADER": _Reaction.ELSEWHERE,  # perhaps only on this side of a partition
     "TIMEOUT": _Reaction.ELSEWHERE,  # as above: a leader without its quorum
     "WRONG_CLUSTER": _Reaction.ELSEWHERE,
@@ -91,8 +105,11 @@ _REACTIONS: Final = {
 }
 """By code; every other retryable code pauses."""
 
-_OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "TIMEOUT"})
+_OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
 """Codes that say nothing of the node's other groups, whose keys must not wait because of them."""
+
+_OF_A_CHANGE: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
+"""Codes of an election, a handover or a restart. A node cannot know how long that takes, and says a second or less."""
 
 _SHARDS: Final = slots.HEADER.lower()
 
@@ -106,10 +123,11 @@ since the replicated table of answered ids gives each of them the same answer.
 
 
 class Operation(Generic[T]):
-    """One call on its way. ``advance`` with what became of the last step gives the next, until Done or Raise.
+    """The state machine of one call. Each method returns the next step, until Done or Raise.
 
-    ``only``: the one node that may be asked (its own status, say). ``now`` and the deadline: seconds of one
-    clock.
+    The client calls ``start``, then ``advance`` when a request ends, ``wake`` when a step's time is over, and ``close``
+    however the call ends. ``only`` is the one node that may be asked (for its own status, say). ``now`` and the
+    deadline are seconds of one clock.
     """
 
     def __init__(
@@ -121,7 +139,24 @@ class Operation(Generic[T]):
         *,
         deadline: float,
         only: str | None = None,
+        probes: Probes | None = None,
     ) -> None:
+        self._probes = probes or Probes(nodes)
+        self._unanswered: list[Attempt] = []
+        self._ended: Attempt | None = None
+        """The attempt whose outcome came last."""
+        self._last_sent: Attempt | None = None
+        self._is_get = call.f == "get" and not call.at_leader
+        """Any node serves the call in about the same time, so it measures the nodes."""
+        self._latency: CallLatency | None = None
+        self._failed_nodes: list[str] = []
+        self._began_at = 0.0
+        self._failed_at: float = -_NEVER
+        self._resume_at: float = _NEVER
+        self._pause_left_s: float = _NEVER
+        """Counted down by the steps as well as by the clock, so that a pause ends even if the clock stands still."""
+        self._awaits_leader = False
+        self._leader_changes = 0
         self._call = self._whole_call = call
         self._nodes = nodes
         self._retry = retry
@@ -151,6 +186,10 @@ class Operation(Generic[T]):
 
     def start(self, now: float) -> Step[T]:
         """The first step."""
+        self._began_at = now
+        self._nodes.latencies.earn()
+        if now >= self._probes.members_at and self._only is None:
+            self._probes.want_members(now)
         self._least_s = min(LAST_ATTEMPT_S, (self._deadline - now) / 8)
         if self._slot is not None and self._least_s > 0 and (source := self._nodes.routes.take_source(now)):
             self._awaits_table = True
@@ -169,10 +208,11 @@ class Operation(Generic[T]):
     def _slot(self) -> int | None:
         return self._nodes.slot(self._call.routed_by)
 
-    def advance(self, event: Event, now: float) -> Step[T]:
-        """The step after ``event``."""
+    def advance(self, event: Event, now: float, of: Send | None = None) -> Step[T]:
+        """The step after ``event``, which is the outcome of the request ``of``, or by default of the last one."""
         if isinstance(event, Reply) and event.status != WrongCluster.status and (self._only is None or self._is_marked):
             self._nodes.marks.hear(event.headers, now)
+            self._nodes.hear_term(event.headers)
         if self._awaits_mark:
             return self._on_mark(event, now)
         if self._awaits_table:
@@ -182,11 +222,94 @@ class Operation(Generic[T]):
             return self._send(self._choose(now), now)
         if event is None:
             self._hops, self._asked_for_mark = 0, []
-            return self._send(self._choose(now), now)
+            self._resume_at = self._pause_left_s = _NEVER
+            return self._retry_at(self._choose(now, any_speed=self._pauses > 0), now)
+        attempt = self._end_attempt(of)
+        if attempt.call is not self._call:  # A read that has been asked again in base64.
+            return self._wait(now) if self._is_waiting() else self._send(self._choose(now), now)
         if self._mark_sent_at is None and not (isinstance(event, Failed) and event.failure is Failure.NOT_SENT):
             self._mark_sent_at = self._sent_at
-        if isinstance(event, Failed):
-            return self._on_failure(event, now)
+        return self._on_failure(event, now) if isinstance(event, Failed) else self._on_reply(event, now)
+
+    def wake(self, now: float) -> Step[T]:
+        """The step after the last one's ``wake_s`` or ``seconds`` have passed without an outcome."""
+        if self._resume_at < _NEVER:
+            has_news = self._awaits_leader and self._leader_changes != self._count_leader_changes()
+            if has_news or self._pause_left_s <= 0 or now >= self._resume_at:
+                return self.advance(None, now)
+            if self._awaits_leader:
+                self._probes.want_leader(now, self._slot, None)
+            return self._wait(now)
+        if not self._unanswered:
+            return self.advance(None, now)
+        node = self._second_node(now) if self._may_overlap(now) else None
+        return self._wait(now) if node is None else self._send(node, now)
+
+    def close(self) -> None:
+        """The client abandons the requests that are still open."""
+        for attempt in self._unanswered:
+            self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
+
+    def _end_attempt(self, send: Send | None) -> Attempt:
+        unanswered = self._unanswered
+        place = len(unanswered) - 1
+        while send is not None and place >= 0 and unanswered[place].send is not send:
+            place -= 1
+        assert place >= 0, "an outcome came for a request that is not open"
+        attempt = self._ended = unanswered.pop(place)
+        self._node, self._sent_at = attempt.node, attempt.sent_at
+        if self._is_get:
+            self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
+        return attempt
+
+    def _is_in_doubt(self) -> bool:
+        """Whether an attempt may have been applied, or may still be."""
+        return self._may_be_applied or (self._call.mutation and len(self._unanswered) > 0)
+
+    def _is_waiting(self) -> bool:
+        """Whether the call has gone on since the attempt that has just ended, with a later request or with a pause."""
+        return self._resume_at < _NEVER or (len(self._unanswered) > 0 and self._unanswered[-1] is self._last_sent)
+
+    def _may_overlap(self, now: float) -> bool:
+        if self._only is not None or not hedging.may_overlap(self._call) or len(self._unanswered) >= hedging.OPEN_MAX:
+            return False
+        return self._retry.allows(self._attempts) and self._deadline - now > self._least_s
+
+    def _second_node(self, now: float) -> str | None:
+        last, latency = self._unanswered[-1], self._latency
+        age_s = now - last.sent_at
+        if age_s < last.late_s:
+            return None
+        node = hedging.second_node(self._nodes, self._unanswered, self._slot, now)
+        if node is None and len(self._nodes) == 1 and age_s >= last.send.timeout_s / 2:
+            node = last.node  # The address may be a balancer's, where a new connection leads to another node.
+        if node is not None:
+            self._failed_at = now - age_s / 2
+        elif not self._call.at_leader:
+            if (
+                age_s >= hedging.stalled_s(last)
+                and self._nodes.latencies.of_node(last.node).measured_at <= last.sent_at
+            ):
+                self._probes.want_leader(now, None, None)
+        elif latency is not None and now - latency.measured_at >= last.late_s:  # A leader that serves others is alive.
+            self._probes.want_leader(now, self._slot, last.node)
+        return node
+
+    def _count_leader_changes(self) -> int:
+        return self._nodes.elections + self._nodes.routes.changes
+
+    def _wait(self, now: float) -> Wait:
+        """For the end of the pause if there is one, and for the open requests."""
+        poll_s = min(max(POLL_SHARE * (now - self._began_at), POLL_S_MIN), POLL_S_MAX)
+        if self._resume_at == _NEVER:
+            assert self._unanswered, "the call would wait for nothing"
+            return Wait(_NEVER, poll_s if self._may_overlap(now) else _NEVER)
+        seconds = max(0.0, min(self._pause_left_s, self._resume_at - now))
+        wake_s = poll_s if self._awaits_leader else _NEVER
+        self._pause_left_s = seconds - min(seconds, wake_s)
+        return Wait(seconds, wake_s)
+
+    def _on_reply(self, event: Reply, now: float) -> Step[T]:
         if self._only is None and event.status in _SERVED:
             try:
                 self._nodes.hold_on(event.headers)
@@ -206,17 +329,17 @@ class Operation(Generic[T]):
                 return self._on_parts(settled, event, refusal.error, now)
             expired = refusal.error if settled is None else _first_expired(settled)
             if isinstance(expired, MarkExpired):
-                if not self._may_be_applied and self._last_reply is None and self._take_new_mark(refusal.error, now):
+                if not self._is_in_doubt() and self._last_reply is None and self._take_new_mark(refusal.error, now):
                     return self._send(self._asked(), now)
                 return self._on_refusal(Refusal(expired, False), now)
-            return self._on_refusal(refusal, now) if settled is None else self._done(settled, event)
+            return self._on_refusal(refusal, now) if settled is None else self._done(settled, event, now)
         try:
             value = self._call.parse(event)
         except Garbage as error:
             return self._on_refusal(garbled(event, f"garbage ({error})"), now)
         if self._call.is_split and self._call is not self._whole_call:
             return self._on_parts(value, event, None, now)
-        return self._done(value, event)
+        return self._done(value, event, now)
 
     def _on_mark(self, event: Event, now: float) -> Step[T]:
         """A node that has not even answered this is left alone, if there is another."""
@@ -247,33 +370,51 @@ class Operation(Generic[T]):
     def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
         """Of a split batch. It is sent again as a whole, for the sake of the commands whose group has failed."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
-        is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt
+        is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self._unanswered
         if is_refused and error is not None and self._take_new_mark(error, now):
             self._call, self._last_reply = part_of(self._whole_call, self._parts.narrow()), reply
             return self._send(self._choose(now), now)
         if self._parts.is_settled or not self._call.resendable:
-            return self._done(cast(T, self._parts.answers), reply)
+            return self._done(cast(T, self._parts.answers), reply, now)
         self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
         self._last_reply = reply
-        return self._pause(now, None)
+        return self._wait(now) if self._is_waiting() else self._pause(now, None, awaits_leader=True)
 
-    def _done(self, value: T, reply: Reply) -> Done[T]:
-        node = self._asked()
+    def _done(self, value: T, reply: Reply, now: float) -> Done[T]:
+        node, nodes, attempt = self._asked(), self._nodes, self._ended
+        assert attempt is not None, "a reply came to no request"
         if self._is_marked:
-            self._nodes.marks.served(self._sent_at)
-        self._nodes.answered(node, at_leader=self._call.at_leader, slot=self._slot)
+            nodes.marks.served(self._sent_at)
+        if self._latency is not None:
+            self._latency.record(now - self._sent_at, now)
+        elif self._is_get:
+            nodes.latencies.of_node(node).record(now - self._sent_at, now)
+        for other in self._unanswered:
+            if other.sent_at < self._sent_at:
+                nodes.latencies.of_node(other.node).is_suspect = True
+        # A deposed leader may still answer what it has committed.
+        is_current = attempt is self._last_sent and (attempt.elections == nodes.elections or nodes.leader is None)
+        nodes.answered(node, at_leader=self._call.at_leader and is_current, slot=self._slot)
         return Done(value, node, last_index(reply))
 
     def _on_failure(self, failed: Failed, now: float) -> Step[T]:
         node = self._asked()
-        self._nodes.shun(node, now)
-        self._nodes.disowned(node, self._slot)
         self._remember(_as_error(failed, node, self._last_words))
+        if failed.is_local:
+            return self._wait(now) if self._is_waiting() else self._pause(now, None)
+        self._nodes.shun(node, now)
+        self._blame(node, now)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._doubt()
             if not self._call.resendable:
                 return self._give_up()
-        return self._elsewhere(now, None)
+        return self._elsewhere(now, None, awaits_leader=len(self._nodes) > 1)
+
+    def _blame(self, node: str, now: float) -> None:
+        self._nodes.disowned(node, self._slot)
+        self._nodes.latencies.of_node(node).is_suspect = True
+        self._failed_nodes.append(node)
+        self._failed_at = now
 
     def _on_refusal(self, refusal: Refusal, now: float) -> Step[T]:
         error = refusal.error
@@ -304,46 +445,71 @@ class Operation(Generic[T]):
         """Go where the hint points, unless that node has just failed: then the hint is older than that."""
         self._nodes.disowned(self._asked(), self._slot)
         leader = self._nodes.learn(error.leader, self._slot) if error.leader else None
-        if leader is None or leader == self._node or self._nodes.is_shunned(leader, now, self._slot):
-            return self._pause(now, error.retry_after_s)
-        if self._only or self._hops >= HOPS_MAX:
-            return self._pause(now, error.retry_after_s)
+        is_usable = leader != self._node and self._only is None and self._hops < HOPS_MAX
+        if leader is None or not is_usable or self._nodes.is_shunned(leader, now, self._slot):
+            return self._pause(now, error.retry_after_s, awaits_leader=True)
         self._hops += 1
-        return self._send(leader, now)
+        return self._retry_at(leader, now)
 
     def _leave_alone(self, error: DkvError, now: float) -> Step[T]:
         """A busy leader still leads: the others would only send a write back to it."""
-        node = self._asked()
+        node, wait_s, is_change = self._asked(), error.retry_after_s, error.code in _OF_A_CHANGE
         busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader_of(self._slot) == node
-        slot = self._slot if error.code in _OF_ONE_GROUP else None
-        self._nodes.shun(node, now, SHUN_S if error.retry_after_s is None else error.retry_after_s, slot)
+        shun_s = SHUN_S if wait_s is None else wait_s
+        if is_change and shun_s <= SHUN_S:  # A change that has just begun is likely to be over soon.
+            wait_s = min(shun_s, (now - self._began_at) / 2)
+            shun_s = max(wait_s, CHANGE_SHUN_S_MIN)
+        self._nodes.shun(node, now, shun_s, self._slot if error.code in _OF_ONE_GROUP else None)
         if busy_leader:
-            return self._pause(now, error.retry_after_s)
-        self._nodes.disowned(node, self._slot)
-        return self._elsewhere(now, error.retry_after_s)
+            return self._pause(now, wait_s)
+        self._blame(node, now)
+        # A node that forwards names the leader too, by an address that the client may be unable to reach.
+        hint = error.leader
+        if is_change and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
+            self._nodes.learn(hint, self._slot)
+        return self._elsewhere(now, wait_s, awaits_leader=is_change)
 
-    def _elsewhere(self, now: float, retry_after_s: float | None) -> Step[T]:
+    def _elsewhere(self, now: float, retry_after_s: float | None, *, awaits_leader: bool) -> Step[T]:
+        """Each node gets one attempt without a pause."""
         other = self._choose(now)
-        if other == self._node or self._nodes.is_shunned(other, now, self._slot):
-            return self._pause(now, retry_after_s)
-        return self._send(other, now)
+        if other in self._failed_nodes or self._nodes.is_shunned(other, now, self._slot):
+            return self._pause(now, retry_after_s, awaits_leader=awaits_leader)
+        return self._retry_at(other, now)
 
-    def _pause(self, now: float, retry_after_s: float | None) -> Step[T]:
+    def _retry_at(self, node: str, now: float) -> Step[T]:
+        """Send to ``node``, unless it has a request of this call already."""
+        if self._is_waiting() or len(self._unanswered) >= hedging.OPEN_MAX:
+            return self._wait(now)
+        if len(self._nodes) > 1 and any(attempt.node == node for attempt in self._unanswered):
+            return self._wait(now)
+        return self._send(node, now)
+
+    def _pause(self, now: float, retry_after_s: float | None, *, awaits_leader: bool = False) -> Step[T]:
         """Full jitter, or the longer wait that was asked for, but so that the last attempt still has its time. A
-        wait that would outlast that is pointless.
+        wait that would outlast that is pointless. With ``awaits_leader`` the news of a new leader ends the pause.
         """
+        if self._is_waiting():
+            return self._wait(now)
         most_s = self._deadline - now - 2 * self._least_s  # twice: who sleeps on a busy machine wakes late
         seconds = max(min(self._retry.pause_s(self._pauses, self._rng), most_s), retry_after_s or 0.0)
+        if awaits_leader and seconds <= SHUN_S and most_s > 0:
+            seconds = min(seconds, most_s)
         if seconds > most_s or not self._retry.allows(self._attempts):
-            return self._give_up()
+            return self._wait(now) if self._unanswered else self._give_up()
         self._pauses += 1
-        return Wait(seconds)
+        self._resume_at, self._pause_left_s = now + seconds, seconds
+        self._awaits_leader = awaits_leader and self._only is None
+        self._leader_changes = self._count_leader_changes()
+        return self._wait(now)
 
     def _send(self, node: str, now: float) -> Step[T]:
+        self._resume_at = self._pause_left_s = _NEVER
+        if self._unanswered and self._call.mutation:
+            self._before_overlap()
         left_s = self._deadline - now
         least_s = self._least_s if self._attempts else 0.0
         if left_s <= least_s or not self._retry.allows(self._attempts):
-            return self._give_up()
+            return self._wait(now) if self._unanswered else self._give_up()
         if self._is_marked and self._may_choose_mark():
             asked = self._asked_for_mark
             if not self._nodes.marks.is_fresh(now) and node not in asked and len(asked) < MARK_ASKS_MAX:
@@ -351,23 +517,62 @@ class Operation(Generic[T]):
             self._mark = self._nodes.marks.newest
         self._attempts += 1
         self._node, self._sent_at = node, now
-        timeout_s = left_s / 2 if self._may_ask_another() else left_s
+        return self._begin_attempt(node, left_s, now)
+
+    def _before_overlap(self) -> None:
+        """The oldest open request fixes the mark, and the time for which the id guards the call."""
+        sent_at = self._unanswered[0].sent_at
+        self._deadline = min(self._deadline, sent_at + IDS_KEPT_S)
+        if self._mark_sent_at is None:
+            self._mark_sent_at = sent_at
+        if self._call.is_split:
+            self._parts.doubt()
+
+    def _begin_attempt(self, node: str, left_s: float, now: float) -> Send:
+        call, nodes = self._call, self._nodes
+        may_retry = self._only is None and call.resendable and self._retry.allows(self._attempts)
+        may_overlap, is_alone = may_retry and hedging.may_overlap(call), len(nodes) == 1
+        # A silent node gets half of the time that is left. With one address the request stays open beside the next.
+        timeout_s = left_s
+        if may_retry and not (may_overlap and is_alone):
+            timeout_s = min(left_s, (left_s + call.wait_s) / 2)
         told_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
-        headers = {**self._call.request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
+        headers = {**call.request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
         if self._only is None:
-            headers |= self._nodes.cluster_header()
+            headers |= nodes.cluster_header()
         if self._is_marked:
             headers[MARK_HEADER] = str(self._mark)
-        request, queue = self._call.request, self._call.queue
-        group = self._nodes.routes.group_of(self._slot) if queue else 0
-        return Send(node, Request(request.method, request.path, request.body, headers), timeout_s, group, queue)
+        request, group = Request(call.request.method, call.request.path, call.request.body, headers), self.group()
+        if self._is_get:
+            late_s = nodes.latencies.of_node(node).late_s()
+        else:
+            self._latency = nodes.latencies.of_calls(group, call.queue or call.f) if may_overlap else None
+            late_s = _NEVER if self._latency is None else self._latency.late_s()
+        late_s = min(late_s, timeout_s / 2)
+        age_s_max = now - self._failed_at if is_alone else _NEVER
+        wake_s = late_s if may_overlap else _NEVER
+        send = Send(
+            node, request, timeout_s, group if call.queue else 0, call.queue, wake_s, age_s_max, call.wait_s > 0
+        )
+        attempt = self._last_sent = Attempt(call, send, now, late_s, nodes.elections)
+        self._unanswered.append(attempt)
+        if self._is_get:
+            nodes.latencies.of_node(node).open[attempt] = now
+            avoided = nodes.avoided
+            if avoided is not None and may_overlap and self._attempts == 1:
+                self._probes.want_trial(avoided, request, now)
+        return send
+
+    def group(self) -> int:
+        """The group that serves the call; 0 if that is not known."""
+        return self._nodes.routes.group_of(self._slot)
 
     def _may_choose_mark(self) -> bool:
         """Until an attempt has left. No attempt with ``EARLIEST`` is applied by a cluster that has marks, so that one
         gives way to a real mark for as long as no attempt is in doubt."""
         if self._mark_sent_at is None:
             return True
-        return self._mark == EARLIEST and not self._may_be_applied and self._last_reply is None
+        return self._mark == EARLIEST and not self._is_in_doubt() and self._last_reply is None
 
     def _ask_for_mark(self, node: str, left_s: float) -> Step[T]:
         wait_s = MARK_WAIT_S * (1 << self._mark_waits)
@@ -381,13 +586,16 @@ class Operation(Generic[T]):
             node, Request("GET", marks.PATH, headers=headers | LAST_ON_CONNECTION), min(MARK_TIMEOUT_S, left_s / 8)
         )
 
-    def _may_ask_another(self) -> bool:
-        """Then one silent node gets half of the time that is left, and the others the rest."""
-        others = self._only is None and len(self._nodes) > 1
-        return others and self._call.resendable and self._retry.allows(self._attempts)
-
-    def _choose(self, now: float) -> str:
-        return self._only or self._nodes.choose(now, at_leader=self._call.at_leader, slot=self._slot)
+    def _choose(self, now: float, *, any_speed: bool = False) -> str:
+        """After a pause every node gets its turn again (``any_speed``), since the quick ones have not helped."""
+        if self._only is not None:
+            return self._only
+        avoid = [] if any_speed else self._failed_nodes
+        if self._unanswered:
+            avoid = avoid + [attempt.node for attempt in self._unanswered]
+        return self._nodes.choose(
+            now, at_leader=self._call.at_leader, slot=self._slot, avoid=avoid, any_speed=any_speed
+        )
 
     def _asked(self) -> str:
         assert self._node is not None, "an event came in before anything was sent"
@@ -401,7 +609,7 @@ class Operation(Generic[T]):
         if self._last_reply is not None:
             return Done(cast(T, self._parts.answers), self._asked(), last_index(self._last_reply))
         last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
-        if self._may_be_applied and not self._is_verdict(last):
+        if self._is_in_doubt() and not self._is_verdict(last):
             return Raise(unknown(last))
         error = self._refusal or last  # why it was refused tells more than who could not be reached afterwards
         if not self._call.mutation:
@@ -423,6 +631,10 @@ def _first_expired(answers: object) -> MarkExpired | None:
 
 def _as_error(failed: Failed, node: str, last_words: str) -> DkvError:
     """``last_words``: why earlier attempts were refused, which tells more than that the last one ran out of time."""
+    if failed.is_local:
+        return Unreachable(
+            f"This client has reached a limit of its own: {failed.reason}. Nothing was sent.{last_words}"
+        )
     if failed.failure is Failure.NOT_SENT:
         return Unreachable(f"{node} cannot be reached ({failed.reason}); nothing was sent.{last_words}")
     if failed.failure is Failure.SILENT:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import ssl
@@ -11,6 +12,7 @@ from typing import Any
 
 from dkv.client import lookups
 from dkv.client.http1 import Target
+from dkv.client.steps import Failed, Failure
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
 from dkv.runtime.user_files import expand_home, pem_encoding_hint
@@ -59,6 +61,13 @@ def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
         sock.connect(address)
         undo.pop_all()
     return sock
+
+
+def not_connected(error: Exception) -> Failed:
+    """The outcome of a request for which no connection could be made."""
+    if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
+        return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
+    return Failed(Failure.NOT_SENT, "timed out" if isinstance(error, TimeoutError) else explain(error))
 
 
 def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:

@@ -110,7 +110,8 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
     query = {"id": id, "ttl": _seconds(ttl_s), "label": label}
     if wait_s > 0:
         query["wait"] = _seconds(wait_s)
-    return _call("PUT", name, query, _parser(Told), {"Idempotency-Key": command_id})
+    call = _call("PUT", name, query, _parser(Told), {"Idempotency-Key": command_id})
+    return msgspec.structs.replace(call, wait_s=float(wait_s))
 
 
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[Told]:
@@ -263,7 +264,7 @@ class Tenure:
                 left_s = max(0.0, until - self.now())
                 wait_s = min(POLL_S, left_s)
                 try:
-                    # Of several nodes one that is silent gets half of the patience: more than it may take to answer.
+                    # There is time for a second wait, at another node, if the first node is silent.
                     yield from self._asking(wait_s, min(2 * wait_s, left_s) + PATIENCE_S)
                 except LockLost:  # The grant ran out, or was revoked, before it was used.
                     self.token, self._ends_at = 0, -math.inf

@@ -1,4 +1,4 @@
-"""Which node to ask: the leader first where only it can serve, otherwise round robin; troubled nodes last.
+"""Which node to ask: the leader where only it can serve, otherwise the quick nodes in turn; failed nodes last.
 
 Pure, shared by all operations of one client. A node that failed is *shunned* for a while: it is still asked
 when nobody else is left, so being wrong about a node costs time, never an operation. In a sharded cluster the
@@ -8,14 +8,15 @@ leader is that of the key's slot, and the round leaves out nodes that have no re
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dkv.client import arguments
+from dkv.client.latencies import Latencies
 from dkv.client.marks import Marks
 from dkv.client.routes import Routes
-from dkv.errors import LeaderHint
+from dkv.errors import LeaderHint, WrongCluster
 from dkv.protocol import cluster_header as lineage
 from dkv.slots import slot_of
 
@@ -37,6 +38,8 @@ _AROUND = "\ufeff\"'`“”‘’"
 """What editors, shells and ``.env`` files leave around an address: a byte order mark, quotes."""
 
 _BETWEEN = re.compile(r"[,;\s]+")
+
+_CLUSTER = lineage.HEADER.lower()
 
 _PORTS = {"http": 80, "https": 443}
 _PREFIX = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9._~%@:+=-]+)*/?")
@@ -84,6 +87,12 @@ def _has_space(text: str) -> bool:
     return any(character.isspace() for character in text)
 
 
+def _label(headers: Mapping[str, str]) -> str:
+    """The label of the cluster that has sent a reply; "" if the node belongs to none yet."""
+    is_member = headers.get("x-dkv-term", "0") != "0"
+    return headers.get(_CLUSTER, lineage.UNNAMED if is_member else "")
+
+
 class Nodes:
     """The addresses (``host:port``) of a cluster as one client knows them, and what it lived through with
     each.
@@ -93,6 +102,17 @@ class Nodes:
         self._known = list(dict.fromkeys(parse_address(address) for address in addresses))
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
+        self._given = self._known.copy()
+        self._is_direct = False
+        """A node has advertised an address that this client uses, so no balancer stands between them."""
+        self._term = -1
+        """The highest term in which a node has named a leader; -1 until a member has answered."""
+        self._term_text = ""
+        self.elections = 0
+        """How often a reply has shown a new leader."""
+        self.avoided: str | None = None
+        """The node whose turn it was at the last ``choose``, if it was passed over as slow or suspect."""
+        self.latencies = Latencies()
         self._turn = rng.randrange(len(self._known))
         self._shunned_until: dict[tuple[str, int | None], float] = {}
         self.routes = Routes()
@@ -109,6 +129,11 @@ class Nodes:
         """All addresses, the given ones first."""
         return tuple(self._known)
 
+    @property
+    def has_met_member(self) -> bool:
+        """Whether a member of a cluster has answered. Until then there is no cluster to send probes to."""
+        return self._term >= 0
+
     def slot(self, key: str | None) -> int | None:
         """What the other methods take as ``slot``. It is None unless the cluster is known to be sharded."""
         return slot_of(key) if key is not None and self.routes.is_sharded else None
@@ -117,14 +142,41 @@ class Nodes:
         """Where writes go. If the slot's own leader is not known, that of the home group relays them."""
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
-    def choose(self, now: float, *, at_leader: bool, slot: int | None = None) -> str:
-        """The node to ask next; if all are shunned, the one whose time is up first."""
-        if at_leader and (leader := self._admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
+    def choose(
+        self,
+        now: float,
+        *,
+        at_leader: bool,
+        slot: int | None = None,
+        avoid: Collection[str] = (),
+        any_speed: bool = False,
+    ) -> str:
+        """The node to ask next; if all are shunned, the one whose time is up first. A node in ``avoid`` is chosen only
+        if it leads or no other is left. With ``any_speed`` slow and suspect nodes get their turn too."""
+        self.avoided = None
+        if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
             return leader
         self._turn += 1
         nodes = self._known
+        if avoid:
+            nodes = [node for node in nodes if node not in avoid] or nodes
+        if self._shunned_until:
+            free = [node for node in nodes if not self.is_shunned(node, now, slot)]
+            if not free:
+                return self._first_free(nodes, now, slot)
+            nodes = free
         if slot is not None and (without := self.routes.without_replica.get(slot)):
-            nodes = [node for node in nodes if node not in without and not self.is_shunned(node, now, slot)] or nodes
+            nodes = [node for node in nodes if node not in without] or nodes
+        chosen = nodes[self._turn % len(nodes)]
+        if any_speed or len(nodes) == 1 or self.latencies.is_surely_quick(chosen, now):
+            return chosen
+        quick = self.latencies.quickest(nodes, now)
+        if chosen in quick:
+            return chosen
+        self.avoided = chosen
+        return quick[self._turn // len(nodes) % len(quick)]
+
+    def _first_free(self, nodes: list[str], now: float, slot: int | None) -> str:
         first = self._turn % len(nodes)
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
@@ -142,6 +194,7 @@ class Nodes:
     def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
         """``node`` served; if only the leader can serve such a request, it is the leader."""
         self._shunned_until.pop((node, None), None)
+        self.latencies.of_node(node).is_suspect = False
         if slot is not None:
             self._shunned_until.pop((node, slot), None)
             if at_leader:
@@ -152,13 +205,60 @@ class Nodes:
     def hold_on(self, headers: Mapping[str, str]) -> None:
         """Stay with the cluster that sent these headers, in lower case. Raises ``WrongCluster`` if it is another one
         that should not have answered: its node is too old to know that, or two first requests left at once."""
-        is_member = headers.get("x-dkv-term", "0") != "0"
-        met = headers.get(lineage.HEADER.lower(), lineage.UNNAMED if is_member else "")
+        met = _label(headers)
         lineage.check(self.cluster, met)
         if met and met.isascii() and met.isprintable():
             if self.cluster and met != self.cluster:
-                self.routes = Routes()  # A recovered cluster counts its versions anew.
+                self.routes = Routes()  # A recovered cluster counts its versions and terms anew.
+                self._term, self._term_text = 0, ""
             self.cluster = met
+
+    def is_of_own_cluster(self, headers: Mapping[str, str]) -> bool:
+        try:
+            lineage.check(self.cluster, _label(headers))
+        except WrongCluster:
+            return False
+        return True
+
+    def hear_term(self, headers: Mapping[str, str]) -> bool:
+        """Take note of the term in any reply → whether its sender knows the newest leader that the client has heard of.
+        After an election the client forgets which node led."""
+        text = headers.get("x-dkv-term", "0")
+        if text == self._term_text:
+            return True
+        if text == "0" or not (text.isascii() and text.isdigit() and len(text) < 20):
+            return False
+        if "x-dkv-leader" not in headers or int(text) < self._term or not self.is_of_own_cluster(headers):
+            self._term = max(self._term, 0)
+            return False
+        if self._term >= 0:
+            self.elections += 1
+            self.leader = None
+        self._term, self._term_text = int(text), text
+        return True
+
+    def hear_leader(self, address: str, headers: Mapping[str, str]) -> None:
+        """A node has named the leader in the reply to a probe. Unlike a redirect, that does not say that the client can
+        reach the address."""
+        elections = self.elections
+        if self.hear_term(headers) and (self._is_direct or address in self._known):
+            self._is_direct, self.leader = True, self.admit(address)
+            if self.leader is not None and self.elections != elections:
+                self._shunned_until.pop((self.leader, None), None)
+
+    def hear_members(self, is_voter: Mapping[str, bool]) -> None:
+        """Learn the voters among the members at these addresses, and forget learnt addresses that are no member's.
+        A learner may still be without data. A client that uses none of the addresses stands behind a balancer."""
+        if not any(address in is_voter for address in self._known):
+            return
+        self._is_direct = True
+        for address in self._known:
+            if address not in is_voter and address not in self._given:
+                self.latencies.forget(address)
+        self._known = [address for address in self._known if address in is_voter or address in self._given]
+        for address, votes in is_voter.items():
+            if votes:
+                self.admit(address)
 
     def cluster_header(self) -> dict[str, str]:
         """For each request, so that a node of another cluster does nothing."""
@@ -173,16 +273,17 @@ class Nodes:
 
     def learn(self, hint: LeaderHint, slot: int | None = None) -> str | None:
         """Remember who leads. Returns its address, or None for a hint that names no address."""
-        leader = self._admit(hint.rest)
+        leader = self.admit(hint.rest)
         if leader is None:
             return None
+        self._is_direct = True
         if slot is None:
             self.leader = leader
         else:
             self.routes.leaders[slot] = leader
         return leader
 
-    def _admit(self, told: str | None) -> str | None:
+    def admit(self, told: str | None) -> str | None:
         """The address that a node told, which is known from now on; None if it is none, or one too many."""
         if told is None or told in self._known:
             return told

@@ -7,24 +7,29 @@ whether one has left, and takes several times as long for a request as the node 
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections import defaultdict, deque
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from aiohappyeyeballs import SocketFactoryType, start_connection
 
 from dkv.client import lookups
-from dkv.client.connection_aio import Connection
+from dkv.client.connection_aio import Connection, Exchange
+from dkv.client.dialling import not_connected
 from dkv.client.http1 import Target, encoded
 from dkv.client.protocol import Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
 from dkv.errors import Misdirected
 from dkv.protocol import pipelining
-from dkv.runtime.certificates import explain
 
 CONNECTIONS_MAX = 1024
-"""In use, to all nodes together; a task that waits for one in vain counts as ``NOT_SENT``."""
+"""In use, to all nodes together: as many requests as a node takes at once. Waits for locks do not count."""
+
+TICK_S: Final = 0.004
+"""Tasks that want to be woken within the same tick share a timer, which costs far less than one for each call."""
 
 IDLE_S_MAX = 15.0
 """A connection that has rested longer is not used again: a node or a proxy may be closing it at that very moment."""
@@ -52,10 +57,6 @@ _QUESTION: Final = f"{_HOP}{pipelining.QUESTION}\r\n"
 
 def _shared_by(group: int) -> str:
     return f"{_HOP}{pipelining.shared_by(group)}\r\n"
-
-
-def _reason(error: Exception) -> str:
-    return "timed out" if isinstance(error, TimeoutError) else explain(error)
 
 
 async def _wait(event: asyncio.Event, timeout_s: float) -> None:
@@ -86,26 +87,179 @@ class Pool:
         self._busy: set[Connection] = set()
         self._shared: dict[Connection, asyncio.Task[None]] = {}
         """Each with the task that dials it."""
-        self._places = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._places_taken = 0
+        self._place_waiters: deque[tuple[Exchange, asyncio.Future[None]]] = deque()
+        self._connecting: set[asyncio.Task[None]] = set()
+        self._ticks: dict[int, set[asyncio.Future[None]]] = {}
         self.is_closed = False
 
     async def exchange(self, send: Send) -> Reply | Failed:
-        """Perform one step of an operation."""
-        node, deadline = self._nodes[send.node], self._loop.time() + send.timeout_s
-        node.calls += 1
+        """Send one request and wait for its outcome."""
+        exchanges = [self.begin(send)]
         try:
-            if node.calls > UNSHARED_CALLS_MAX and send.group and len(send.request.body) <= SHARED_BODY_BYTES_MAX:
-                if not node.heard.is_set():
-                    await _wait(node.heard, min(ANNOUNCEMENT_S, send.timeout_s / 4))
-                shared = self._shared_connection(node, send)
-                if shared is not None:
-                    data = encoded(shared.target, send.request, _shared_by(send.group))
-                    outcome = await shared.exchange(data, deadline)
-                    if self._is_final(outcome, node, send, shared):
-                        return outcome
-            return await self._exchange_alone(node, send, deadline)
+            ended = await self.next_end(exchanges, math.inf)
         finally:
-            node.calls -= 1
+            self.abandon(exchanges)
+        assert ended is not None, "a wait without a limit has ended"
+        return ended[1]
+
+    def begin(self, send: Send) -> Exchange:
+        """Start a request. The caller must pass it to ``next_end`` until it has ended, or to ``abandon``."""
+        node, exchange = self._nodes[send.node], Exchange(send, self._loop.time() + send.timeout_s)
+        node.calls += 1
+        if node.calls > UNSHARED_CALLS_MAX and send.group and len(send.request.body) <= SHARED_BODY_BYTES_MAX:
+            if not node.heard.is_set():
+                self._connect_in_task(exchange, node)
+                return exchange
+            if self._begin_shared(exchange, node):
+                return exchange
+        self._begin_alone(exchange)
+        return exchange
+
+    async def next_end(self, exchanges: list[Exchange], timeout_s: float) -> tuple[Send, Reply | Failed] | None:
+        """Wait until one of ``exchanges`` ends, and take it out of the list; None after ``timeout_s``."""
+        tick = -1 if timeout_s == math.inf else math.ceil((self._loop.time() + timeout_s) / TICK_S)
+        is_due = False
+        while True:
+            for exchange in exchanges:
+                while (outcome := exchange.outcome) is not None:
+                    if not self._is_final(exchange, outcome):
+                        continue
+                    exchanges.remove(exchange)
+                    self._release(exchange)
+                    return exchange.send, outcome
+            if is_due:
+                return None
+            waiter: asyncio.Future[None] = self._loop.create_future()
+            for exchange in exchanges:
+                exchange.waiter = waiter
+            sleepers = None if tick < 0 else self._sleepers(tick)
+            if sleepers is not None:
+                sleepers.add(waiter)
+            await waiter
+            if sleepers is not None:
+                sleepers.discard(waiter)
+                is_due = self._ticks.get(tick) is not sleepers
+
+    def abandon(self, exchanges: list[Exchange]) -> None:
+        """Nothing waits for these any more. A request that has left may still take effect."""
+        while exchanges:
+            exchange = exchanges.pop()
+            exchange.is_over = True
+            if exchange.connecting is not None:
+                exchange.connecting.cancel()
+            self._release(exchange)
+
+    def _sleepers(self, tick: int) -> set[asyncio.Future[None]]:
+        sleepers = self._ticks.get(tick)
+        if sleepers is None:
+            sleepers = self._ticks[tick] = set()
+            self._loop.call_at(tick * TICK_S, self._wake, tick)
+        return sleepers
+
+    def _wake(self, tick: int) -> None:
+        for waiter in self._ticks.pop(tick):
+            if not waiter.done():
+                waiter.set_result(None)
+
+    def _begin_shared(self, exchange: Exchange, node: _Node) -> bool:
+        shared = self._shared_connection(node, exchange.send)
+        if shared is None:
+            return False
+        exchange.is_shared = True
+        shared.begin(exchange, encoded(shared.target, exchange.send.request, _shared_by(exchange.send.group)))
+        return True
+
+    def _begin_alone(self, exchange: Exchange) -> None:
+        connection = self._take_idle(exchange.send) if self._take_place(exchange) else None
+        if connection is None:
+            self._connect_in_task(exchange, None)
+        else:
+            self._begin_on(connection, exchange)
+
+    def _begin_on(self, connection: Connection, exchange: Exchange) -> None:
+        self._busy.add(connection)
+        send = exchange.send
+        connection.begin(exchange, encoded(connection.target, send.request, _QUESTION if send.queue else ""))
+
+    def _connect_in_task(self, exchange: Exchange, unheard: _Node | None) -> None:
+        task = exchange.connecting = self._loop.create_task(self._connect(exchange, unheard))
+        self._connecting.add(task)
+        task.add_done_callback(partial(self._on_connect_ended, exchange))
+
+    def _on_connect_ended(self, exchange: Exchange, task: asyncio.Task[None]) -> None:
+        self._connecting.discard(task)
+        if task.cancelled():
+            exchange.end(Failed(Failure.NOT_SENT, "the client was closed"))
+        elif (error := task.exception()) is not None:
+            if exchange.waiter is not None and not exchange.waiter.done():
+                exchange.waiter.set_exception(error)
+            else:
+                exchange.end(Failed(Failure.NOT_SENT, repr(error)))
+
+    async def _connect(self, exchange: Exchange, unheard: _Node | None) -> None:
+        """All that a request may have to wait for before it is sent: the node's first reply, a place, a connection."""
+        send = exchange.send
+        if unheard is not None:
+            await _wait(unheard.heard, min(ANNOUNCEMENT_S, send.timeout_s / 4))
+            if self._begin_shared(exchange, unheard):
+                return
+        if not self._take_place(exchange) and not await self._wait_for_place(exchange):
+            exchange.end(Failed(Failure.NOT_SENT, f"all its {CONNECTIONS_MAX} connections are in use", True))
+            return
+        connection = self._take_idle(send)
+        if connection is None:
+            try:
+                connection = Connection(self._target(send.node))
+                await self._dial(connection, exchange.deadline, send.connect_timeout_s)
+            except (OSError, ValueError) as error:  # The latter is a host name that cannot be one.
+                self._nodes[send.node].heard.set()
+                exchange.end(not_connected(error))
+                return
+        if exchange.is_over:  # ``asyncio.timeout`` can swallow a cancellation that comes together with its own.
+            connection.close()
+        else:
+            self._begin_on(connection, exchange)
+
+    def _take_place(self, exchange: Exchange) -> bool:
+        if exchange.has_place or exchange.send.is_long:
+            return True
+        if self._places_taken < CONNECTIONS_MAX:
+            self._places_taken += 1
+            exchange.has_place = True
+        return exchange.has_place
+
+    async def _wait_for_place(self, exchange: Exchange) -> bool:
+        """``_release`` hands its place to the exchange that has waited longest."""
+        granted: asyncio.Future[None] = self._loop.create_future()
+        self._place_waiters.append((exchange, granted))
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(exchange.deadline):
+                await granted
+        return exchange.has_place and self._loop.time() < exchange.deadline
+
+    def _release(self, exchange: Exchange) -> None:
+        node, connection = self._nodes[exchange.send.node], exchange.connection
+        node.calls -= 1
+        exchange.connecting = exchange.waiter = None
+        if connection is not None and exchange.is_shared:
+            if not connection.is_open and not connection.is_closed:
+                connection.retire()
+        elif connection is not None:
+            self._busy.discard(connection)
+            if self.is_closed or not connection.is_idle:  # An abandoned request may go on waiting at the node.
+                connection.close()
+            elif connection.is_open:
+                node.idle.append(connection)
+        if exchange.has_place:
+            exchange.has_place = False
+            while self._place_waiters:
+                successor, granted = self._place_waiters.popleft()
+                if not granted.done() and not successor.is_over:
+                    successor.has_place = True
+                    granted.set_result(None)
+                    return
+            self._places_taken -= 1
 
     def _shared_connection(self, node: _Node, send: Send) -> Connection | None:
         queue, now = (send.group, send.queue), self._loop.time()
@@ -114,15 +268,26 @@ class Pool:
         connection = node.shared.get(queue)
         if connection is not None and connection.is_idle and connection.idle_since_s < now - IDLE_S_MAX:
             connection.close()
+        if connection is not None and connection.made_at < now - send.connection_age_s_max:
+            connection.retire()
         if connection is None or not connection.is_open:
             connection = node.shared[queue] = Connection(self._target(send.node), node.in_flight_max)
             self._shared = {each: task for each, task in self._shared.items() if not (each.is_closed and task.done())}
             self._shared[connection] = self._loop.create_task(self._dial_shared(connection))
         return connection
 
-    def _is_final(self, outcome: Reply | Failed, node: _Node, send: Send, connection: Connection) -> bool:
-        """False if the node has sent the request back for a connection of its own."""
-        if isinstance(outcome, Failed):
+    def _is_final(self, exchange: Exchange, outcome: Reply | Failed) -> bool:
+        """Take note of what the outcome says about pipelining. If the node has sent the request back, begin it again on
+        a connection of its own, and return False."""
+        send, connection = exchange.send, exchange.connection
+        node = self._nodes[send.node]
+        if not exchange.is_shared:
+            if send.queue and connection is not None:
+                if isinstance(outcome, Reply) and _ANNOUNCED in outcome.headers:
+                    node.in_flight_max = pipelining.announced(outcome.headers)
+                node.heard.set()
+            return True
+        if isinstance(outcome, Failed) or connection is None:
             return True
         if connection.is_open and not pipelining.announced(outcome.headers):  # The rest would be served one by one.
             node.in_flight_max = 0
@@ -130,36 +295,16 @@ class Pool:
         if outcome.status != Misdirected.status:
             return True
         node.unshared_until[send.group, send.queue] = self._loop.time() + UNSHARED_S
+        exchange.is_over = exchange.is_shared = False
+        exchange.outcome = exchange.connection = None
+        self._begin_alone(exchange)
         return False
 
     async def _dial_shared(self, connection: Connection) -> None:
         try:
             await self._dial(connection, None, CONNECT_TIMEOUT_S)
         except (OSError, ValueError) as error:
-            connection.fail(_reason(error))
-
-    async def _exchange_alone(self, node: _Node, send: Send, deadline: float) -> Reply | Failed:
-        try:
-            connection = await self._take(send, deadline)
-        except (OSError, ValueError) as error:  # The latter is a host name that cannot be one.
-            node.heard.set()
-            return Failed(Failure.NOT_SENT, _reason(error))
-        self._busy.add(connection)
-        try:
-            data = encoded(connection.target, send.request, _QUESTION if send.queue else "")
-            outcome = await connection.exchange(data, deadline)
-            if send.queue:
-                if isinstance(outcome, Reply) and _ANNOUNCED in outcome.headers:
-                    node.in_flight_max = pipelining.announced(outcome.headers)
-                node.heard.set()
-            return outcome
-        finally:
-            self._busy.discard(connection)
-            self._places.release()
-            if self.is_closed or not connection.is_idle:  # A call that was cancelled may go on waiting at the node.
-                connection.close()
-            elif connection.is_open:
-                node.idle.append(connection)
+            connection.fail(not_connected(error).reason)
 
     async def close(self) -> None:
         """Also those in use. Idempotent."""
@@ -168,33 +313,20 @@ class Pool:
             idle = [each for node in self._nodes.values() for each in node.idle]
             for connection in [*self._busy, *self._shared, *idle]:
                 connection.close()
-            dialling = [task for task in self._shared.values() if task.cancel()]
+            dialling = [task for task in [*self._shared.values(), *self._connecting] if task.cancel()]
             await asyncio.gather(asyncio.sleep(0), *dialling, return_exceptions=True)  # Sockets close in the next pass.
         self._nodes.clear()
         self._shared = {}
 
-    async def _take(self, send: Send, deadline: float) -> Connection:
-        """With one of the places. No timer is set where nothing has to be waited for."""
-        if not self._places.locked() and (connection := self._take_idle(send.node)):
-            await self._places.acquire()
-            return connection
-        async with asyncio.timeout_at(deadline):
-            await self._places.acquire()
-        try:
-            if connection := self._take_idle(send.node):
-                return connection
-            return await self._dial(Connection(self._target(send.node)), deadline, send.connect_timeout_s)
-        except BaseException:
-            self._places.release()
-            raise
-
-    def _take_idle(self, node: str) -> Connection | None:
-        idle, stale_s = self._nodes[node].idle, self._loop.time() - IDLE_S_MAX
-        while idle and idle[0].idle_since_s < stale_s:
+    def _take_idle(self, send: Send) -> Connection | None:
+        idle, now = self._nodes[send.node].idle, self._loop.time()
+        while idle and idle[0].idle_since_s < now - IDLE_S_MAX:
             idle.popleft().close()
         while idle:
-            if (connection := idle.pop()).is_open:
+            connection = idle.pop()
+            if connection.is_open and connection.made_at >= now - send.connection_age_s_max:
                 return connection
+            connection.close()
         return None
 
     def _target(self, node: str) -> Target:

@@ -3,20 +3,25 @@
 Invariants: ``NOT_SENT`` is reported only when the whole request cannot have left, for a part of one takes no effect.
 The time of an exchange is bounded as a whole, also against a node that trickles its reply byte by byte. A socket
 belongs to the process that opened it. Works under gevent and eventlet: no lock is held while waiting.
+
+A caller can have several requests open, and waits for all their sockets at once. Only connecting and sending a large
+body cannot be waited for in that way; if the caller has something else to do meanwhile, a thread does them.
 """
 
 from __future__ import annotations
 
+import errno
+import math
 import select
 import ssl
 import threading
 import time
+from contextlib import suppress
 
-from dkv.client.dialling import dial
-from dkv.client.http1 import ReplyReader, Target, encoded
+from dkv.client.dialling import dial, not_connected
+from dkv.client.http1 import ReplyStream, Target, encoded
 from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Failure, Send
-from dkv.runtime.certificates import explain
 
 READ_BYTES = 64 * 1024
 
@@ -26,13 +31,14 @@ IDLE_PER_NODE_MAX = 32
 SOCKET_S_MAX = 1e6
 """A socket's own time-out is counted in 32 bits of milliseconds."""
 
+BUFFERED_BYTES = 64 * 1024
+"""A body up to this size fits into the buffers of a connection, so sending it does not wait for the node."""
 
-class _NotSent(Exception):
-    """The connection broke, or the time was over, before the whole request had left."""
+SENDER_GRACE_S = 0.05
+"""How long past its deadline a caller waits for a thread that connects, to learn that nothing was sent."""
 
-
-class _Lost(Exception):
-    """The connection broke after the request had left."""
+THREAD_POLL_S = 0.002
+"""How often a caller that waits for sockets checks whether a thread has sent its other request."""
 
 
 class Connection:
@@ -41,35 +47,39 @@ class Connection:
     def __init__(self, send: Send, tls: ssl.SSLContext | None) -> None:
         self._target = Target(send.node, tls is not None)
         self._sock = dial(send.node, send.connect_timeout_s, tls, send.timeout_s)
+        self._stream = ReplyStream()
+        self.made_at = time.monotonic()
         self.reusable = True
 
-    def exchange(self, request: Request, deadline: float) -> Reply:
-        """Send and read the whole reply by ``deadline`` (``time.monotonic``); raises ``_NotSent``, ``_Lost`` or
-        ``TimeoutError``.
-        """
+    def send(self, request: Request, deadline: float) -> Failed | None:
+        """Send the whole request by ``deadline`` (``time.monotonic``). ``sendall`` would not tell whether it was the
+        last byte that failed."""
         self.reusable = False
-        self._send(encoded(self._target, request), deadline)
-        reader, reply = ReplyReader(), None
-        try:
-            while reply is None:
-                self._sock.settimeout(_left_s(deadline))
-                reply = reader.feed(self._sock.recv(READ_BYTES))
-        except TimeoutError:
-            raise
-        except (OSError, ValueError) as error:
-            raise _Lost(str(error) or type(error).__name__) from error
-        self.reusable = reader.keeps_alive
-        return reply
-
-    def _send(self, data: bytes, deadline: float) -> None:
-        """Not by ``sendall``, which does not tell whether it was the last byte that failed."""
-        left = memoryview(data)
+        left = memoryview(encoded(self._target, request))
         try:
             while left:
                 self._sock.settimeout(_left_s(deadline))
                 left = left[self._sock.send(left) :]
-        except OSError as error:  # a TimeoutError is one
-            raise _NotSent(getattr(error, "strerror", None) or str(error) or "no time was left") from error
+        except OSError as error:  # A TimeoutError is one.
+            return Failed(Failure.NOT_SENT, getattr(error, "strerror", None) or str(error) or "no time was left")
+        return None
+
+    def receive(self, timeout_s: float) -> Reply | Failed | None:
+        """Read once; None if the reply is not whole yet."""
+        try:
+            self._sock.settimeout(min(timeout_s, SOCKET_S_MAX))
+            replies = self._stream.feed(self._sock.recv(READ_BYTES), 1)
+        except (TimeoutError, BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+            return Failed(Failure.LOST, str(error)) if error.errno == errno.ETIMEDOUT else None
+        except (OSError, ValueError) as error:
+            return Failed(Failure.LOST, str(error) or type(error).__name__)
+        if not replies:
+            return None
+        self.reusable = self._stream.keeps_alive
+        return replies[0]
+
+    def fileno(self) -> int:
+        return self._sock.fileno()
 
     def is_dropped(self) -> bool:
         """Whether the node closed the idle connection, or spoke out of turn: it is not used again."""
@@ -90,6 +100,24 @@ class Connection:
     def close(self) -> None:
         """Idempotent."""
         self._sock.close()
+
+    def discard(self) -> None:
+        """Close it when no caller reads from it any more."""
+        self._sock.close()
+        self._stream.close()
+
+
+class Exchange:
+    """One request until its outcome."""
+
+    __slots__ = ("connection", "deadline", "is_abandoned", "outcome", "send", "sending")
+
+    def __init__(self, send: Send, connection: Connection | None) -> None:
+        self.send, self.connection, self.deadline = send, connection, time.monotonic() + send.timeout_s
+        self.outcome: Reply | Failed | None = None
+        self.sending: threading.Lock | None = None
+        """Held while a thread connects and sends. Until then the connection belongs to that thread."""
+        self.is_abandoned = False
 
 
 class Pool:
@@ -114,28 +142,117 @@ class Pool:
             connection.close()
 
     def exchange(self, send: Send) -> Reply | Failed:
-        """Perform one step of an operation."""
-        deadline = time.monotonic() + send.timeout_s
-        busy, connection = self._busy, self._take(send.node)
-        if connection is None:
-            try:
-                connection = Connection(send, self.tls)
-            except (OSError, UnicodeError) as error:  # the latter: a host name that cannot be one
-                return Failed(Failure.NOT_SENT, explain(error))
-            if busy is not self._busy:  # a greenlet that was forked while it connected
-                connection.close()
-                return Failed(Failure.NOT_SENT, "the process was forked")
-            busy.add(connection)
+        """Send one request and wait for its outcome."""
+        exchanges: list[Exchange] = []
         try:
-            return connection.exchange(send.request, deadline)
-        except _NotSent as error:
-            return Failed(Failure.NOT_SENT, str(error))
-        except TimeoutError:
-            return Failed(Failure.SILENT, "timed out")
-        except _Lost as error:
-            return Failed(Failure.LOST, str(error))
+            self.begin(send, exchanges)
+            ended = self.next_end(exchanges, math.inf)
         finally:
-            self._give_back(send.node, connection)
+            self.abandon(exchanges)
+        assert ended is not None, "a wait without a limit has ended"
+        return ended[1]
+
+    def begin(self, send: Send, exchanges: list[Exchange]) -> None:
+        """Start a request, and add it to the caller's open ``exchanges``, which go to ``next_end`` and ``abandon``."""
+        exchange = Exchange(send, self._take(send))
+        exchanges.append(exchange)
+        may_block = exchange.connection is None or len(send.request.body) > BUFFERED_BYTES
+        if may_block and (len(exchanges) > 1 or send.wake_s < math.inf):
+            sending = exchange.sending = threading.Lock()
+            sending.acquire()
+            thread = threading.Thread(target=self._send_in_thread, args=(exchange,), name="dkv-send", daemon=True)
+            with suppress(RuntimeError):  # The interpreter is ending, or the system has no thread left.
+                thread.start()
+                return
+            exchange.sending = None
+        self._send(exchange)
+
+    def next_end(self, exchanges: list[Exchange], timeout_s: float) -> tuple[Send, Reply | Failed] | None:
+        """Wait until one of ``exchanges`` ends, and take it out of the list; None after ``timeout_s``."""
+        if not exchanges:
+            time.sleep(timeout_s)
+            return None
+        now = time.monotonic()
+        until, has_waited = now + timeout_s, False
+        while True:
+            wait_until = until
+            for exchange in exchanges:
+                if exchange.outcome is None and now >= exchange.deadline + (SENDER_GRACE_S if exchange.sending else 0):
+                    exchange.outcome = Failed(Failure.SILENT, "timed out")
+                if (outcome := exchange.outcome) is not None:
+                    exchanges.remove(exchange)
+                    self._release(exchange)
+                    return exchange.send, outcome
+                wait_until = min(wait_until, exchange.deadline)
+            if has_waited and now >= until:
+                return None
+            self._wait(exchanges, max(wait_until - now, 0.0))
+            now, has_waited = time.monotonic(), True
+
+    def abandon(self, exchanges: list[Exchange]) -> None:
+        """Nothing waits for these any more. A request that has left may still take effect."""
+        while exchanges:
+            self._release(exchanges.pop())
+
+    def _wait(self, exchanges: list[Exchange], timeout_s: float) -> None:
+        """Until one of ``exchanges`` has made progress."""
+        if len(exchanges) == 1:
+            exchange = exchanges[0]
+            if (sending := exchange.sending) is not None:
+                sending.acquire(timeout=min(max(timeout_s, THREAD_POLL_S), SOCKET_S_MAX))
+            elif exchange.outcome is None and exchange.connection is not None:
+                exchange.outcome = exchange.connection.receive(timeout_s)
+            return
+        sent = [(each, each.connection) for each in exchanges if each.sending is None and each.outcome is None]
+        connections = [connection for _, connection in sent if connection is not None]
+        _wait_readable(connections, timeout_s if len(sent) == len(exchanges) else THREAD_POLL_S)
+        for exchange, connection in sent:
+            if connection is not None:
+                exchange.outcome = connection.receive(0.0)
+
+    def _send(self, exchange: Exchange) -> None:
+        if exchange.connection is None:
+            busy = self._busy
+            try:
+                exchange.connection = Connection(exchange.send, self.tls)
+            except (OSError, UnicodeError) as error:  # The latter is a host name that cannot be one.
+                exchange.outcome = not_connected(error)
+                return
+            if busy is not self._busy:  # A greenlet was forked while it connected.
+                exchange.connection.reusable = False
+                exchange.outcome = Failed(Failure.NOT_SENT, "the process was forked")
+                return
+            busy.add(exchange.connection)
+        if not exchange.is_abandoned and (failed := exchange.connection.send(exchange.send.request, exchange.deadline)):
+            exchange.outcome = failed
+
+    def _send_in_thread(self, exchange: Exchange) -> None:
+        try:
+            self._send(exchange)
+        finally:
+            # No lock is taken before the caller is woken: it may be a signal handler in the thread that holds the lock.
+            sending, exchange.sending = exchange.sending, None
+            assert sending is not None, "the thread has ended twice"
+            sending.release()
+            if exchange.is_abandoned:
+                self._release(exchange)
+
+    def _release(self, exchange: Exchange) -> None:
+        """Give the connection back. If a thread still has it, the thread does so when it ends."""
+        exchange.is_abandoned = True
+        if exchange.sending is not None:
+            return
+        with self._lock:
+            connection, exchange.connection = exchange.connection, None
+            if connection is None:
+                return
+            is_ours = connection in self._busy  # It is not after a fork.
+            self._busy.discard(connection)
+            idle = self._idle.setdefault(exchange.send.node, [])
+            if is_ours and connection.reusable and not self._closed and len(idle) < IDLE_PER_NODE_MAX:
+                idle.append(connection)
+                return
+        connection.discard()
 
     def close(self) -> None:
         """Close what is idle now; what is in use is closed when it comes back."""
@@ -144,31 +261,36 @@ class Pool:
             idle, self._idle = self._idle, {}
         for connections in idle.values():
             for connection in connections:
-                connection.close()
+                connection.discard()
 
-    def _take(self, node: str) -> Connection | None:
+    def _take(self, send: Send) -> Connection | None:
         for _ in range(IDLE_PER_NODE_MAX):
             with self._lock:
-                connections = self._idle.get(node)
-                connection = connections.pop() if connections else None
-                if connection is None:
+                try:
+                    connection = self._idle[send.node].pop()
+                except LookupError:
                     return None
                 self._busy.add(connection)
-            if not connection.is_dropped():
+            if time.monotonic() - connection.made_at <= send.connection_age_s_max and not connection.is_dropped():
                 return connection
             self._busy.discard(connection)
-            connection.close()
+            connection.discard()
         return None
 
-    def _give_back(self, node: str, connection: Connection) -> None:
-        with self._lock:
-            self._busy.discard(connection)
-            idle = self._idle.setdefault(node, [])
-            keep = connection.reusable and not self._closed and len(idle) < IDLE_PER_NODE_MAX
-            if keep:
-                idle.append(connection)
-        if not keep:
-            connection.close()
+
+def _wait_readable(connections: list[Connection], timeout_s: float) -> None:
+    descriptors, timeout_s = [connection.fileno() for connection in connections], min(timeout_s, SOCKET_S_MAX)
+    if -1 in descriptors:  # A fork has closed it, as reading will tell.
+        return
+    if not descriptors:
+        time.sleep(timeout_s)
+    elif hasattr(select, "poll"):
+        poll = select.poll()
+        for descriptor in descriptors:
+            poll.register(descriptor, select.POLLIN)
+        poll.poll(timeout_s * 1000)
+    else:  # eventlet takes ``poll`` away, and its own ``select`` has no limit on descriptors.
+        select.select(descriptors, [], [], timeout_s)
 
 
 def _left_s(deadline: float) -> float:

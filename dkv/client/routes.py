@@ -44,7 +44,10 @@ class Routes:
         self.leaders: dict[int, str] = {}
         """By slot, because a redirect does not say whether the slot has moved or its group has another leader."""
         self.without_replica: dict[int, frozenset[str]] = {}
+        self.changes = 0
+        """How many copies have named a leader that the copy before did not."""
         self._groups: list[int] = []
+        self._named: dict[int, _Leader] = {}
         self._version = 0
         self._is_doubted = False
         self._source: str | None = None
@@ -88,7 +91,8 @@ class Routes:
             return
         leaders = {group.id: group.leader for group in table.groups if group.leader is not None}
         self._version, self._source, self._is_doubted = table.version, None, len(leaders) < len(table.groups)
-        self._groups = table.slots
+        self.changes += not leaders.items() <= self._named.items()
+        self._groups, self._named = table.slots, leaders
         if not any(leader.rest in known for leader in leaders.values()):
             leaders = {}
         without = {

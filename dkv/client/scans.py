@@ -158,9 +158,8 @@ class Paging(Generic[T]):
         """Ask for the next page. ``level``: of a scan that names none."""
         level = self._level or level
         parse = partial(parse_page, keys_only="keys" in self._query)
-        return Call(
-            Request("GET", f"/v1/kv?{_query(**self._query, level=level)}"), parse, at_leader=level in LEADER_LEVELS
-        )
+        request = Request("GET", f"/v1/kv?{_query(**self._query, level=level)}")
+        return Call(request, parse, at_leader=level in LEADER_LEVELS, opens_snapshot=self.snapshot)
 
     def take(self, done: Done[Page]) -> list[T]:
         """A page has come: its items."""

@@ -19,8 +19,10 @@ from dkv.client.calls import Call, Command
 from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
 from dkv.client.history import History, Recording
+from dkv.client.latencies import Latencies
 from dkv.client.locks import LockState, look
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
+from dkv.client.probes import Probes
 from dkv.client.protocol import Answer, Value, find_rest
 from dkv.client.retry import Retry
 from dkv.client.scans import OpenScans, Page, Paging
@@ -89,6 +91,7 @@ class Session:
         given = [addresses] if isinstance(addresses, str) else list(addresses)
         self._credentials = arguments.credentials(token)
         self.nodes = Nodes(parse_addresses(addresses) if isinstance(addresses, str) else given, rng)
+        self.probes = Probes(self.nodes, self._credentials)
         self.token, self.tls = token, tls_for(given, ca)
         self.process = process
         self.index = 0
@@ -105,6 +108,7 @@ class Session:
     def disinherit(self, pid: int, rng: random.Random) -> None:
         """In a forked child, the process ``pid``: other ids than the parent's, and another number in the history."""
         self._rng, self.scans = rng, OpenScans()
+        self.nodes.latencies = Latencies()  # The requests of the parent's threads never end here.
         self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:
@@ -155,7 +159,7 @@ class Session:
         if self._credentials:
             headers = {**call.request.headers, **self._credentials}
             call = replace(call, request=replace(call.request, headers=headers))
-        return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node)
+        return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node, probes=self.probes)
 
     def watching(self, prefix: str, token: str | None) -> Watching:
         """A watch that a node takes within the session's patience."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from enum import StrEnum
 from typing import Generic, TypeVar
 
@@ -28,10 +29,12 @@ class Failure(StrEnum):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The exchange failed; ``reason`` is the transport's own words."""
+    """The exchange failed; ``reason`` is the transport's own words. ``is_local``: a limit of this client or its
+    process was reached, and the node is not to blame."""
 
     failure: Failure
     reason: str
+    is_local: bool = False
 
 
 class Send(msgspec.Struct, frozen=True):
@@ -45,6 +48,12 @@ class Send(msgspec.Struct, frozen=True):
     timeout_s: float
     group: int = 0
     queue: str = ""
+    wake_s: float = math.inf
+    """If no request has ended after so long, call ``Operation.wake``. The request stays open."""
+    connection_age_s_max: float = math.inf
+    """An older connection is not used: behind a balancer it may lead to the node that has just failed."""
+    is_long: bool = False
+    """The request waits for a lock, so it does not count towards the client's limit of connections."""
 
     @property
     def connect_timeout_s(self) -> float:
@@ -53,9 +62,11 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Do nothing for so long, then go on."""
+    """Send nothing for ``seconds``. The operation wants to be woken after ``wake_s`` if that is sooner, and when one of
+    its open requests ends."""
 
     seconds: float
+    wake_s: float = math.inf
 
 
 class Done(msgspec.Struct, Generic[T], frozen=True):

@@ -6,6 +6,7 @@ A thin shell: ``core.Operation`` decides, this file sends, waits and asks again.
 from __future__ import annotations
 
 import random
+import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -18,12 +19,13 @@ from dkv.client.dialling import Trust
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import Election, Holder, Lock, LockState, Revocation, Terms, revoke
-from dkv.client.pool_sync import Pool
+from dkv.client.pool_sync import Exchange, Pool
+from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Event, Raise, Send
+from dkv.client.steps import Done, Raise, Send
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_sync import Watch
@@ -374,20 +376,43 @@ class Client(Forkable):
             return done.value
 
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
+        pool = self._pool
+        exchanges: list[Exchange] = []
         with self._lock:
             operation = session.operation(call, only, timeout_s)
             step = operation.start(self._clock())
-        while True:
-            if isinstance(step, Done):
+        try:
+            while True:
+                if isinstance(step, Done):
+                    with self._lock:
+                        session.observe(step)
+                    return step
+                if isinstance(step, Raise):
+                    raise step.error
+                if session.probes.due:
+                    self._send_probes(session)
+                if isinstance(step, Send):
+                    pool.begin(step, exchanges)
+                    ended = pool.next_end(exchanges, step.wake_s)
+                else:
+                    ended = pool.next_end(exchanges, min(step.seconds, step.wake_s))
                 with self._lock:
-                    session.observe(step)
-                return step
-            if isinstance(step, Raise):
-                raise step.error
-            event: Event = None
-            if isinstance(step, Send):
-                event = self._pool.exchange(step)
-            else:
-                time.sleep(step.seconds)
-            with self._lock:
-                step = operation.advance(event, self._clock())
+                    now = self._clock()
+                    step = operation.wake(now) if ended is None else operation.advance(ended[1], now, ended[0])
+        finally:
+            if exchanges or not isinstance(step, Done):
+                pool.abandon(exchanges)
+                with self._lock:
+                    operation.close()
+
+    def _send_probes(self, session: Session) -> None:
+        with self._lock:
+            probes = session.probes.take()
+        for probe in probes:
+            with suppress(RuntimeError):  # The interpreter is ending, or the system has no thread left.
+                threading.Thread(target=self._probe, args=(probe,), name="dkv-probe", daemon=True).start()
+
+    def _probe(self, probe: Probe) -> None:
+        outcome = self._pool.exchange(probe.send)
+        with self._lock:
+            probe.report(outcome, self._clock())

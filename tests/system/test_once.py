@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from dkv.client import Client, Set, UnknownOutcome
+from dkv.client.pool_sync import Exchange
 from dkv.client.protocol import Reply
 from dkv.client.steps import Failed, Failure, Send
 from dkv.kv.idempotency import IDS_MAX
@@ -22,16 +23,16 @@ BATCH = 1000
 
 def lose_first_reply(client: Client, meanwhile: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
     """The client's next write arrives, ``meanwhile`` runs, and then its connection breaks."""
-    exchange, pending = client._pool.exchange, [meanwhile]
+    next_end, pending = client._pool.next_end, [meanwhile]
 
-    def lossy(send: Send) -> Reply | Failed:
-        outcome = exchange(send)
-        if send.request.method == "POST" and pending:
+    def lossy(exchanges: list[Exchange], timeout_s: float) -> tuple[Send, Reply | Failed] | None:
+        ended = next_end(exchanges, timeout_s)
+        if ended is not None and ended[0].request.method == "POST" and pending:
             pending.pop()()
-            return Failed(Failure.LOST, "connection reset")
-        return outcome
+            return ended[0], Failed(Failure.LOST, "connection reset")
+        return ended
 
-    monkeypatch.setattr(client._pool, "exchange", lossy)
+    monkeypatch.setattr(client._pool, "next_end", lossy)
 
 
 def timeless(node: Process) -> Client:

@@ -49,7 +49,7 @@ def interrupt_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.undo()
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(type(client._pool), "exchange", lambda pool, send: interrupted(send))
+    monkeypatch.setattr(type(client._pool), "begin", lambda pool, send, exchanges: interrupted(send))
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])

@@ -55,6 +55,8 @@ def play(op: Operation[Any], *events: Event) -> list[Step[Any]]:
     """All steps; waits pass by themselves. Time moves by waiting only."""
     now, steps = 0.0, [op.start(0.0)]
     for event in events:
+        if isinstance(steps[-1], Raise):
+            break
         steps.append(op.advance(event, now))
         if isinstance(steps[-1], Wait):
             now += steps[-1].seconds

@@ -1,0 +1,71 @@
+"""Decides whether a call whose request is late sends a second one, and to which node. Pure.
+
+The first request stays open, and the first answer ends the call (Dean and Barroso, *The Tail at Scale*).
+
+- A read that any node serves goes to a node that is answering quickly. That takes from the client's budget, unless the
+  first node has stopped answering altogether. In an overloaded cluster every node answers and none is quick.
+- A call that only the leader serves goes to a new leader, and nowhere else. That is a retry, and needs no budget.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from dkv.client.calls import Call
+from dkv.client.nodes import Nodes
+from dkv.client.steps import Send
+
+OPEN_MAX: Final = 4
+"""Unanswered requests of one call: enough for a node that forwards, the old leader, and two elections."""
+
+STALLED_S_MIN: Final = 0.2
+STALLED_FACTOR: Final = 4.0
+"""A node has stalled if it has answered no get for four times as long as makes a request late, and for 0.2 s. That is
+longer than a checkpoint or a garbage collection stops a healthy node."""
+
+
+class Attempt:
+    """One request of a call. ``late_s`` is the age at which it is late, and ``elections`` is ``Nodes.elections`` as it
+    was when the request was sent."""
+
+    def __init__(self, call: Call[Any], send: Send, sent_at: float, late_s: float, elections: int) -> None:
+        self.call, self.send, self.node = call, send, send.node
+        self.sent_at, self.late_s, self.elections = sent_at, late_s, elections
+
+
+def may_overlap(call: Call[Any]) -> bool:
+    """Whether two requests of ``call`` may be open at once. The one that loses can arrive much later."""
+    return call.resendable and not call.wait_s and not call.opens_snapshot
+
+
+def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:
+    """Where the call goes now that the last of its ``unanswered`` requests is late; None to wait on."""
+    last, asked = unanswered[-1], [attempt.node for attempt in unanswered]
+    if last.call.at_leader:
+        return _new_leader(nodes, last, asked, slot, now)
+    other = nodes.choose(now, at_leader=False, slot=slot, avoid=asked)
+    if other in asked or nodes.is_shunned(other, now, slot):
+        return None
+    age_s, latency = now - last.sent_at, nodes.latencies.of_node(other)
+    is_silent = nodes.latencies.of_node(last.node).measured_at <= last.sent_at
+    if is_silent and nodes.elections != last.elections:
+        return other
+    if latency.expected_s(now) > age_s / 2:
+        return None
+    if is_silent and age_s >= stalled_s(last):
+        return other
+    return other if not latency.is_suspect and nodes.latencies.spend() else None
+
+
+def stalled_s(attempt: Attempt) -> float:
+    return max(STALLED_S_MIN, STALLED_FACTOR * attempt.late_s)
+
+
+def _new_leader(nodes: Nodes, last: Attempt, asked: list[str], slot: int | None, now: float) -> str | None:
+    leader = nodes.leader if slot is None else nodes.routes.leaders.get(slot)
+    if slot is None and nodes.elections != last.elections:
+        # The node that was asked may lead now, and still be forwarding the first request to the old leader.
+        return leader or nodes.choose(now, at_leader=False, avoid=asked)
+    if leader is None or leader in asked or nodes.is_shunned(leader, now, slot):
+        return None
+    return nodes.admit(leader)

@@ -1,0 +1,123 @@
+"""How quickly each node answers one client, and the client's budget for extra requests. Pure.
+
+Nodes are compared with each other and never with a fixed limit, so a cluster that is slow as a whole has no slow node.
+All of this is advice: a wrong figure costs time or a request, never a wrong answer.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+SLOWER_FACTOR: Final = 3.0
+SLOWER_BY_S: Final = 0.005
+"""A node is slow if it takes three times as long as the quickest one, and 5 ms more. Healthy nodes differ by less: a
+follower's linearizable read takes about twice as long as the leader's."""
+
+LATE_FACTOR: Final = 3.0
+"""A request is late after this many times the usual latency."""
+
+READ_LATE_S_MIN: Final = 0.025
+"""Shorter delays are common on a busy machine, and a second request still ends within 50 ms."""
+
+CALL_LATE_S_MIN: Final = 0.05
+"""For calls other than gets. Most of them wait for a flush, whose time varies more."""
+
+FIRST_LATE_S: Final = 0.1
+"""While no latency has been measured. The first request also has to connect."""
+
+EXTRA_SHARE: Final = 0.008
+"""Extra requests that each call earns. With the rare probes for members a client sends under 1.01 requests a call."""
+
+EXTRA_BURST: Final = 10.0
+"""Extra requests that can be saved up. A node that stops holds only a few gets before the next ones avoid it."""
+
+
+def _smoothed(usual_s: float, sample_s: float) -> float:
+    """A moving average that rises slowly and falls quickly, so that one stall is soon forgotten."""
+    if usual_s == 0.0:
+        return sample_s
+    return usual_s + (sample_s - usual_s) * (0.125 if sample_s > usual_s else 0.5)
+
+
+class NodeLatency:
+    """What a client has measured of one node's gets."""
+
+    def __init__(self) -> None:
+        self.usual_s = 0.0
+        """0 until a get has been answered."""
+        self.is_suspect = False
+        """The node has failed, refused, or lost against a second request, and has served nothing since."""
+        self.measured_at: float = -math.inf
+        self.open: dict[object, float] = {}
+        """When each unanswered get was sent, the oldest first."""
+
+    def expected_s(self, now: float) -> float:
+        """How long a get would take. The oldest open one shows a stall before any request has timed out."""
+        for sent_at in self.open.values():
+            return max(self.usual_s, now - sent_at)
+        return self.usual_s
+
+    def late_s(self) -> float:
+        return max(READ_LATE_S_MIN, LATE_FACTOR * self.usual_s) if self.usual_s else FIRST_LATE_S
+
+    def record(self, took_s: float, now: float) -> None:
+        self.usual_s, self.measured_at = _smoothed(self.usual_s, took_s), now
+
+
+class CallLatency:
+    """What a client has measured of one kind of call to one group, whichever node served it."""
+
+    def __init__(self) -> None:
+        self.usual_s = 0.0
+        self.measured_at: float = -math.inf
+
+    def late_s(self) -> float:
+        return max(CALL_LATE_S_MIN, LATE_FACTOR * self.usual_s) if self.usual_s else FIRST_LATE_S
+
+    def record(self, took_s: float, now: float) -> None:
+        self.usual_s, self.measured_at = _smoothed(self.usual_s, took_s), now
+
+
+class Latencies:
+    """The measurements and the budget that all operations of one client share."""
+
+    def __init__(self) -> None:
+        self._nodes: dict[str, NodeLatency] = {}
+        self._calls: dict[tuple[int, str], CallLatency] = {}
+        self._extra: float = EXTRA_BURST
+
+    def of_node(self, node: str) -> NodeLatency:
+        found = self._nodes.get(node)
+        return self._nodes.setdefault(node, NodeLatency()) if found is None else found
+
+    def of_calls(self, group: int, kind: str) -> CallLatency:
+        found = self._calls.get((group, kind))
+        return self._calls.setdefault((group, kind), CallLatency()) if found is None else found
+
+    def forget(self, node: str) -> None:
+        self._nodes.pop(node, None)
+
+    def is_surely_quick(self, node: str, now: float) -> bool:
+        """Whether ``node`` is among the ``quickest`` whatever the others take. Most calls need no comparison."""
+        latency = self.of_node(node)
+        return not latency.is_suspect and latency.expected_s(now) <= SLOWER_BY_S
+
+    def quickest(self, nodes: list[str], now: float) -> list[str]:
+        """Those of ``nodes`` that are neither suspect nor slow; at least one."""
+        trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
+        expected_s = [self.of_node(node).expected_s(now) for node in trusted]
+        limit_s = SLOWER_FACTOR * min(expected_s) + SLOWER_BY_S
+        return [node for place, node in enumerate(trusted) if expected_s[place] <= limit_s]
+
+    def earn(self) -> None:
+        """Add one call's share to the budget."""
+        if self._extra < EXTRA_BURST:
+            self._extra += EXTRA_SHARE
+
+    def spend(self, reserve: float = 0.0) -> bool:
+        """Take one extra request from the budget, unless less than ``reserve`` would be left."""
+        if self._extra < 1.0 + reserve:
+            return False
+        self._extra -= 1.0
+        return True

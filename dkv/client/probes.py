@@ -1,0 +1,163 @@
+"""Requests that a client sends in the background, so that no call waits for them. Pure.
+
+Operations say what they want to know. The client takes the probes that are ``due``, sends them, and reports each end.
+There are three kinds: who leads, whether an avoided node is quick again, and who the members are. Every limit here is a
+time, so a probe whose end is never reported, as after a fork, blocks nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+
+from dkv.client import routes
+from dkv.client.latencies import EXTRA_BURST
+from dkv.client.nodes import Nodes
+from dkv.client.protocol import Reply, Request
+from dkv.client.steps import Failed, Send
+
+TIMEOUT_S: Final = 1.0
+"""For any probe: as long as connecting may take."""
+
+LEADER_INTERVAL_S_MIN: Final = 0.02
+LEADER_INTERVAL_S_MAX: Final = 0.5
+LEADER_INTERVAL_SHARE: Final = 0.1
+"""Between two questions for the leader lies a tenth of the time for which the client has been asking. So the questions
+add a tenth to an election, and number about 25 in its first second, however many calls wait."""
+
+TRIAL_INTERVAL_S: Final = 0.5
+"""Between two trials of a node that reads avoid."""
+
+MEMBERS_INTERVAL_S: Final = 10.0
+"""Between two questions for the members, and before the first: a short program never asks."""
+
+LAST_ON_CONNECTION: Final = {"Connection": "close"}
+"""For requests beside the calls. After such a route a node serves the connection by its slower path for good, and
+announces no pipelining on it."""
+
+_READ: Final = frozenset({200, 400, 404})
+"""Statuses of a get that the node has carried out; 400 says that the value is not text."""
+
+
+class _Leader(msgspec.Struct, frozen=True):
+    rest: str
+
+
+class _Member(msgspec.Struct, frozen=True):
+    rest: str
+    voter: bool
+
+
+class _Members(msgspec.Struct, frozen=True):
+    members: list[_Member]
+
+
+class Probe(msgspec.Struct, frozen=True):
+    """A request to send. ``report`` takes its outcome and the time, under the client's lock."""
+
+    send: Send
+    report: Callable[[Reply | Failed, float], None]
+
+
+class _Pace:
+    """Spaces the questions of one kind for a leader."""
+
+    def __init__(self) -> None:
+        self._began_at = self._wanted_at = self._next_at = -math.inf
+
+    def allows(self, now: float) -> bool:
+        if now - self._wanted_at > LEADER_INTERVAL_S_MAX:
+            self._began_at = now
+        self._wanted_at = now
+        if now < self._next_at:
+            return False
+        interval_s = LEADER_INTERVAL_SHARE * (now - self._began_at)
+        self._next_at = now + min(max(interval_s, LEADER_INTERVAL_S_MIN), LEADER_INTERVAL_S_MAX)
+        return True
+
+
+class Probes:
+    """The background requests of one client. ``credentials`` are the headers of its token."""
+
+    def __init__(self, nodes: Nodes, credentials: Mapping[str, str] | None = None) -> None:
+        self._nodes, self._credentials = nodes, credentials or {}
+        self.due: list[Probe] = []
+        self.members_at = -math.inf
+        """From when on ``want_members`` has something to do."""
+        self._leader_pace, self._table_pace = _Pace(), _Pace()
+        self._busy_until: dict[str, float] = {}
+        """For each node that has a probe to answer, when that times out."""
+        self._turn = 0
+
+    def take(self) -> list[Probe]:
+        due, self.due = self.due, []
+        return due
+
+    def want_leader(self, now: float, slot: int | None, silent: str | None) -> None:
+        """A call is waiting for the leader of ``slot``. ``silent`` is a node that has left the call unanswered."""
+        nodes = self._nodes
+        others = [node for node in nodes.known if node != silent] or nodes.known
+        free = [node for node in others if self._busy_until.get(node, now) <= now]
+        if not free or not nodes.has_met_member:
+            return
+        if (self._leader_pace if slot is None else self._table_pace).allows(now):
+            self._turn += 1
+            node = free[self._turn % len(free)]
+            if slot is None:
+                self._ask(node, "/leader", self._on_leader, now)
+            else:
+                self._ask(node, routes.PATH, self._on_table, now)
+
+    def want_members(self, now: float) -> None:
+        is_first, self.members_at = self.members_at == -math.inf, now + MEMBERS_INTERVAL_S
+        if not is_first and self._nodes.has_met_member:
+            self._turn += 1
+            quick = self._nodes.latencies.quickest(list(self._nodes.known), now)
+            self._ask(quick[self._turn % len(quick)], "/nodes", self._on_members, now)
+
+    def want_trial(self, node: str, request: Request, now: float) -> None:
+        """A get has avoided ``node``. A copy of its ``request`` measures that node, with the same level and rights.
+        Half of the budget is kept for calls that are late."""
+        latencies = self._nodes.latencies
+        latency = latencies.of_node(node)
+        if latency.open or now < max(latency.measured_at + TRIAL_INTERVAL_S, self._busy_until.get(node, now)):
+            return
+        if not latencies.spend(reserve=EXTRA_BURST / 2):
+            return
+
+        def report(outcome: Reply | Failed, ended_at: float) -> None:
+            self._busy_until.pop(node, None)
+            latency.is_suspect = not (isinstance(outcome, Reply) and outcome.status in _READ)
+            latency.measured_at = ended_at
+            if not latency.is_suspect:
+                latency.usual_s = ended_at - now
+
+        self._busy_until[node] = now + TIMEOUT_S
+        headers = {**request.headers, "X-DKV-Timeout": f"{TIMEOUT_S:.3f}"}
+        self.due.append(Probe(Send(node, msgspec.structs.replace(request, headers=headers), TIMEOUT_S), report))
+
+    def _ask(self, node: str, path: str, on_reply: Callable[[Reply], None], now: float) -> None:
+        def report(outcome: Reply | Failed, ended_at: float) -> None:
+            self._busy_until.pop(node, None)
+            if isinstance(outcome, Reply) and outcome.status == 200 and self._nodes.is_of_own_cluster(outcome.headers):
+                try:
+                    on_reply(outcome)
+                except (msgspec.DecodeError, UnicodeDecodeError):
+                    return  # A proxy's page says nothing about the cluster.
+
+        self._busy_until[node] = now + TIMEOUT_S
+        headers = {**self._credentials, **self._nodes.cluster_header(), **LAST_ON_CONNECTION}
+        self.due.append(Probe(Send(node, Request("GET", path, headers=headers), TIMEOUT_S), report))
+
+    def _on_leader(self, reply: Reply) -> None:
+        self._nodes.hear_leader(msgspec.json.decode(reply.body, type=_Leader).rest, reply.headers)
+
+    def _on_table(self, reply: Reply) -> None:
+        self._nodes.routes.adopt(reply.body, self._nodes.known)
+
+    def _on_members(self, reply: Reply) -> None:
+        members = msgspec.json.decode(reply.body, type=_Members).members
+        self._nodes.hear_members({member.rest: member.voter for member in members})
