@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dkv.client.ephemeral import AsyncEphemeral, Ephemeral
 from dkv.client.history import Event, EventType, History
 from dkv.client.locks import AsyncLock, Election, Holder, Lock, LockState, Revocation
 from dkv.client.protocol import Answer, Overloaded
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Answer",
     "AsyncClient",
+    "AsyncEphemeral",
     "AsyncLock",
     "AsyncScan",
     "BadArgument",
@@ -81,6 +83,7 @@ __all__ = [
     "Delete",
     "DkvError",
     "Election",
+    "Ephemeral",
     "Event",
     "EventType",
     "Forbidden",

@@ -21,9 +21,11 @@ from weakref import WeakSet
 import aiohttp
 
 from dkv.client import calls, cleanup, tokens
+from dkv.client.admission import Admission, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
-from dkv.client.connection_aio import Exchange
+from dkv.client.connection_aio import Exchange, wake
 from dkv.client.dialling import Trust
+from dkv.client.ephemeral import AsyncEphemeral
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import AsyncLock, Election, Holder, LockState, Revocation, Terms, revoke
@@ -181,7 +183,7 @@ class AsyncClient(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return AsyncWatch(watching, self._lock, self._clock, self._connected, self._session.tls)
+        return AsyncWatch(watching, self._lock, self._clock, self._connected, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -208,6 +210,17 @@ class AsyncClient(Forkable):
         leaving the block raises ``LockLost``. Hand ``lock.token`` to whatever it guards.
         """
         return AsyncLock(Terms.of(name, ttl, timeout, label), self._ask, self._blocking, on_lost)
+
+    def ephemeral(
+        self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
+    ) -> AsyncEphemeral:
+        """A key that lives while a block runs: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
+
+        Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
+        process dies, the key expires after ``ttl`` seconds. Once another program has written the key, it is left alone,
+        ``is_lost`` turns true, and ``on_lost`` is called in the event loop.
+        """
+        return AsyncEphemeral(key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost)
 
     async def lock_state(self, name: str, level: str | None = None) -> LockState:
         """Who holds the lock, and how many wait for it."""
@@ -377,27 +390,30 @@ class AsyncClient(Forkable):
 
     async def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:
         session = self._session
-        with session.recording(call) as recording:
+        recording = session.recording(call)
+        if recording is None:
+            return (await self._drive(session, call, only, timeout_s)).value
+        with recording:
             done = await self._drive(session, call, only, timeout_s)
-            if recording is not None:
-                recording.ok(done)
+            recording.ok(done)
             return done.value
 
     async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
         lease = self._leases.get(asyncio.get_running_loop())
         if lease is None or lease.pool.is_closed:
             lease = await self._lease()
-        pool = lease.pool
+        pool, clock, timeout_s = lease.pool, self._clock, session.timeout_of(timeout_s)
+        began_at, queue = clock(), session.queue(lease.admission, call)
+        deadline, has_waited = began_at + timeout_s, False
+        if queue is not None and not queue.enter():
+            began_at, has_waited = await self._wait_for_turn(pool, queue, timeout_s), True
         exchanges: list[Exchange] = []
-        with self._lock:
-            operation = session.operation(call, only, timeout_s)
-            step = operation.start(self._clock())
+        operation = None
         try:
-            while True:
-                if isinstance(step, Done):
-                    with self._lock:
-                        session.observe(step)
-                    return step
+            with self._lock:
+                operation = session.operation(call, only, deadline)
+                step = operation.start(began_at)
+            while not isinstance(step, Done):
                 if isinstance(step, Raise):
                     raise step.error
                 if pool.is_closed and not exchanges:
@@ -410,13 +426,37 @@ class AsyncClient(Forkable):
                 else:
                     ended = await pool.next_end(exchanges, min(step.seconds, step.wake_s))
                 with self._lock:
-                    now = self._clock()
-                    step = operation.wake(now) if ended is None else operation.advance(ended[1], now, ended[0])
+                    step = operation.wake(clock()) if ended is None else operation.advance(ended[1], clock(), ended[0])
+                    if isinstance(step, Done):
+                        session.observe(step)
+            return step
         finally:
-            if exchanges or not isinstance(step, Done):
+            if exchanges:
                 pool.abandon(exchanges)
+            if operation is not None and operation.unanswered:
                 with self._lock:
                     operation.close()
+            if queue is not None:
+                if has_waited:
+                    queue.record(clock() - began_at)
+                queue.leave(clock())
+
+    async def _wait_for_turn(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
+        """Returns the time of the admission, or raises ``Timeout``."""
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        ticket = Ticket(self._clock(), timeout_s, partial(wake, turn))
+        queue.waiting.append(ticket)
+        sleepers = pool.wake_after(ticket.wait_s, turn)
+        try:
+            await turn
+            if not ticket.is_admitted:
+                raise queue.refusal()
+        except BaseException:
+            queue.withdraw(ticket, self._clock())
+            raise
+        finally:
+            sleepers.discard(turn)
+        return self._clock()
 
     async def _send_probes(self, session: Session) -> None:
         lease = await self._lease()
@@ -431,6 +471,14 @@ class AsyncClient(Forkable):
         outcome = await pool.exchange(probe.send)
         with self._lock:
             probe.report(outcome, self._clock())
+
+    async def _learn_members(self) -> None:
+        """For watches, whose client may make no call for a long time."""
+        session = self._session
+        if (now := self._clock()) >= session.probes.members_at:
+            with self._lock:
+                session.probes.want_members(now)
+            await self._send_probes(session)
 
     async def _connected(self) -> aiohttp.ClientSession:
         return (await self._lease()).streams()
@@ -465,6 +513,7 @@ class _Lease:
         self._streams: aiohttp.ClientSession | None = None
         self._is_ours = True
         self.pool = Pool(tls, self._make_socket)
+        self.admission = Admission()
         self.probes: set[asyncio.Task[None]] = set()
         self.end = self._closing_with_the_loop()
 

@@ -107,7 +107,15 @@ def put(key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, i
     value, encoding = arguments.value_of("value", value)
     cas = None if cas is None else arguments.revision("cas", cas)
     ttl_s = None if ttl_s is None else arguments.ttl("ttl", ttl_s)
-    command = _slim({"cmd": "set", "key": key, "val": value, "encoding": encoding, "cas": cas, "ttl": ttl_s, "id": id})
+    command: Command = {"cmd": "set", "key": key, "val": value}
+    if encoding is not None:
+        command["encoding"] = encoding
+    if cas is not None:
+        command["cas"] = cas
+    if ttl_s is not None:
+        command["ttl"] = ttl_s
+    if id:
+        command["id"] = id
     return _mutation(command, bool(id), f="set", key=key, value=value, cas=cas)
 
 

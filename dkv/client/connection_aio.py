@@ -19,6 +19,11 @@ from dkv.runtime.certificates import explain
 _NEVER: Final = float("inf")
 
 
+def wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
+
+
 class Exchange:
     """One request until its outcome. ``deadline`` is by the loop's clock. ``waiter`` is woken at the end."""
 
@@ -35,8 +40,9 @@ class Exchange:
     def end(self, outcome: Reply | Failed) -> None:
         if not self.is_over:
             self.is_over, self.outcome = True, outcome
-            if self.waiter is not None and not self.waiter.done():
-                self.waiter.set_result(None)
+            waiter = self.waiter
+            if waiter is not None and not waiter.done():
+                waiter.set_result(None)
 
 
 class Connection(asyncio.Protocol):

@@ -31,6 +31,7 @@ from dkv.client.retry import Retry
 from dkv.client.split_outcomes import SplitOutcomes, unknown
 from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, Unreachable, WrongCluster
+from dkv.protocol.cluster_header import HEADER as CLUSTER_HEADER
 from dkv.protocol.marks import EARLIEST
 from dkv.protocol.marks import HEADER as MARK_HEADER
 
@@ -130,6 +131,16 @@ class Operation(Generic[T]):
     deadline are seconds of one clock.
     """
 
+    # Without slots, Python gives an object of more than 30 attributes a dictionary of its own, which is slower.
+    __slots__ = (
+        "_asked_for_mark", "_attempts", "_awaits_leader", "_awaits_mark", "_awaits_table", "_began_at", "_call",
+        "_deadline", "_ended", "_failed_at", "_failed_nodes", "_hops", "_is_get", "_is_marked", "_last_error",
+        "_last_reply", "_last_sent", "_last_words", "_latency", "_leader_changes", "_least_s", "_mark",
+        "_mark_sent_at", "_mark_waits", "_may_be_applied", "_new_marks", "_node", "_nodes", "_only", "_pause_left_s",
+        "_pauses", "_probes", "_refusal", "_resume_at", "_retry", "_rng", "_sent_at", "_slot", "_split",
+        "_whole_call", "unanswered",
+    )  # fmt: skip
+
     def __init__(
         self,
         call: Call[T],
@@ -142,13 +153,14 @@ class Operation(Generic[T]):
         probes: Probes | None = None,
     ) -> None:
         self._probes = probes or Probes(nodes)
-        self._unanswered: list[Attempt] = []
+        self.unanswered: list[Attempt] = []
         self._ended: Attempt | None = None
         """The attempt whose outcome came last."""
         self._last_sent: Attempt | None = None
         self._is_get = call.f == "get" and not call.at_leader
         """Any node serves the call in about the same time, so it measures the nodes."""
         self._latency: CallLatency | None = None
+        self._slot: int | None = None
         self._failed_nodes: list[str] = []
         self._began_at = 0.0
         self._failed_at: float = -_NEVER
@@ -186,7 +198,7 @@ class Operation(Generic[T]):
 
     def start(self, now: float) -> Step[T]:
         """The first step."""
-        self._began_at = now
+        self._began_at, self._slot = now, self._nodes.slot(self._call.routed_by)
         self._nodes.latencies.earn()
         if now >= self._probes.members_at and self._only is None:
             self._probes.want_members(now)
@@ -203,10 +215,6 @@ class Operation(Generic[T]):
         if self._split is None:
             self._split = SplitOutcomes(self._call.value)
         return self._split
-
-    @property
-    def _slot(self) -> int | None:
-        return self._nodes.slot(self._call.routed_by)
 
     def advance(self, event: Event, now: float, of: Send | None = None) -> Step[T]:
         """The step after ``event``, which is the outcome of the request ``of``, or by default of the last one."""
@@ -240,18 +248,18 @@ class Operation(Generic[T]):
             if self._awaits_leader:
                 self._probes.want_leader(now, self._slot, None)
             return self._wait(now)
-        if not self._unanswered:
+        if not self.unanswered:
             return self.advance(None, now)
         node = self._second_node(now) if self._may_overlap(now) else None
         return self._wait(now) if node is None else self._send(node, now)
 
     def close(self) -> None:
         """The client abandons the requests that are still open."""
-        for attempt in self._unanswered:
+        for attempt in self.unanswered:
             self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
 
     def _end_attempt(self, send: Send | None) -> Attempt:
-        unanswered = self._unanswered
+        unanswered = self.unanswered
         place = len(unanswered) - 1
         while send is not None and place >= 0 and unanswered[place].send is not send:
             place -= 1
@@ -264,23 +272,23 @@ class Operation(Generic[T]):
 
     def _is_in_doubt(self) -> bool:
         """Whether an attempt may have been applied, or may still be."""
-        return self._may_be_applied or (self._call.mutation and len(self._unanswered) > 0)
+        return self._may_be_applied or (self._call.mutation and len(self.unanswered) > 0)
 
     def _is_waiting(self) -> bool:
         """Whether the call has gone on since the attempt that has just ended, with a later request or with a pause."""
-        return self._resume_at < _NEVER or (len(self._unanswered) > 0 and self._unanswered[-1] is self._last_sent)
+        return self._resume_at < _NEVER or (len(self.unanswered) > 0 and self.unanswered[-1] is self._last_sent)
 
     def _may_overlap(self, now: float) -> bool:
-        if self._only is not None or not hedging.may_overlap(self._call) or len(self._unanswered) >= hedging.OPEN_MAX:
+        if self._only is not None or not hedging.may_overlap(self._call) or len(self.unanswered) >= hedging.OPEN_MAX:
             return False
         return self._retry.allows(self._attempts) and self._deadline - now > self._least_s
 
     def _second_node(self, now: float) -> str | None:
-        last, latency = self._unanswered[-1], self._latency
+        last, latency = self.unanswered[-1], self._latency
         age_s = now - last.sent_at
         if age_s < last.late_s:
             return None
-        node = hedging.second_node(self._nodes, self._unanswered, self._slot, now)
+        node = hedging.second_node(self._nodes, self.unanswered, self._slot, now)
         if node is None and len(self._nodes) == 1 and age_s >= last.send.timeout_s / 2:
             node = last.node  # The address may be a balancer's, where a new connection leads to another node.
         if node is not None:
@@ -302,7 +310,7 @@ class Operation(Generic[T]):
         """For the end of the pause if there is one, and for the open requests."""
         poll_s = min(max(POLL_SHARE * (now - self._began_at), POLL_S_MIN), POLL_S_MAX)
         if self._resume_at == _NEVER:
-            assert self._unanswered, "the call would wait for nothing"
+            assert self.unanswered, "the call would wait for nothing"
             return Wait(_NEVER, poll_s if self._may_overlap(now) else _NEVER)
         seconds = max(0.0, min(self._pause_left_s, self._resume_at - now))
         wake_s = poll_s if self._awaits_leader else _NEVER
@@ -318,6 +326,8 @@ class Operation(Generic[T]):
                 return self._on_refusal(Refusal(error, not self._call.mutation), now)
         if self._only is None and _SHARDS in event.headers and event.status != WrongCluster.status:
             self._nodes.routes.heard(self._asked(), event.headers[_SHARDS])
+            if self._slot is None:
+                self._slot = self._nodes.slot(self._call.routed_by)
         if not 200 <= event.status < 300:
             refusal = parse_refusal(event)
             if self._call.in_base64 is not None and "encoding" in refusal.error.details:
@@ -370,9 +380,10 @@ class Operation(Generic[T]):
     def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
         """Of a split batch. It is sent again as a whole, for the sake of the commands whose group has failed."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
-        is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self._unanswered
+        is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self.unanswered
         if is_refused and error is not None and self._take_new_mark(error, now):
             self._call, self._last_reply = part_of(self._whole_call, self._parts.narrow()), reply
+            self._slot = self._nodes.slot(self._call.routed_by)
             return self._send(self._choose(now), now)
         if self._parts.is_settled or not self._call.resendable:
             return self._done(cast(T, self._parts.answers), reply, now)
@@ -389,7 +400,7 @@ class Operation(Generic[T]):
             self._latency.record(now - self._sent_at, now)
         elif self._is_get:
             nodes.latencies.of_node(node).record(now - self._sent_at, now)
-        for other in self._unanswered:
+        for other in self.unanswered:
             if other.sent_at < self._sent_at:
                 nodes.latencies.of_node(other.node).is_suspect = True
         # A deposed leader may still answer what it has committed.
@@ -478,9 +489,9 @@ class Operation(Generic[T]):
 
     def _retry_at(self, node: str, now: float) -> Step[T]:
         """Send to ``node``, unless it has a request of this call already."""
-        if self._is_waiting() or len(self._unanswered) >= hedging.OPEN_MAX:
+        if self._is_waiting() or len(self.unanswered) >= hedging.OPEN_MAX:
             return self._wait(now)
-        if len(self._nodes) > 1 and any(attempt.node == node for attempt in self._unanswered):
+        if len(self._nodes) > 1 and any(attempt.node == node for attempt in self.unanswered):
             return self._wait(now)
         return self._send(node, now)
 
@@ -495,7 +506,7 @@ class Operation(Generic[T]):
         if awaits_leader and seconds <= SHUN_S and most_s > 0:
             seconds = min(seconds, most_s)
         if seconds > most_s or not self._retry.allows(self._attempts):
-            return self._wait(now) if self._unanswered else self._give_up()
+            return self._wait(now) if self.unanswered else self._give_up()
         self._pauses += 1
         self._resume_at, self._pause_left_s = now + seconds, seconds
         self._awaits_leader = awaits_leader and self._only is None
@@ -504,12 +515,12 @@ class Operation(Generic[T]):
 
     def _send(self, node: str, now: float) -> Step[T]:
         self._resume_at = self._pause_left_s = _NEVER
-        if self._unanswered and self._call.mutation:
+        if self.unanswered and self._call.mutation:
             self._before_overlap()
         left_s = self._deadline - now
         least_s = self._least_s if self._attempts else 0.0
         if left_s <= least_s or not self._retry.allows(self._attempts):
-            return self._wait(now) if self._unanswered else self._give_up()
+            return self._wait(now) if self.unanswered else self._give_up()
         if self._is_marked and self._may_choose_mark():
             asked = self._asked_for_mark
             if not self._nodes.marks.is_fresh(now) and node not in asked and len(asked) < MARK_ASKS_MAX:
@@ -521,7 +532,7 @@ class Operation(Generic[T]):
 
     def _before_overlap(self) -> None:
         """The oldest open request fixes the mark, and the time for which the id guards the call."""
-        sent_at = self._unanswered[0].sent_at
+        sent_at = self.unanswered[0].sent_at
         self._deadline = min(self._deadline, sent_at + IDS_KEPT_S)
         if self._mark_sent_at is None:
             self._mark_sent_at = sent_at
@@ -535,37 +546,37 @@ class Operation(Generic[T]):
         # A silent node gets half of the time that is left. With one address the request stays open beside the next.
         timeout_s = left_s
         if may_retry and not (may_overlap and is_alone):
-            timeout_s = min(left_s, (left_s + call.wait_s) / 2)
-        told_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
+            timeout_s = (left_s + call.wait_s) / 2 if call.wait_s < left_s else left_s
+        told_s = timeout_s
+        if not SERVER_TIMEOUT_S_MIN <= told_s <= SERVER_TIMEOUT_S_MAX:
+            told_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
         headers = {**call.request.headers, "X-DKV-Timeout": f"{told_s:.3f}"}
-        if self._only is None:
-            headers |= nodes.cluster_header()
+        if self._only is None and nodes.cluster:
+            headers[CLUSTER_HEADER] = nodes.cluster
         if self._is_marked:
             headers[MARK_HEADER] = str(self._mark)
-        request, group = Request(call.request.method, call.request.path, call.request.body, headers), self.group()
+        request = Request(call.request.method, call.request.path, call.request.body, headers)
+        group = nodes.routes.group_of(self._slot)
         if self._is_get:
             late_s = nodes.latencies.of_node(node).late_s()
         else:
             self._latency = nodes.latencies.of_calls(group, call.queue or call.f) if may_overlap else None
             late_s = _NEVER if self._latency is None else self._latency.late_s()
-        late_s = min(late_s, timeout_s / 2)
+        if late_s > timeout_s / 2:
+            late_s = timeout_s / 2
         age_s_max = now - self._failed_at if is_alone else _NEVER
         wake_s = late_s if may_overlap else _NEVER
         send = Send(
             node, request, timeout_s, group if call.queue else 0, call.queue, wake_s, age_s_max, call.wait_s > 0
         )
         attempt = self._last_sent = Attempt(call, send, now, late_s, nodes.elections)
-        self._unanswered.append(attempt)
+        self.unanswered.append(attempt)
         if self._is_get:
             nodes.latencies.of_node(node).open[attempt] = now
             avoided = nodes.avoided
             if avoided is not None and may_overlap and self._attempts == 1:
                 self._probes.want_trial(avoided, request, now)
         return send
-
-    def group(self) -> int:
-        """The group that serves the call; 0 if that is not known."""
-        return self._nodes.routes.group_of(self._slot)
 
     def _may_choose_mark(self) -> bool:
         """Until an attempt has left. No attempt with ``EARLIEST`` is applied by a cluster that has marks, so that one
@@ -591,8 +602,8 @@ class Operation(Generic[T]):
         if self._only is not None:
             return self._only
         avoid = [] if any_speed else self._failed_nodes
-        if self._unanswered:
-            avoid = avoid + [attempt.node for attempt in self._unanswered]
+        if self.unanswered:
+            avoid = avoid + [attempt.node for attempt in self.unanswered]
         return self._nodes.choose(
             now, at_leader=self._call.at_leader, slot=self._slot, avoid=avoid, any_speed=any_speed
         )

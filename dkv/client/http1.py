@@ -29,12 +29,15 @@ class Target:
 
 def encoded(target: Target, request: Request, more: str = "") -> bytes:
     """``more``: header lines of the connection's own, each with its CRLF."""
-    first = f"{request.method} {target.prefix}{request.path} HTTP/1.1"
-    lines = [first, f"Host: {target.header}", f"Content-Length: {len(request.body)}"]
-    lines += [f"{name}: {value}" for name, value in request.headers.items()]
-    head = "\r\n".join(lines)
-    assert head.count("\n") == len(lines) - 1, f"a line break inside a header: {head!r}"
-    return f"{head}\r\n{more}\r\n".encode("latin-1") + request.body
+    headers, lines = request.headers, ""
+    for name in headers:
+        lines += f"{name}: {headers[name]}\r\n"
+    head = (
+        f"{request.method} {target.prefix}{request.path} HTTP/1.1\r\n"
+        f"Host: {target.header}\r\nContent-Length: {len(request.body)}\r\n{lines}"
+    )
+    assert head.count("\n") == len(headers) + 3, f"a line break inside a header: {head!r}"
+    return f"{head}{more}\r\n".encode("latin-1") + request.body
 
 
 class ReplyStream:

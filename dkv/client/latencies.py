@@ -85,6 +85,9 @@ class Latencies:
     def __init__(self) -> None:
         self._nodes: dict[str, NodeLatency] = {}
         self._calls: dict[tuple[int, str], CallLatency] = {}
+        self._limit_s = 0.0
+        self._limit_until: float = -math.inf
+        """The last comparison's limit for a quick node serves until then."""
         self._extra: float = EXTRA_BURST
 
     def of_node(self, node: str) -> NodeLatency:
@@ -99,15 +102,18 @@ class Latencies:
         self._nodes.pop(node, None)
 
     def is_surely_quick(self, node: str, now: float) -> bool:
-        """Whether ``node`` is among the ``quickest`` whatever the others take. Most calls need no comparison."""
+        """Whether ``node`` is among the ``quickest``, as far as that shows without a comparison of all nodes."""
         latency = self.of_node(node)
-        return not latency.is_suspect and latency.expected_s(now) <= SLOWER_BY_S
+        return not latency.is_suspect and latency.expected_s(now) <= (
+            self._limit_s if now < self._limit_until else SLOWER_BY_S
+        )
 
     def quickest(self, nodes: list[str], now: float) -> list[str]:
         """Those of ``nodes`` that are neither suspect nor slow; at least one."""
         trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
         expected_s = [self.of_node(node).expected_s(now) for node in trusted]
         limit_s = SLOWER_FACTOR * min(expected_s) + SLOWER_BY_S
+        self._limit_s, self._limit_until = limit_s, now + SLOWER_BY_S
         return [node for place, node in enumerate(trusted) if expected_s[place] <= limit_s]
 
     def earn(self) -> None:

@@ -201,13 +201,13 @@ def _is_outage(error: DkvError) -> bool:
     return isinstance(error, UnknownOutcome) or (error.retryable and not isinstance(error, WrongCluster))
 
 
-def _warn(sentence: str) -> None:
+def log_warning(sentence: str) -> None:
     import logging  # Few programs ever come here, and the import is a tenth of a command's start.
 
     logging.getLogger("dkv.client").warning("%s", sentence)
 
 
-def _random_id() -> str:
+def random_id() -> str:
     return os.urandom(16).hex()
 
 
@@ -221,8 +221,8 @@ class Tenure:
         self,
         terms: Terms,
         clock: Callable[[], float] | None = None,
-        new_id: Callable[[], str] = _random_id,
-        warn: Callable[[str], None] = _warn,
+        new_id: Callable[[], str] = random_id,
+        warn: Callable[[str], None] = log_warning,
     ) -> None:
         """``clock``: ``now``, but for simulations. ``warn`` hears once of each outage that is waited out."""
         self._warn = warn
@@ -500,7 +500,7 @@ class AsyncLock(Claim):
             self._tenure = None
             raise
         run, self._close = self._blocking()
-        self._keeper = Keeper(tenure, run, _in_loop(asyncio.get_running_loop(), self._on_lost))
+        self._keeper = Keeper(tenure, run, in_loop(asyncio.get_running_loop(), self._on_lost))
         return self
 
     async def __aexit__(
@@ -535,7 +535,7 @@ def _ignore() -> None:
     pass
 
 
-def _in_loop(loop: asyncio.AbstractEventLoop, on_lost: Callable[[], None] | None) -> Callable[[], None]:
+def in_loop(loop: asyncio.AbstractEventLoop, on_lost: Callable[[], None] | None) -> Callable[[], None]:
     def tell() -> None:
         if on_lost is not None and not loop.is_closed():
             loop.call_soon_threadsafe(on_lost)

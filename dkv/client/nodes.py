@@ -182,7 +182,7 @@ class Nodes:
 
     def is_shunned(self, node: str, now: float, slot: int | None = None) -> bool:
         """Whether ``node`` had trouble a short while ago, as a whole or with this slot."""
-        return self._free_at(node, now, slot) > now
+        return bool(self._shunned_until) and self._free_at(node, now, slot) > now
 
     def _free_at(self, node: str, now: float, slot: int | None) -> float:
         return max(self._shunned_until.get((node, None), now), self._shunned_until.get((node, slot), now), now)
@@ -205,6 +205,8 @@ class Nodes:
     def hold_on(self, headers: Mapping[str, str]) -> None:
         """Stay with the cluster that sent these headers, in lower case. Raises ``WrongCluster`` if it is another one
         that should not have answered: its node is too old to know that, or two first requests left at once."""
+        if headers.get(_CLUSTER) == self.cluster:
+            return
         met = _label(headers)
         lineage.check(self.cluster, met)
         if met and met.isascii() and met.isprintable():

@@ -17,7 +17,7 @@ from typing import Final
 from aiohappyeyeballs import SocketFactoryType, start_connection
 
 from dkv.client import lookups
-from dkv.client.connection_aio import Connection, Exchange
+from dkv.client.connection_aio import Connection, Exchange, wake
 from dkv.client.dialling import not_connected
 from dkv.client.http1 import Target, encoded
 from dkv.client.protocol import Reply
@@ -108,7 +108,7 @@ class Pool:
         node, exchange = self._nodes[send.node], Exchange(send, self._loop.time() + send.timeout_s)
         node.calls += 1
         if node.calls > UNSHARED_CALLS_MAX and send.group and len(send.request.body) <= SHARED_BODY_BYTES_MAX:
-            if not node.heard.is_set():
+            if not node.in_flight_max and not node.heard.is_set():
                 self._connect_in_task(exchange, node)
                 return exchange
             if self._begin_shared(exchange, node):
@@ -150,6 +150,12 @@ class Pool:
                 exchange.connecting.cancel()
             self._release(exchange)
 
+    def wake_after(self, seconds: float, waiter: asyncio.Future[None]) -> set[asyncio.Future[None]]:
+        """Complete ``waiter`` after ``seconds``, unless it is taken out of the returned set before."""
+        sleepers = self._sleepers(math.ceil((self._loop.time() + seconds) / TICK_S))
+        sleepers.add(waiter)
+        return sleepers
+
     def _sleepers(self, tick: int) -> set[asyncio.Future[None]]:
         sleepers = self._ticks.get(tick)
         if sleepers is None:
@@ -159,11 +165,10 @@ class Pool:
 
     def _wake(self, tick: int) -> None:
         for waiter in self._ticks.pop(tick):
-            if not waiter.done():
-                waiter.set_result(None)
+            wake(waiter)
 
     def _begin_shared(self, exchange: Exchange, node: _Node) -> bool:
-        shared = self._shared_connection(node, exchange.send)
+        shared = self._shared_connection(node, exchange.send, exchange.deadline - exchange.send.timeout_s)
         if shared is None:
             return False
         exchange.is_shared = True
@@ -261,12 +266,12 @@ class Pool:
                     return
             self._places_taken -= 1
 
-    def _shared_connection(self, node: _Node, send: Send) -> Connection | None:
-        queue, now = (send.group, send.queue), self._loop.time()
+    def _shared_connection(self, node: _Node, send: Send, now: float) -> Connection | None:
+        queue = (send.group, send.queue)
         if not node.in_flight_max or self.is_closed or now < node.unshared_until.get(queue, now):
             return None
         connection = node.shared.get(queue)
-        if connection is not None and connection.is_idle and connection.idle_since_s < now - IDLE_S_MAX:
+        if connection is not None and connection.idle_since_s < now - IDLE_S_MAX and connection.is_idle:
             connection.close()
         if connection is not None and connection.made_at < now - send.connection_age_s_max:
             connection.retire()

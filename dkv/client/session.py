@@ -8,13 +8,13 @@ seen is asked of every later read.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
 from dkv.client import arguments, calls, scans
+from dkv.client.admission import Admission, Queue
 from dkv.client.calls import Call, Command
 from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
@@ -30,6 +30,7 @@ from dkv.client.steps import Done
 from dkv.client.txn import Txn
 from dkv.client.watching import Watching
 from dkv.errors import DkvError, MembershipRefused
+from dkv.slots import HOME, slot_of
 
 if TYPE_CHECKING:
     import random
@@ -96,7 +97,7 @@ class Session:
         self.process = process
         self.index = 0
         self.scans = OpenScans()
-        self._timeout_s = arguments.patience("timeout", timeout_s)
+        self.timeout_s = arguments.patience("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()
         self._read_your_writes = read_your_writes
@@ -151,15 +152,24 @@ class Session:
         """As ``calls.txn``, under a fresh id."""
         return calls.txn(txn.compares, txn.on_success, txn.on_failure, self.fresh_id(idempotent))
 
-    def operation(self, call: Call[T], only: str | None, timeout_s: float | None) -> Operation[T]:
-        """``call`` with the session's patience, or its own. ``only``: the address of the one node to ask."""
-        patience_s = self._timeout_s if timeout_s is None else arguments.patience("timeout", timeout_s)
-        deadline = self._clock() + patience_s
+    def timeout_of(self, timeout_s: float | None) -> float:
+        """A call's own timeout, or else the session's. Raises ``BadArgument``."""
+        return self.timeout_s if timeout_s is None else arguments.patience("timeout", timeout_s)
+
+    def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
+        """The state machine for ``call``. ``only`` is the address of the one node to ask."""
         node = None if only is None else parse_address(only)
         if self._credentials:
             headers = {**call.request.headers, **self._credentials}
             call = replace(call, request=replace(call.request, headers=headers))
         return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node, probes=self.probes)
+
+    def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
+        """Where ``call`` waits its turn. Calls without a key do not wait: a lock must be renewed under any load."""
+        if call.routed_by is None:
+            return None
+        routes = self.nodes.routes
+        return admission.queue(routes.group_of(slot_of(call.routed_by)) if routes.is_sharded else HOME, call.queue)
 
     def watching(self, prefix: str, token: str | None) -> Watching:
         """A watch that a node takes within the session's patience."""
@@ -171,20 +181,20 @@ class Session:
             self._retry,
             self._rng,
             now=now,
-            first_s=self._timeout_s,
+            first_s=self.timeout_s,
             headers=self._credentials,
         )
 
-    def recording(self, call: Call[Any]) -> AbstractContextManager[Recording | None]:
-        """The context that tells the history about ``call``, if there is a history and the call belongs into
-        it.
-        """
+    def recording(self, call: Call[Any]) -> Recording | None:
+        """The context that tells the history about ``call``, if there is a history and the call belongs in it."""
         if self._history is None or not call.f:
-            return nullcontext()
+            return None
         return Recording(self._history, self._clock, self.process, call)
 
     def observe(self, done: Done[Any]) -> None:
-        """Remember how far the cluster has been seen to be."""
+        """Remember the highest index that the client has seen, for its later reads."""
+        if not self._read_your_writes:
+            return
         self.catch_up(done.index)
         # A revision is an index of the log only where there is one log. Sharded nodes honour any index by a
         # linearizable read.

@@ -14,8 +14,10 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from dkv.client import calls, cleanup, tokens
+from dkv.client.admission import Admission, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
+from dkv.client.ephemeral import Ephemeral
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import Election, Holder, Lock, LockState, Revocation, Terms, revoke
@@ -70,7 +72,7 @@ class Client(Forkable):
         ca: Trust = None,
     ) -> None:
         self._clock = clock
-        self._pool = Pool()
+        self._pool, self._admission = Pool(), Admission()
         super().__init__(
             Session(
                 nodes,
@@ -185,7 +187,7 @@ class Client(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return Watch(watching, self._lock, self._clock, session.tls)
+        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -212,6 +214,17 @@ class Client(Forkable):
         leaving the block raises ``LockLost``. Hand ``lock.token`` to whatever it guards.
         """
         return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost)
+
+    def ephemeral(
+        self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
+    ) -> Ephemeral:
+        """A key that lives while a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
+
+        Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
+        process dies, the key expires after ``ttl`` seconds. Once another program has written the key, it is left alone,
+        ``is_lost`` turns true, and ``on_lost`` is called from another thread.
+        """
+        return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost)
 
     def lock_state(self, name: str, level: str | None = None) -> LockState:
         """Who holds the lock, and how many wait for it."""
@@ -334,6 +347,7 @@ class Client(Forkable):
 
     def _disinherit(self) -> None:
         self._pool.disinherit()
+        self._admission = Admission()
 
     def _ask(self, call: Call[T], patience_s: float) -> T:
         return self._run(call, None, patience_s)
@@ -369,24 +383,30 @@ class Client(Forkable):
 
     def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:
         session = self._session
-        with session.recording(call) as recording:
+        recording = session.recording(call)
+        if recording is None:
+            return (self._drive(session, call, only, timeout_s)).value
+        with recording:
             done = self._drive(session, call, only, timeout_s)
-            if recording is not None:
-                recording.ok(done)
+            recording.ok(done)
             return done.value
 
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
-        pool = self._pool
+        pool, clock, timeout_s, ticket = self._pool, self._clock, session.timeout_of(timeout_s), None
         exchanges: list[Exchange] = []
         with self._lock:
-            operation = session.operation(call, only, timeout_s)
-            step = operation.start(self._clock())
+            began_at, queue = clock(), session.queue(self._admission, call)
+            operation = session.operation(call, only, began_at + timeout_s)
+            if queue is not None and not queue.enter():
+                turn = threading.Lock()
+                turn.acquire()
+                queue.waiting.append(ticket := Ticket(began_at, timeout_s, turn.release))
+        if queue is not None and ticket is not None:
+            began_at = self._wait_for_turn(queue, ticket, turn)
         try:
-            while True:
-                if isinstance(step, Done):
-                    with self._lock:
-                        session.observe(step)
-                    return step
+            with self._lock:
+                step = operation.start(began_at)
+            while not isinstance(step, Done):
                 if isinstance(step, Raise):
                     raise step.error
                 if session.probes.due:
@@ -397,13 +417,38 @@ class Client(Forkable):
                 else:
                     ended = pool.next_end(exchanges, min(step.seconds, step.wake_s))
                 with self._lock:
-                    now = self._clock()
-                    step = operation.wake(now) if ended is None else operation.advance(ended[1], now, ended[0])
+                    step = operation.wake(clock()) if ended is None else operation.advance(ended[1], clock(), ended[0])
+                    if isinstance(step, Done):
+                        session.observe(step)
+            return step
         finally:
-            if exchanges or not isinstance(step, Done):
+            with self._lock:
+                operation.close()
+                if queue is not None:
+                    if ticket is not None:
+                        queue.record(clock() - began_at)
+                    queue.leave(clock())
+            if exchanges:
                 pool.abandon(exchanges)
-                with self._lock:
-                    operation.close()
+
+    def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
+        """Returns the time of the admission, or raises ``Timeout``."""
+        try:
+            if not (turn.acquire(timeout=min(ticket.wait_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
+                raise queue.refusal()
+        except BaseException:
+            with self._lock:
+                queue.withdraw(ticket, self._clock())
+            raise
+        return self._clock()
+
+    def _learn_members(self) -> None:
+        """For watches, whose client may make no call for a long time."""
+        session = self._session
+        with self._lock:
+            if (now := self._clock()) >= session.probes.members_at:
+                session.probes.want_members(now)
+        self._send_probes(session)
 
     def _send_probes(self, session: Session) -> None:
         with self._lock:

@@ -7,9 +7,10 @@ import socket
 import ssl
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from types import TracebackType
+from typing import Any
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -17,7 +18,6 @@ from aiohttp.client_proto import ResponseHandler
 
 from dkv.client import lookups
 from dkv.client.dialling import url_of
-from dkv.client.pool_aio import CONNECTIONS_MAX
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
@@ -46,9 +46,12 @@ class _Resolver(AbstractResolver):
 
 
 def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
-    """The connections of the running loop's watches. aiohttp has no public way to either of the two settings."""
+    """The connections of the running loop's watches. The nodes limit their number.
+
+    aiohttp has no public way to either of the two settings below.
+    """
     connector = aiohttp.TCPConnector(
-        limit=CONNECTIONS_MAX, socket_factory=make_socket, ssl=tls or True, resolver=_Resolver(), use_dns_cache=False
+        limit=0, socket_factory=make_socket, ssl=tls or True, resolver=_Resolver(), use_dns_cache=False
     )
     handler: type[ResponseHandler] = _AbortingHandler
     connector._factory = partial(handler, loop=asyncio.get_running_loop())
@@ -58,7 +61,11 @@ def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryT
 
 
 class AsyncWatch:
-    """As ``watch_sync.Watch``. It connects when it is entered (``async with``), or asked for the first event."""
+    """As ``watch_sync.Watch``. It connects when it is entered (``async with``), or asked for the first event.
+
+    Each step (a pause, an attempt to connect, a read) is a task that outlives a cancelled reader. So the step's timeout
+    runs on for a reader that polls with ``asyncio.wait_for``.
+    """
 
     def __init__(
         self,
@@ -66,9 +73,12 @@ class AsyncWatch:
         lock: threading.RLock,
         clock: Callable[[], float],
         connected: Callable[[], Awaitable[aiohttp.ClientSession]],
-        tls: ssl.SSLContext | None = None,
+        tls: ssl.SSLContext | None,
+        on_data: Callable[[], Awaitable[None]],
     ) -> None:
-        """``connected`` has the connections of the running event loop."""
+        """``connected`` returns the running loop's connections. ``on_data`` runs when the stream has brought some."""
+        self._on_data = on_data
+        self._step: asyncio.Task[None] | None = None
         self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
         self._response: aiohttp.ClientResponse | None = None
         self._reader = StreamReader()
@@ -95,22 +105,24 @@ class AsyncWatch:
                 self._watching.token, event = self._told.popleft()
                 if event is not None:
                     return event
-            if self._response is None:
+            if self._step is not None:
+                await self._finish_step()
+            elif self._response is None:
                 await self._connect()
             else:
-                await self._read(self._response)
+                await self._take_step(self._read(self._response))
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
         """End it, also for a task that waits for the next event. Idempotent."""
         self._is_closed = True
-        self._drop()
+        await self._stop()
 
     async def __aenter__(self) -> AsyncWatch:
         try:
             await self._connect()
         except BaseException:  # No ``__aexit__`` follows.
-            self._drop()
+            await self._stop()
             raise
         return self
 
@@ -119,22 +131,43 @@ class AsyncWatch:
     ) -> None:
         await self.aclose()
 
+    async def _stop(self) -> None:
+        step, self._step = self._step, None
+        self._drop()
+        if step is not None and not step.get_loop().is_closed() and step.cancel():
+            await asyncio.wait([step])
+
+    async def _take_step(self, step: Coroutine[Any, Any, None]) -> None:
+        self._step = asyncio.create_task(step)
+        self._step.add_done_callback(lambda task: task.cancelled() or task.exception())  # Its reader may be gone.
+        await self._finish_step()
+
+    async def _finish_step(self) -> None:
+        step = self._step
+        if step is not None:
+            if not step.done():
+                await asyncio.wait([step])
+            self._step = None
+            if not step.cancelled():
+                step.result()
+
     async def _connect(self) -> None:
         """Until a node streams, or ``aclose``."""
+        await self._finish_step()
         while self._response is None and not self._is_closed:
             with self._lock:
                 step = self._watching.next_step(self._clock())
             if isinstance(step, Raise):
                 raise step.error
             if isinstance(step, Wait):
-                await asyncio.sleep(step.seconds)
+                await self._take_step(asyncio.sleep(step.seconds))
             else:
-                await self._ask(step)
+                await self._take_step(self._ask(step))
             if self._is_closed:  # by another task, while this one connected
                 self._drop()
             # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
             while self._response is not None and not self.token and not self._told:
-                await self._read(self._response)
+                await self._take_step(self._read(self._response))
         if self._told and self._told[0][1] is None:
             self._watching.token = self._told.popleft()[0]
 
@@ -172,6 +205,7 @@ class AsyncWatch:
                 data = await response.content.readany()
             if data:
                 self._told += self._reader.feed(data)
+                await self._on_data()
             else:
                 self._break(None)
         except (aiohttp.ClientError, OSError, ValueError, BrokenStream) as error:

@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -22,6 +23,9 @@ from dkv.runtime.certificates import explain
 
 READ_BYTES = 64 * 1024
 
+READ_S_MIN = 0.005
+"""A reader that comes back late still takes what has arrived meanwhile."""
+
 
 class Watch:
     """Changes, one after the other, until ``close``, which any thread or signal handler may call. For one reader.
@@ -32,9 +36,15 @@ class Watch:
     """
 
     def __init__(
-        self, watching: Watching, lock: threading.RLock, clock: Callable[[], float], tls: ssl.SSLContext | None = None
+        self,
+        watching: Watching,
+        lock: threading.RLock,
+        clock: Callable[[], float],
+        tls: ssl.SSLContext | None = None,
+        on_data: Callable[[], None] = lambda: None,
     ) -> None:
-        """Connects, so that a write which follows is seen."""
+        """Connects, so that a write which follows is seen. ``on_data`` is called when the stream has brought some."""
+        self._on_data, self._heard_at = on_data, 0.0
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
         self._pause = threading.Lock()
@@ -138,6 +148,7 @@ class Watch:
             self._watching.token = self._told.popleft()[0]
 
     def _ask(self, connect: Connect) -> None:
+        self._drop()  # An earlier attempt may have been interrupted.
         try:
             sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls, connect.timeout_s)
             self._sock = sock
@@ -154,7 +165,7 @@ class Watch:
                     self._response, self._reader = response, StreamReader()
                     with self._lock:
                         self._watching.opened(self._clock(), headers)
-                    sock.settimeout(self._watching.silence_s)
+                    self._heard_at = time.monotonic()
                     return
                 reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
         except (OSError, HTTPException, ValueError, WrongCluster) as error:
@@ -169,10 +180,15 @@ class Watch:
             raise refusal
 
     def _read(self, response: HTTPResponse) -> None:
+        """Silence counts from the last data, since a reader may interrupt its wait again and again."""
         try:
+            if (sock := self._sock) is not None:
+                sock.settimeout(max(self._heard_at + self._watching.silence_s - time.monotonic(), READ_S_MIN))
             data = response.read1(READ_BYTES)
             if data:
+                self._heard_at = time.monotonic()
                 self._told += self._reader.feed(data)
+                self._on_data()
             else:
                 self._break(None)
         except (OSError, HTTPException, ValueError, BrokenStream) as error:

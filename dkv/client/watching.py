@@ -247,6 +247,7 @@ class Watching:
         """The node streams; ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
         headers = headers or {}
         self._nodes.hold_on(headers)
+        self._nodes.hear_term(headers)
         self._cluster, self._whereabouts = headers.get(_CLUSTER, ""), Whereabouts()
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
         self._nodes.answered(self._asked, at_leader=False)

@@ -330,6 +330,26 @@ def test_greenlets_share_a_client(node: Any) -> None:
     assert len(node.seen) == 30
 
 
+HEDGING_GREENLETS = """
+from gevent import monkey; monkey.patch_all()
+import sys, gevent
+from dkv.client import Client
+client = Client(sys.argv[1:], timeout=100_000.0)
+jobs = [gevent.spawn(client.get, "k") for _ in range(30)]
+gevent.joinall(jobs, raise_error=True)
+print({job.value for job in jobs})
+client.close()
+"""
+
+
+@pytest.mark.slow
+def test_greenlets_leave_a_silent_node(node: Any, other_node: Any) -> None:
+    pytest.importorskip("gevent")
+    node.script = [type(node.script[0])(silent=True)]
+    assert run_python(HEDGING_GREENLETS, node.address, other_node.address) == "{'v'}\n"
+    assert node.seen
+
+
 @pytest.mark.slow
 def test_importing_the_client_leaves_aiohttp_alone() -> None:
     code = "import sys, dkv.client; print('aiohttp' in sys.modules, dkv.client.AsyncClient.__name__)"

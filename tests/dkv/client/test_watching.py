@@ -9,7 +9,7 @@ import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
@@ -219,8 +219,8 @@ def test_a_node_says_how_long_its_silence_may_be(header: str, silence_s: float) 
 
 
 @pytest.mark.timeout(SILENCE_S - 5)
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool) -> None:
+@pytest.mark.parametrize(("is_async", "poll_s"), [(False, None), (True, None), (True, 0.01)])
+def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool, poll_s: float | None) -> None:
     headers = {"Content-Type": "text/event-stream", "X-DKV-Heartbeat": "0.05"}
     event = b'id: t1\ndata: {"kind":"delete","key":"a","revision":6}\n\n'
     silent = Answer(body=b"id: t0\n\n", headers=headers)
@@ -230,7 +230,9 @@ def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool) -> None
 
     async def first() -> WatchEvent:
         async with AsyncClient(node.address) as client, client.watch() as events:
-            return await anext(events)
+            while True:
+                with suppress(TimeoutError):
+                    return await asyncio.wait_for(anext(events), poll_s)
 
     if is_async:
         assert asyncio.run(first()).key == "a"

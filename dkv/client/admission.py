@@ -1,0 +1,103 @@
+"""Limits how many calls of one client are in progress; the others wait their turn. Pure.
+
+Without a limit all calls of a large burst share the cluster, and all of them time out. Each queue of each group has a
+limit of its own, so a group that stalls delays no call to another.
+
+Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
+probably time out is refused, and its turn goes to a younger one.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from dkv.errors import Outcome, Timeout
+
+SHARED_CALLS_MAX: Final = 1024
+"""For calls that can share a connection: one full pipeline, and as many requests as a node takes at once."""
+
+OTHER_CALLS_MAX: Final = 512
+"""For batches and transactions. Half of the client's connections stay free for other calls."""
+
+TIME_LEFT_SHARE_MIN: Final = 0.125
+TIME_LEFT_SHARE_MAX: Final = 0.75
+TIME_LEFT_FACTOR: Final = 3.0
+"""A call gets its turn only with three times as much time left as calls now take, since its first request gets half of
+that. The bounds are shares of its timeout."""
+
+
+class Ticket:
+    """A call that waits. ``wake`` is called when it is admitted or refused."""
+
+    __slots__ = ("deadline", "is_admitted", "is_waiting", "timeout_s", "wait_s", "wake")
+
+    def __init__(self, now: float, timeout_s: float, wake: Callable[[], object]) -> None:
+        self.deadline, self.timeout_s, self.wake = now + timeout_s, timeout_s, wake
+        self.wait_s = (1 - TIME_LEFT_SHARE_MIN) * timeout_s
+        """After so long it cannot be admitted any more."""
+        self.is_waiting, self.is_admitted = True, False
+
+
+class Queue:
+    """The calls of one client to one queue of one group."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit, self.in_progress = limit, 0
+        self.waiting: deque[Ticket] = deque()
+        self._usual_s = 0.0
+
+    def enter(self) -> bool:
+        """Admit a call if there is room. Otherwise the caller appends a ticket to ``waiting``."""
+        if self.in_progress >= self.limit:
+            return False
+        self.in_progress += 1
+        return True
+
+    def record(self, took_s: float) -> None:
+        """A call that had waited has taken ``took_s`` from its admission to its end."""
+        self._usual_s += (took_s - self._usual_s) / 16
+
+    def leave(self, now: float) -> None:
+        """An admitted call has ended. Its turn goes to the oldest call that still has time enough."""
+        while self.waiting:
+            try:
+                ticket = self.waiting.popleft()
+            except IndexError:  # A signal handler's call has taken the last ticket.
+                break
+            if ticket.is_waiting:
+                least_s, most_s = TIME_LEFT_SHARE_MIN * ticket.timeout_s, TIME_LEFT_SHARE_MAX * ticket.timeout_s
+                needed_s = min(max(TIME_LEFT_FACTOR * self._usual_s, least_s), most_s)
+                ticket.is_waiting, ticket.is_admitted = False, ticket.deadline - now >= needed_s
+                ticket.wake()
+                if ticket.is_admitted:
+                    return
+        self.in_progress -= 1
+
+    def withdraw(self, ticket: Ticket, now: float) -> None:
+        """The call will not take its turn: its time is over, or it was cancelled."""
+        ticket.is_waiting = False
+        if ticket.is_admitted:
+            ticket.is_admitted = False
+            self.leave(now)
+
+    def refusal(self) -> Timeout:
+        return Timeout(
+            f"This client has reached a limit of its own: {self.limit} calls of this kind were in progress, and this "
+            "one did not get its turn in time. Nothing was sent. Make fewer calls at once, or raise the timeout.",
+            outcome=Outcome.NOT_APPLIED,
+        )
+
+
+class Admission:
+    """All queues of one client, or of one event loop of a client."""
+
+    def __init__(self) -> None:
+        self._queues: dict[tuple[int, str], Queue] = {}
+
+    def queue(self, group: int, name: str) -> Queue:
+        found = self._queues.get((group, name))
+        if found is None:
+            return self._queues.setdefault((group, name), Queue(SHARED_CALLS_MAX if name else OTHER_CALLS_MAX))
+        return found

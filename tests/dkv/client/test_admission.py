@@ -1,0 +1,107 @@
+"""More calls than the cluster can take wait their turn, and a limit of the client is named as that."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from dkv.client import AsyncClient, Client, Retry, Timeout, Unreachable, pool_aio
+from dkv.client.admission import Queue, Ticket
+from dkv.errors import Outcome
+from tests.dkv.client.conftest import Answer
+from tests.dkv.client.model import Run
+
+
+@pytest.mark.parametrize("is_burst", [True, False], ids=["burst", "steady"])
+@pytest.mark.parametrize("capacity", [100, 1000])
+def test_four_times_too_many_calls_get_most_of_the_capacity_done_in_time(capacity, is_burst):
+    """The cluster serves ``capacity`` calls a second in order, also those whose caller has given up."""
+    run, queue, timeout_s, free_at, done = Run(lambda *_: None), Queue(64), 3.0, [0.0], []
+
+    def serve(deadline):
+        free_at[0] = max(free_at[0], run.now) + 1 / capacity
+        run.after(free_at[0] - run.now, partial(end, run.now, deadline))
+
+    def end(began_at, deadline):
+        done.append(run.now <= deadline)
+        queue.record(run.now - began_at)
+        queue.leave(run.now)
+
+    def call():
+        ticket = Ticket(run.now, timeout_s, lambda: ticket.is_admitted and serve(ticket.deadline))
+        serve(ticket.deadline) if queue.enter() else queue.waiting.append(ticket)
+
+    for number in range(12 * capacity):
+        run.after(0 if is_burst else number / capacity / 4, call)
+    run.finish()
+    assert sum(done) >= timeout_s * capacity / 2
+    assert sum(done) >= 0.9 * len(done)
+    assert (queue.in_progress, len(queue.waiting)) == (0, 0)
+
+
+def test_a_turn_that_is_not_taken_passes_on():
+    queue = Queue(1)
+    assert [queue.enter(), queue.enter()] == [True, False]
+    gone, cancelled, last = tickets = [Ticket(0.0, 5.0, lambda: None) for _ in range(3)]
+    queue.waiting.extend(tickets)
+    queue.withdraw(gone, 0.0)
+    queue.leave(0.0)
+    assert [ticket.is_admitted for ticket in tickets] == [False, True, False]
+    queue.withdraw(cancelled, 0.0)
+    assert (last.is_admitted, queue.in_progress) == (True, 1)
+
+
+def test_threads_take_turns_and_one_that_gets_none_is_told_why(node):
+    with Client(node.address, timeout=60.0) as client, ThreadPoolExecutor(8) as threads:
+        queue = client._admission.queue(1, "linearizable")
+        queue.limit = 1
+        assert list(threads.map(client.get, ["k"] * 40)) == ["v"] * 40
+        assert (node.connections, queue.in_progress) == (1, 0)
+        queue.limit, client._session.timeout_s = 0, 0.01
+        with pytest.raises(Timeout, match="limit of its own") as refused:
+            client.get("k")
+        assert refused.value.outcome is Outcome.NOT_APPLIED
+
+
+@pytest.mark.asyncio
+async def test_tasks_take_turns_and_one_that_gets_none_is_told_why(node):
+    async with AsyncClient(node.address, timeout=60.0) as client:
+        queue = (await client._lease()).admission.queue(1, "linearizable")
+        queue.limit = 1
+        tasks = [asyncio.create_task(client.get("k")) for _ in range(40)]
+        await asyncio.sleep(0)
+        tasks.pop(1).cancel()
+        assert await asyncio.gather(*tasks) == ["v"] * 39
+        assert (node.connections, queue.in_progress) == (1, 0)
+        queue.limit, client._session.timeout_s = 0, 0.01
+        with pytest.raises(Timeout, match="limit of its own"):
+            await client.get("k")
+
+
+@pytest.mark.asyncio
+async def test_waits_for_locks_leave_the_connections_to_other_calls(node, monkeypatch):
+    monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 2)
+    answer, node.script = node.script[0], [Answer(silent=True)]
+    async with AsyncClient(node.address, timeout=60.0) as client:
+        waiters = [asyncio.create_task(client.lock("jobs").__aenter__()) for _ in range(5)]
+        await asyncio.to_thread(node.wait_for_requests, 5)
+        node.script = [answer]
+        assert await client.get("k") == "v"
+        for waiter in waiters:
+            waiter.cancel()
+        await asyncio.gather(*waiters, return_exceptions=True)
+
+
+def test_a_process_without_descriptors_does_not_blame_the_node(node, connect, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr("dkv.client.lookups._literal", fail)
+    client = connect(node.address, timeout=60.0, retry=Retry(2))
+    with pytest.raises(Unreachable, match=r"limit of its own.*ulimit"):
+        client("get", "k")
+    assert not client.client._session.nodes.latencies.of_node(node.address).is_suspect

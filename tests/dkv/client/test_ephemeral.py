@@ -1,0 +1,146 @@
+"""An ephemeral key is kept alive, and never touches what another program has written."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import threading
+from contextlib import suppress
+
+import pytest
+
+from dkv.client import AsyncClient, BadArgument, CasMismatch, Client, DkvError, NoLeader, UnknownOutcome
+from dkv.client.ephemeral import Registration
+from dkv.client.locks import drive
+from dkv.client.protocol import ABSENT
+from dkv.client.protocol import Answer as Told
+from tests.dkv.client.conftest import Answer
+from tests.dkv.client.test_cleanup import cancel, finish_cleanups
+from tests.zoo.mutant import Mutant, edit
+
+
+class Key:
+    """One key under a table of ids. ``owner`` is None while it is missing."""
+
+    def __init__(self, rng):
+        self.rng, self.owner, self.revision, self.answered, self.is_flaky = rng, None, 0, {}, False
+        self.is_taken = False
+
+    def run(self, call, timeout_s):
+        command, fate = json.loads(call.request.body), self.rng.randrange(6) if self.is_flaky else 0
+        if fate == 1:
+            raise NoLeader("None.")
+        if fate != 2 and command["id"] not in self.answered:
+            self.answered[command["id"]] = self.apply(command)
+        if fate in (2, 3):
+            raise UnknownOutcome("Lost.")
+        if isinstance(answer := self.answered[command["id"]], DkvError):
+            raise answer
+        return answer
+
+    def apply(self, command):
+        revision = self.revision if self.owner else 0
+        if command.get("cas", revision) != revision:
+            error = CasMismatch("No.")
+            error.details["revision"] = revision
+            return error
+        assert self.owner != "other", "another program's key was touched"
+        if command["cmd"] == "renew":
+            return Told(None, revision) if self.owner else ABSENT
+        self.owner, self.revision = "me" if command["cmd"] == "set" else None, self.revision + 1
+        return Told(None, self.revision)
+
+
+def lives():
+    for seed in range(300):
+        key, registration = Key(rng := random.Random(seed)), Registration("k", "v", 10.0)
+        drive(registration.registering(5.0), key.run)
+        key.is_flaky = True
+        for _ in range(8):
+            if (fate := rng.randrange(10)) < 3:
+                key.owner = None
+            elif fate == 3:
+                key.owner, key.revision, key.is_taken = "other", key.revision + 1, True
+            with suppress(DkvError):
+                if not registration.is_lost:
+                    drive(registration.renewing(), key.run)
+            assert key.is_taken or not registration.is_lost, "its own write was taken for another's"
+        key.is_flaky = False
+        if seed % 2 and not registration.is_lost:
+            for _ in range(2):
+                drive(registration.renewing(), key.run)
+            assert registration.is_lost or key.owner == "me"
+        drive(registration.removing(), key.run)
+        assert key.owner != "me", "the key was left behind"
+
+
+def test_a_key_that_expires_is_set_again_and_another_program_s_is_left_alone():
+    lives()
+
+
+@pytest.mark.parametrize(
+    ("method", "old", "new", "finding"),
+    [
+        ("_is_renewed", "cas=self.revision", "cas=None", "was touched"),
+        ("removing", "cas=self.revision", "cas=None", "was touched"),
+        ("renewing", "cas=0", "cas=None", "was touched"),
+        ("_settling", "error.outcome is Outcome.NOT_APPLIED and not was_in_doubt", "True", "its own write|left behind"),
+        ("_settling", " and not was_in_doubt", "", "its own write|left behind"),
+    ],
+)
+def test_each_rule_is_needed(method, old, new, finding):
+    mutant = Mutant(method, old, (edit(Registration, method, (old, new)),))
+    with mutant.applied(), pytest.raises(AssertionError, match=finding):
+        lives()
+
+
+STORED = Answer(body={"val": "v", "revision": 7})
+TAKEN = Answer(409, {"error": "No.", "code": "CAS_MISMATCH", "outcome": "not_applied", "revision": 9})
+
+
+def commands(node):
+    return [(seen.command["cmd"], seen.command.get("cas")) for seen in node.seen]
+
+
+def test_the_block_sets_renews_and_deletes(node):
+    with Client(node.address, timeout=60.0) as client:
+        with pytest.raises(BadArgument):
+            client.ephemeral("k", "v", ttl=0)
+        with client.ephemeral("k", "v", ttl=0.03) as key:
+            node.wait_for_requests(3)
+            assert (key.revision, key.is_lost) == (7, False)
+    assert commands(node)[:3] == [("set", None), ("renew", 7), ("renew", 7)]
+    assert ("delete", 7) in commands(node)
+
+
+def test_the_program_is_told_when_the_key_is_another_s(node, caplog):
+    node.script, told = [STORED, TAKEN], threading.Event()
+    with Client(node.address, timeout=60.0) as client, client.ephemeral("k", "v", ttl=0.03, on_lost=told.set) as key:
+        assert told.wait(60)
+        with pytest.raises(CasMismatch, match="Another program"):
+            key.check()
+    assert set(commands(node)) == {("set", None), ("renew", 7)}
+    assert "Another program" in caplog.text
+
+
+@pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
+@pytest.mark.parametrize("answered", [0, 1], ids=["while it is set", "while it is deleted"])
+def test_the_key_is_deleted_though_the_task_is_cancelled(node, answered, again):
+    node.script = [STORED] * answered + [Answer(silent=True), STORED]
+
+    async def main():
+        async def register():
+            async with client.ephemeral("k", "v", ttl=600):
+                pass
+
+        async with AsyncClient(node.address, timeout=60.0) as client:
+            task = asyncio.create_task(register())
+            await asyncio.to_thread(node.wait_for_requests, answered + 1)
+            await cancel(task, again=again)
+
+    asyncio.run(main())
+    finish_cleanups()
+    assert len(node.seen) >= 3
+    assert commands(node)[-1] == ("delete", 7)
+    assert len({seen.command["id"] for seen in node.seen if seen.command["cmd"] == "set"}) == 1

@@ -1,0 +1,274 @@
+"""What slow nodes and changes of leader cost a client, and that its second requests are safe."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import Counter
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from dkv.client import calls, hedging, locks
+from dkv.client.core import IDS_KEPT_S, Operation
+from dkv.client.latencies import EXTRA_BURST, EXTRA_SHARE
+from dkv.client.nodes import Nodes
+from dkv.client.retry import Retry
+from dkv.client.steps import Done, Failed, Failure, Raise
+from dkv.errors import Outcome
+from tests.dkv.client.conftest import Answer
+from tests.dkv.client.model import NODES, A, B, C, Cluster, Run, refusal, reply
+from tests.zoo.mutant import Mutant, edit
+
+GET = calls.get("k", "linearizable")
+SET = calls.put("k", "v", cas=None, ttl_s=None, id="one")
+BARE = calls.put("k", "v", cas=None, ttl_s=None, id="")
+LOCK_WAIT = locks.ask("l", "me", 10, 1.0, "", "one")
+SNAPSHOT = replace(GET, f="", opens_snapshot=True)
+
+
+def under_load(cluster, *events, seconds=4, rate=600):
+    """Run the load and the ``events``, each a time and an action → the latency of each call."""
+    run = cluster.run
+    for number in range(seconds * rate):
+        run.after(number / rate, partial(run.call, GET if number % 2 else SET))
+    for at, action in events:
+        run.after(at, action)
+    run.finish()
+    assert all(isinstance(trace.end, Done) for trace in run.traces)
+    return [trace.took_s for trace in run.traces]
+
+
+def delay(cluster, seconds, *nodes):
+    return partial(cluster.delay_s.update, dict.fromkeys(nodes, seconds))
+
+
+@pytest.mark.parametrize("delay_s", [0.002, 0.4], ids=["healthy", "all slow"])
+def test_equal_nodes_share_the_reads_and_get_hardly_an_extra_request(delay_s):
+    cluster = Cluster(1)
+    ramp = [(step / 10, delay(cluster, min(delay_s, 0.002 * 1.3**step), *NODES)) for step in range(25)]
+    calls_made = len(under_load(cluster, *ramp))
+    assert len(cluster.run.sent) <= 1.01 * calls_made
+    served = Counter(trace.end.node for trace in cluster.run.traces if trace.call is GET)
+    assert min(served[node] for node in NODES) > calls_made / 2 / 5
+
+
+@pytest.mark.parametrize("delay_s", [math.inf, 0.2, 0.03])
+@pytest.mark.parametrize("seed", range(2))
+def test_a_bad_follower_is_avoided_and_gets_its_reads_back(seed, delay_s):
+    cluster = Cluster(seed)
+    took_s = under_load(cluster, (0.5, delay(cluster, delay_s, B)), (2.0, delay(cluster, 0.002, B)), seconds=5)
+    assert max(took_s) < 0.05
+    assert len(cluster.run.sent) <= 1.01 * len(took_s)
+    assert B in {trace.end.node for trace in cluster.run.traces[-30:]}
+
+
+@pytest.mark.parametrize("rate", [2, 600])
+@pytest.mark.parametrize("seed", range(2))
+def test_a_paused_leader_costs_little_more_than_the_election(seed, rate):
+    cluster = Cluster(seed)
+    events = (1.0, delay(cluster, math.inf, A)), (1.8, partial(cluster.elect, None)), (1.9, partial(cluster.elect, C))
+    assert max(under_load(cluster, *events, rate=rate)) < 0.9 + 0.25
+
+
+@pytest.mark.parametrize("code", ["NO_LEADER", "SHUTTING_DOWN", "NOT_READY", "LEADERSHIP_LOST"])
+def test_a_handover_costs_little_more_than_it_takes_whatever_retry_after_says(code):
+    cluster = Cluster(1)
+    events = (0.5, partial(cluster.refusals.update, {A: code})), (0.53, partial(cluster.elect, B))
+    assert max(under_load(cluster, *events, seconds=1)) < 0.03 + 0.05
+
+
+def test_the_budget_bounds_second_requests_to_nodes_that_answer():
+    cluster = Cluster(1)
+    rng = random.Random(1)
+    stalls = [(step / 100, delay(cluster, rng.choice([0.002] * 4 + [0.06]), rng.choice([B, C]))) for step in range(400)]
+    calls_made = len(under_load(cluster, *stalls))
+    assert EXTRA_BURST < len(cluster.run.sent) - calls_made <= EXTRA_BURST + EXTRA_SHARE * calls_made + 2
+
+
+@pytest.mark.parametrize(("given", "known"), [(A, set(NODES)), ("127.0.0.1:80", {"127.0.0.1:80"})])
+def test_members_are_learnt_except_behind_a_balancer(given, known):
+    cluster = Cluster(1, (given,))
+    cluster.delay_s[given] = 0.002
+    for second in range(12):
+        cluster.run.after(second, partial(cluster.run.call, GET))
+    cluster.run.finish()
+    assert set(cluster.run.nodes.known) == known
+
+
+def test_learners_are_not_asked_and_only_learnt_members_are_forgotten():
+    nodes = Nodes([A], random.Random(1))
+    nodes.hear_members({A: True, B: True, C: False})
+    assert nodes.known == (A, B)
+    nodes.hear_members({B: True, C: True})
+    nodes.hear_members({C: True})
+    assert nodes.known == (A, C)
+
+
+def test_a_probe_names_no_leader_of_an_older_term_or_behind_a_balancer():
+    nodes = Nodes(NODES, random.Random(1))
+    nodes.hear_leader(B, reply({}, term=5, leader=B).headers)
+    nodes.hear_leader(A, reply({}, term=4, leader=A).headers)
+    assert nodes.leader == B
+    outside = Nodes(["127.0.0.1:80"], random.Random(1))
+    outside.hear_leader(B, reply({}, term=5, leader=B).headers)
+    assert (outside.leader, outside.known) == (None, ("127.0.0.1:80",))
+
+
+def test_a_wait_for_a_lock_has_its_whole_time_and_half_of_the_rest():
+    run = Run(lambda *_: None)
+    run.call(LOCK_WAIT, timeout_s=5.0)
+    assert (run.sent[0].timeout_s, run.sent[0].wake_s, run.sent[0].is_long) == (3.0, math.inf, True)
+
+
+# ---- Safety, where every request may meet any fate while leaders change
+
+
+class Hostile:
+    """Serves one call. A request that may be applied is ``effective``, even long after its reply or its timeout."""
+
+    def __init__(self, seed):
+        self.rng = rng = random.Random(seed)
+        self.run, self.term, self.leader = Run(self.serve, seed, rng.choice([NODES, NODES, (A,)])), 1, A
+        self.effective, self.scale = [], 200 if seed % 5 == 0 else 1
+        self.run.nodes.hear_term(reply({}).headers)
+        self.run.nodes.marks.newest = rng.choice([0, 1000])
+        self.run.nodes.marks.served(math.inf)
+        for _ in range(rng.randrange(6)):
+            self.run.after(self.scale * rng.uniform(0, 3), self.elect)
+        self.call = rng.choice([SET, SET, SET, BARE, LOCK_WAIT, SNAPSHOT, GET])
+        self.run.call(self.call, 5.0 * self.scale, Retry(rng.choice([2, 3, 20])))
+
+    def elect(self):
+        self.term, self.leader = self.term + 1, self.rng.choice(NODES)
+        self.run.nodes.marks.newest = 1000 + self.term  # Another call has heard it.
+
+    def serve(self, send, trace, deliver):
+        rng, mark = self.rng, 1000 + self.term
+        told = partial(reply, term=self.term, leader=self.leader, mark=mark)
+        if trace is None:
+            self.run.after(0.001, partial(deliver, told({"id": self.leader, "rest": self.leader})))
+            return
+        self.check(send, trace)
+        fates = [
+            (told({"val": "v", "revision": 7, "token": 1, "ttl": 1, "waited": 0}), True),
+            (Failed(Failure.LOST, "reset"), True),
+            (told(*refusal("LEADERSHIP_LOST")), True),
+            (Failed(Failure.NOT_SENT, "refused"), False),
+            (told(*refusal("NOT_LEADER", rng.choice(NODES))), False),
+            (told(*refusal("MARK_EXPIRED", mark=mark, reach_s=10_000)), False),
+            *((told(*refusal(code)), False) for code in ("NO_LEADER", "BUSY", "NO_SPACE", "FORBIDDEN")),
+        ]
+        outcome, is_effective = rng.choice(fates)
+        delay_s = rng.choice([0.001, 0.001, 0.3, 2.0, math.inf]) * self.scale
+        if is_effective or delay_s >= send.timeout_s:
+            self.effective.append((send, self.run.now))
+        self.run.after(delay_s, partial(deliver, outcome))
+
+    def check(self, send, trace):
+        assert len(trace.open) < hedging.OPEN_MAX
+        assert not (trace.open and self.call in (BARE, LOCK_WAIT, SNAPSHOT)), "two requests at once"
+        assert not (self.effective and self.call is BARE), "sent again without an id"
+        for earlier, sent_at in self.effective if self.call.mutation else []:
+            assert earlier.request.headers["X-DKV-Mark"] == send.request.headers["X-DKV-Mark"], "another mark"
+            assert earlier.request.body == send.request.body
+            assert self.run.now - sent_at < IDS_KEPT_S, "the id may be forgotten"
+
+    def judge(self):
+        self.run.finish()
+        (trace,) = self.run.traces
+        assert trace.took_s <= 5.0 * self.scale + 1e-6
+        assert not any(self.run.nodes.latencies.of_node(node).open for node in NODES)
+        if isinstance(trace.end, Raise) and trace.end.error.outcome is Outcome.NOT_APPLIED:
+            assert not (self.call.mutation and self.effective), "not_applied, but it may be"
+
+
+def hostile_runs():
+    for seed in range(1500):
+        Hostile(seed).judge()
+
+
+def test_second_requests_are_safe():
+    hostile_runs()
+
+
+MUTANTS = {
+    "a write without an id overlaps": (
+        "two requests at once",
+        edit(hedging, "may_overlap", ("call.resendable and ", "")),
+        edit(Operation, "_begin_attempt", ("call.resendable and ", "")),
+    ),
+    "a wait for a lock overlaps": ("two requests", edit(hedging, "may_overlap", (" and not call.wait_s", ""))),
+    "a snapshot is opened twice": ("two requests", edit(hedging, "may_overlap", (" and not call.opens_snapshot", ""))),
+    "an open request counts as refused": (
+        "not_applied, but",
+        edit(Operation, "_give_up", ("self._is_in_doubt()", "self._may_be_applied")),
+    ),
+    "an expired mark is replaced beside an open request": (
+        "another mark",
+        edit(Operation, "_on_reply", ("self._is_in_doubt()", "self._may_be_applied")),
+    ),
+    "a second request takes the newest mark": (
+        "another mark",
+        edit(Operation, "_before_overlap", ("self._mark_sent_at = sent_at", "pass")),
+    ),
+    "a second request outlasts the id": (
+        "may be forgotten",
+        edit(Operation, "_before_overlap", ("sent_at + IDS_KEPT_S", "self._deadline")),
+    ),
+}
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("name", MUTANTS)
+def test_each_rule_of_second_requests_is_needed(name):
+    finding, *patches = MUTANTS[name]
+    with Mutant(name, name, tuple(patches)).applied(), pytest.raises(AssertionError, match=finding):
+        hostile_runs()
+
+
+# ---- Both clients, over sockets. Their timeout is longer than a test may take.
+
+FOREVER_S = 100_000.0
+
+
+def test_a_read_leaves_a_silent_node_with_its_session(node, other_node, connect):
+    node.script = other_node.script = [Answer(body={"val": "v", "revision": 7}, headers={"X-DKV-Index": "9"})]
+    client = connect(node.address, other_node.address, timeout=FOREVER_S, session=True)
+    client("get", "k")
+    node.script = [Answer(silent=True)]
+    assert [client("get", "k") for _ in range(6)] == ["v"] * 6
+    assert {seen.headers["x-dkv-min-index"] for seen in other_node.seen[-6:]} == {"9"}
+
+
+def test_a_write_goes_under_its_id_to_the_leader_that_another_node_names(node, other_node, connect):
+    def as_member(term, **body):
+        return Answer(body=body, headers={"X-DKV-Term": str(term), "X-DKV-Leader": "n"})
+
+    node.script = [as_member(1, val="v", revision=7), Answer(silent=True)]
+    other_node.script = [as_member(2, val="v", revision=8, id="n2", rest=other_node.address)]
+    client = connect(node.address, other_node.address, timeout=FOREVER_S)
+    client.client._session.nodes.leader = node.address
+    assert [client("set", "k", "v") for _ in range(2)][-1] == 8
+    node.wait_for_requests(2)
+    assert other_node.seen[0].path == "/leader"
+    assert node.seen[1].body in [seen.body for seen in other_node.seen]
+
+
+@pytest.mark.parametrize("call", [GET, SET], ids=["get", "set"])
+def test_with_one_address_the_second_request_takes_a_new_connection_at_half_time(call):
+    run = Run(lambda send, *_: times.append(run.now), addresses=(A,))
+    times = []
+    run.call(call, timeout_s=4.0, retry=Retry(2))
+    run.finish()
+    first, second = run.sent
+    assert 2.0 <= times[1] < 2.2
+    assert (first.connection_age_s_max, second.connection_age_s_max < times[1]) == (math.inf, True)
+
+
+def test_with_one_address_a_retry_leaves_the_kept_connection(node, connect):
+    client = connect(node.address, timeout=FOREVER_S)
+    client("get", "k")
+    node.script = [Answer(503, refusal("NO_LEADER")[0]), *node.script]
+    assert (client("get", "k"), node.connections) == ("v", 2)
