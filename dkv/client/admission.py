@@ -4,7 +4,7 @@ Without a limit all calls of a large burst share the cluster, and all of them ti
 limit of its own, so a group that stalls delays no call to another.
 
 Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
-probably time out is refused, and its turn goes to a younger one.
+probably time out loses its turn to a younger one, and is refused when its time is over.
 """
 
 from __future__ import annotations
@@ -22,22 +22,23 @@ OTHER_CALLS_MAX: Final = 512
 """For batches and transactions. Half of the client's connections stay free for other calls."""
 
 TIME_LEFT_SHARE_MIN: Final = 0.125
-TIME_LEFT_SHARE_MAX: Final = 0.75
+"""With less of its timeout left no call is admitted: it would probably end with an unknown outcome."""
+
 TIME_LEFT_FACTOR: Final = 3.0
-"""A call gets its turn only with three times as much time left as calls now take, since its first request gets half of
-that. The bounds are shares of its timeout."""
+"""A call has time enough with three times as much left as calls now take, since its first request gets half of that."""
 
 
 class Ticket:
-    """A call that waits. ``wake`` is called when it is admitted or refused."""
+    """A call that waits. ``wake`` is called when it is admitted."""
 
-    __slots__ = ("deadline", "is_admitted", "is_waiting", "timeout_s", "wait_s", "wake")
+    __slots__ = ("deadline", "is_admitted", "is_waiting", "timeout_s", "wake")
 
     def __init__(self, now: float, timeout_s: float, wake: Callable[[], object]) -> None:
         self.deadline, self.timeout_s, self.wake = now + timeout_s, timeout_s, wake
-        self.wait_s = (1 - TIME_LEFT_SHARE_MIN) * timeout_s
-        """After so long it cannot be admitted any more."""
         self.is_waiting, self.is_admitted = True, False
+
+    def has_chance(self, now: float) -> bool:
+        return self.is_waiting and self.deadline - now >= TIME_LEFT_SHARE_MIN * self.timeout_s
 
 
 class Queue:
@@ -60,20 +61,24 @@ class Queue:
         self._usual_s += (took_s - self._usual_s) / 16
 
     def leave(self, now: float) -> None:
-        """An admitted call has ended. Its turn goes to the oldest call that still has time enough."""
-        while self.waiting:
+        """An admitted call has ended. Its turn goes to the oldest call if that has time enough, else to the youngest.
+        The others keep their place, since calls may have been slow only for a moment."""
+        waiting = self.waiting
+        while waiting:
             try:
-                ticket = self.waiting.popleft()
+                oldest = waiting[0]
+                is_short = oldest.has_chance(now) and not self._has_time_enough(oldest, now)
+                ticket = waiting.pop() if is_short else waiting.popleft()
             except IndexError:  # A signal handler's call has taken the last ticket.
                 break
-            if ticket.is_waiting:
-                least_s, most_s = TIME_LEFT_SHARE_MIN * ticket.timeout_s, TIME_LEFT_SHARE_MAX * ticket.timeout_s
-                needed_s = min(max(TIME_LEFT_FACTOR * self._usual_s, least_s), most_s)
-                ticket.is_waiting, ticket.is_admitted = False, ticket.deadline - now >= needed_s
+            if ticket.has_chance(now):
+                ticket.is_waiting, ticket.is_admitted = False, True
                 ticket.wake()
-                if ticket.is_admitted:
-                    return
+                return
         self.in_progress -= 1
+
+    def _has_time_enough(self, ticket: Ticket, now: float) -> bool:
+        return ticket.deadline - now >= TIME_LEFT_FACTOR * self._usual_s
 
     def withdraw(self, ticket: Ticket, now: float) -> None:
         """The call will not take its turn: its time is over, or it was cancelled."""

@@ -446,7 +446,7 @@ class AsyncClient(Forkable):
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         ticket = Ticket(self._clock(), timeout_s, partial(wake, turn))
         queue.waiting.append(ticket)
-        sleepers = pool.wake_after(ticket.wait_s, turn)
+        sleepers = pool.wake_after(ticket.timeout_s, turn)
         try:
             await turn
             if not ticket.is_admitted:

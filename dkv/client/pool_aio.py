@@ -31,6 +31,10 @@ CONNECTIONS_MAX = 1024
 TICK_S: Final = 0.004
 """Tasks that want to be woken within the same tick share a timer, which costs far less than one for each call."""
 
+WAKES_MIN: Final = 256
+WAKE_PASSES: Final = 64
+"""One pass of the loop wakes a 64th of the overdue waiters, and at least 256, which takes a few milliseconds."""
+
 IDLE_S_MAX = 15.0
 """A connection that has rested longer is not used again: a node or a proxy may be closing it at that very moment."""
 
@@ -91,6 +95,8 @@ class Pool:
         self._place_waiters: deque[tuple[Exchange, asyncio.Future[None]]] = deque()
         self._connecting: set[asyncio.Task[None]] = set()
         self._ticks: dict[int, set[asyncio.Future[None]]] = {}
+        self._spread_ticks: dict[int, set[asyncio.Future[None]]] = {}
+        self._overdue: deque[asyncio.Future[None]] = deque()
         self.is_closed = False
 
     async def exchange(self, send: Send) -> Reply | Failed:
@@ -151,10 +157,28 @@ class Pool:
             self._release(exchange)
 
     def wake_after(self, seconds: float, waiter: asyncio.Future[None]) -> set[asyncio.Future[None]]:
-        """Complete ``waiter`` after ``seconds``, unless it is taken out of the returned set before."""
-        sleepers = self._sleepers(math.ceil((self._loop.time() + seconds) / TICK_S))
+        """Complete ``waiter`` after ``seconds``, unless it is taken out of the returned set before. If very many are
+        due at once, they are spread over passes of the loop, so that the calls in progress get their replies."""
+        tick = math.ceil((self._loop.time() + seconds) / TICK_S)
+        sleepers = self._spread_ticks.get(tick)
+        if sleepers is None:
+            sleepers = self._spread_ticks[tick] = set()
+            self._loop.call_at(tick * TICK_S, self._on_spread_tick, tick)
         sleepers.add(waiter)
         return sleepers
+
+    def _on_spread_tick(self, tick: int) -> None:
+        was_empty = not self._overdue
+        self._overdue.extend(self._spread_ticks.pop(tick))
+        if was_empty and self._overdue:
+            self._loop.call_soon(self._wake_overdue)
+
+    def _wake_overdue(self) -> None:
+        overdue = self._overdue
+        for _ in range(min(len(overdue), max(WAKES_MIN, len(overdue) // WAKE_PASSES))):
+            wake(overdue.popleft())
+        if overdue:
+            self._loop.call_later(TICK_S, self._wake_overdue)
 
     def _sleepers(self, tick: int) -> set[asyncio.Future[None]]:
         sleepers = self._ticks.get(tick)

@@ -434,7 +434,7 @@ class Client(Forkable):
     def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
         """Returns the time of the admission, or raises ``Timeout``."""
         try:
-            if not (turn.acquire(timeout=min(ticket.wait_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
+            if not (turn.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
                 raise queue.refusal()
         except BaseException:
             with self._lock:

@@ -43,6 +43,16 @@ def test_four_times_too_many_calls_get_most_of_the_capacity_done_in_time(capacit
     assert (queue.in_progress, len(queue.waiting)) == (0, 0)
 
 
+def test_after_a_stall_the_youngest_call_goes_first_and_the_others_keep_their_place():
+    queue = Queue(1)
+    queue.enter()
+    oldest, middle, youngest = tickets = [Ticket(began_at, 4.0, lambda: None) for began_at in (0.0, 0.5, 1.0)]
+    queue.waiting.extend(tickets)
+    queue.record(100.0)
+    queue.leave(3.0)
+    assert (youngest.is_admitted, list(queue.waiting)) == (True, [oldest, middle])
+
+
 def test_a_turn_that_is_not_taken_passes_on():
     queue = Queue(1)
     assert [queue.enter(), queue.enter()] == [True, False]
