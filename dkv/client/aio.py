@@ -1,6 +1,6 @@
-"""The asyncio client: the same surface as ``sync.Client``, awaited.
+"""The asyncio client, with the methods of ``sync.Client`` as coroutines.
 
-A thin shell: ``core.Operation`` decides, this file sends, waits and asks again.
+``core.Operation`` makes the decisions; this module sends the requests and waits.
 """
 
 from __future__ import annotations
@@ -47,8 +47,10 @@ T = TypeVar("T")
 
 
 class AsyncClient(Forkable):
-    """As ``sync.Client``; any number of tasks may share one, and of event loops, one after another or in threads: each
-    loop has its own connections, which end with it.
+    """The asynchronous client of a cluster. It takes the arguments of ``Client``.
+
+    Any number of tasks may share one client. So may several event loops, one after another or in threads: each loop has
+    its own connections, which are closed when the loop ends.
     """
 
     def __init__(
@@ -122,7 +124,7 @@ class AsyncClient(Forkable):
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
     ) -> AsyncScan[str]:
-        """As ``scan``, the keys alone: their values are not sent."""
+        """Iterate over keys as ``scan`` does, without fetching their values."""
         return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
 
     async def set(
@@ -223,7 +225,7 @@ class AsyncClient(Forkable):
         return AsyncEphemeral(key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost)
 
     async def lock_state(self, name: str, level: str | None = None) -> LockState:
-        """Who holds the lock, and how many wait for it."""
+        """Return the lock's holder and the number of its waiters."""
         return await self._run(self._session.lock_state(name, level))
 
     async def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
@@ -252,7 +254,7 @@ class AsyncClient(Forkable):
         return await self._run(calls.nodes())
 
     async def leader(self) -> dict[str, Any]:
-        """``/leader``: who leads, as one node sees it."""
+        """Return the leader as one node sees it (``/leader``)."""
         return await self._run(calls.leader())
 
     async def hashkv(self, node: str) -> dict[str, Any]:
@@ -325,7 +327,7 @@ class AsyncClient(Forkable):
 
     @property
     def process(self) -> int:
-        """Who acts, in the history. After an ``info`` Jepsen's rule is to go on as somebody new."""
+        """The process number in the history. After an ``info``, Jepsen's rule is to go on under a new number."""
         return self._session.process
 
     @process.setter
@@ -357,7 +359,7 @@ class AsyncClient(Forkable):
         return client._ask, client.close
 
     def _blocking_client(self) -> Client:
-        """A client of the same cluster, for work in a thread."""
+        """Make a blocking client of the same cluster, for work in a thread."""
         session = self._session
         client = Client(session.nodes.known, token=session.token, ca=session.tls)
         client._session.nodes.cluster = session.nodes.cluster
@@ -442,7 +444,7 @@ class AsyncClient(Forkable):
                 queue.leave(clock())
 
     async def _wait_for_turn(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
-        """Returns the time of the admission, or raises ``Timeout``."""
+        """Wait until the call is admitted, and return the time. Raises ``Timeout``."""
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         ticket = Ticket(self._clock(), timeout_s, partial(wake, turn))
         queue.waiting.append(ticket)
@@ -473,7 +475,7 @@ class AsyncClient(Forkable):
             probe.report(outcome, self._clock())
 
     async def _learn_members(self) -> None:
-        """For watches, whose client may make no call for a long time."""
+        """Probe for members when that is due. Watches call this, since their client may make no other call."""
         session = self._session
         if (now := self._clock()) >= session.probes.members_at:
             with self._lock:
@@ -505,7 +507,7 @@ def _end_scans(client: Client, ended: list[Paging[Any]]) -> None:
 
 
 class _Lease:
-    """One event loop's connections. ``end``: begun in the loop, it closes them when the loop ends."""
+    """The connections and queues of one event loop. The generator ``end`` closes them when the loop ends."""
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._sockets: WeakSet[socket.socket] = WeakSet()
@@ -518,13 +520,13 @@ class _Lease:
         self.end = self._closing_with_the_loop()
 
     def streams(self) -> aiohttp.ClientSession:
-        """For watches."""
+        """Return the HTTP session for watches."""
         if self._streams is None:
             self._streams = http_session(self._tls, self._make_socket)
         return self._streams
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
-        """Whoever ends an event loop, as ``asyncio.run`` does, first closes the generators that were begun in it."""
+        """``asyncio.run`` closes the generators that were started in a loop before it closes the loop."""
         try:
             yield
         finally:
@@ -532,7 +534,8 @@ class _Lease:
                 await self._close()
 
     async def _close(self) -> None:
-        """Both close their sockets before they first wait, so a cancellation leaves none open."""
+        """Close the pool and the watches. Both close their sockets before they wait, so a cancellation leaves none
+        open."""
         for task in self.probes:
             if not task.get_loop().is_closed():
                 task.cancel()
@@ -548,8 +551,10 @@ class _Lease:
         return made
 
     def disinherit(self) -> None:
-        """In a forked child. The loop is there too, with the parent's selector: whoever runs it would read what the
-        parent is told, or take the parent's connections off the selector. So each descriptor gets another meaning here.
+        """Detach a forked child from its parent's sockets.
+
+        The child has the loop too, with the parent's selector. Running it would read the parent's replies, or
+        unregister the parent's connections. So each descriptor is pointed at a dummy socket.
         """
         nothing, end = socket.socketpair()
         with nothing, end:

@@ -1,8 +1,7 @@
-"""Each operation of a client as a value: its request, how to read the reply, and what may be done when it
-fails.
+"""Builds a ``Call`` for each method of the clients: its request, its parser, and whether it may be retried. Pure.
 
-Pure. Data operations all go to ``POST /``: keys of any characters travel safely in JSON. Idempotency ids go
-into each command (``id``), so a batch may be sent again as freely as a single command.
+Data operations all go to ``POST /``, since JSON carries keys of any characters safely. Each command has its own
+idempotency id, so a batch may be sent again as freely as a single command.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ LEADER_LEVELS = frozenset({"weak", "strong"})
 """Levels that only the leader serves; the others are served by any node."""
 
 CHANGE_TIMEOUT_S = 30.0
-"""For changes of the cluster, which wait for a node to catch up: what a node gives them by itself."""
+"""The timeout for changes of the cluster, which wait for a node to catch up. Nodes have the same default."""
 
 SPLIT_PATH = "/?atomic=false"
 ID_HEADER = "Idempotency-Key"
@@ -46,15 +45,15 @@ Command = dict[str, Any]
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
-    """``mutation``: it can change something. ``resendable``: sending it twice has the effect of sending it
-    once.
+    """The description of one call, independent of the node that serves it.
 
-    ``in_base64``: the same read, for a value that turns out to be bytes, which JSON cannot carry as they are.
-    ``at_leader``: only the leader serves it. ``parse_refused``: the value that a refusal stands for, None if
-    it is a true one. ``f key value cas`` describe it in a history; ``f`` is "" for what histories leave out.
-    ``routed_by``: the key that decides where it goes in a sharded cluster. ``queue``: in which one of its group it
-    waits at a node, be that the log or a level of reads; "" if it waits for anything else, too. ``is_split``: a batch
-    whose commands may end one by one. ``has_ids``: each change in its body has an idempotency id.
+    - ``mutation``: it can change something. ``resendable``: sending it twice has the effect of sending it once.
+    - ``at_leader``: only the leader serves it. ``routed_by``: the key that decides its group in a sharded cluster.
+    - ``queue``: where it waits in its group, which is the log or a level of reads; "" if it waits for more than that.
+    - ``parse_refused``: returns the value that a refusal stands for, or None for a real error.
+    - ``in_base64``: builds the same read for a value that turns out to be bytes, which JSON cannot carry as they are.
+    - ``f``, ``key``, ``value`` and ``cas`` describe it in a history; ``f`` is "" for calls that histories leave out.
+    - ``is_split``: a batch whose commands may end one by one. ``has_ids``: each change in it has an idempotency id.
     """
 
     request: Request
@@ -100,9 +99,8 @@ def _get(key: str, command: Command) -> Call[Answer]:
 
 
 def put(key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, id: str) -> Call[Answer]:
-    """Write one key. ``cas``: only at this revision (0: only if absent). ``ttl_s``: seconds to live. ``id``:
-    or "".
-    """
+    """Write one key. With ``cas`` the key must have that revision (0: be absent). ``id`` is "" for no idempotency
+    id."""
     key = arguments.text("key", key)
     value, encoding = arguments.value_of("value", value)
     cas = None if cas is None else arguments.revision("cas", cas)
@@ -165,7 +163,7 @@ def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = Tr
 
 
 def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer | DkvError]]:
-    """As ``batch``, for many sets whose fields have their types already. Each that succeeds is just ``STORED``."""
+    """Build a batch of sets whose fields are checked already. Each set that succeeds is answered by ``STORED``."""
     request = _post("/" if atomic else SPLIT_PATH, commands)
     return Call(
         replace(request, headers={**request.headers, ID_HEADER: id}),
@@ -180,7 +178,7 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
 
 
 def part_of(call: Call[Any], places: Sequence[int]) -> Call[Any]:
-    """The commands at these places of a batch that is not atomic, under the ids that they have in the whole."""
+    """Build a batch of the commands at these places of a split batch, under the ids that they have in the whole."""
     headers = dict(call.request.headers)
     id = headers.pop(ID_HEADER, "")
     sent = [{"id": f"{id}/{place}", **call.value[place]} if id else call.value[place] for place in places]
@@ -299,7 +297,7 @@ def _move(move: Mapping[str, Any]) -> Call[dict[str, Any]]:
 
 
 def _administration(request: Request) -> Call[Any]:
-    """Changes of the cluster carry no idempotency id: once sent, they are never sent again on a guess."""
+    """Build a change of the cluster. It has no idempotency id, so it is not sent again after an unknown outcome."""
     return Call(request, parse_document, mutation=True, resendable=False, at_leader=True)
 
 
@@ -319,7 +317,7 @@ def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answ
 
 
 def _first_key(commands: Sequence[Command]) -> str | None:
-    """Its leader serves all commands if they are of one group. If not, it coordinates with one part at hand."""
+    """Return the key that routes a batch. Its leader serves all commands of one group, or else coordinates."""
     return commands[0].get("key") if commands else None
 
 
@@ -330,7 +328,7 @@ def _identified(command: Command, id: str, place: int) -> Command:
 
 
 def _slim(command: Command) -> Command:
-    """Without what was not asked for: an absent ``id`` is told from an empty one by nobody."""
+    """Drop the fields that were not given, and an empty ``id``."""
     return {name: value for name, value in command.items() if value is not None and (name, value) != ("id", "")}
 
 

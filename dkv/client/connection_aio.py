@@ -46,8 +46,11 @@ class Exchange:
 
 
 class Connection(asyncio.Protocol):
-    """Up to ``in_flight_max`` requests are sent ahead of their replies; further ones wait here, as all do until it is
-    connected. Once it is no longer ``is_open`` it gets no new ones, and it closes when nobody waits any more."""
+    """One HTTP connection, with up to ``in_flight_max`` requests sent ahead of their replies.
+
+    Further requests wait here, as all do until it is connected. Once ``is_open`` is false it gets no new requests, and
+    it closes when no caller waits any more.
+    """
 
     def __init__(self, target: Target, in_flight_max: int = 1) -> None:
         self.target, self._in_flight_max, self._loop = target, in_flight_max, asyncio.get_running_loop()
@@ -80,7 +83,7 @@ class Connection(asyncio.Protocol):
             self._loop.call_soon(self._send)
 
     def retire(self) -> None:
-        """It takes no new exchanges."""
+        """Take no new exchanges, and close once the open ones are over."""
         self.is_open = False
         if all(each.is_over for each in (*self._sent, *self._unsent)):
             self.close()

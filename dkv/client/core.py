@@ -1,14 +1,14 @@
-"""One operation from its first request to its end: an explicit state machine that the two clients drive.
+"""The state machine of one call, from its first request to its end. Both clients drive it.
 
-Pure: ``now`` and ``random.Random`` come in, a ``Step`` goes out: send this there, wait so long, done, or
-raise. Invariants: a mutation that may have been applied is sent again only under an idempotency id, and never ends
-as ``not_applied`` unless the cluster itself gave the verdict under that id; one that was refused each time ends
-with the last refusal; nothing is begun that could hardly be answered before the deadline.
+It is pure: the time and a random generator come in, and a ``Step`` goes out (send, wait, done or raise). Invariants:
 
-All attempts under an id carry one mark (``dkv.protocol.marks``). A call gets another one only if the cluster has
-refused the first, and it is certain that no attempt was applied.
-
-A call may have several requests open (``hedging``). A mutation with an unanswered request counts as possibly applied.
+- A mutation that may have been applied is sent again only under an idempotency id. It never ends as ``not_applied``,
+  unless the state machine gave that verdict under the id. A request that is still open (``hedging``) counts as possibly
+  applied.
+- A call that was refused each time ends with the last refusal.
+- No attempt is begun that could hardly be answered before the deadline.
+- All attempts under an id carry one mark (``dkv.protocol.marks``). A call gets another mark only if the cluster has
+  refused the first, and it is certain that no attempt was applied.
 """
 
 from __future__ import annotations
@@ -45,18 +45,17 @@ HOPS_MAX: Final = 3
 
 SERVER_TIMEOUT_S_MIN: Final = 0.01
 SERVER_TIMEOUT_S_MAX: Final = 60.0
-"""What a node accepts as ``X-DKV-Timeout``."""
+"""The range that a node accepts in ``X-DKV-Timeout``."""
 
 LAST_ATTEMPT_S: Final = 0.15
-"""With less time than this no further attempt is begun: its answer would come too late, and turn a plain refusal into
-"nobody knows". Some fifty times what a node takes, for machines that are busy.
-"""
+"""No retry is begun with less time left: its answer would come too late, and turn a plain refusal into an unknown
+outcome. It is about fifty times what a node takes, to allow for busy machines."""
 
 TABLE_TIMEOUT_S: Final = 0.25
-"""For a new copy of the table of slots. An operation can do without one, so it waits only briefly."""
+"""The timeout for fetching the table of slots. A call can do without the table, so it waits only briefly."""
 
 MARK_TIMEOUT_S: Final = 1.0
-"""For a node to tell a mark: as long as connecting to it may take. A write can go with an old mark as well."""
+"""The timeout for fetching a mark: as long as connecting may take. A write can go with an old mark as well."""
 
 MARK_ASKS_MAX: Final = 3
 """Nodes that are asked for a mark without a pause. If all are silent, the write still has two thirds of its time."""
@@ -67,11 +66,11 @@ MARK_WAITS_MAX: Final = 6
 they ask too. A thousand tasks that begin together would else open a connection each."""
 
 NEW_MARKS_MAX: Final = 3
-"""For one call. One is the rule; more happen where its groups are led by nodes whose marks differ."""
+"""How often one call may take a new mark. More than one is needed where its groups' leaders have different marks."""
 
 REACH_SHARE: Final = 0.8
-"""Of the time for which the cluster has forgotten no id. A call that is younger has had no attempt forgotten, even
-where the clocks of client and leader run a tenth apart each."""
+"""The share of ``reach_s``, the time for which the cluster has forgotten no id, that a call may rely on. A younger call
+has had no attempt forgotten, even if the clocks of client and leader are each off by a tenth."""
 
 POLL_S_MIN: Final = 0.01
 POLL_S_MAX: Final = 0.1
@@ -79,12 +78,12 @@ POLL_SHARE: Final = 0.05
 """A call that is late, or waits for a leader, checks what its client has learnt after each twentieth of its age."""
 
 CHANGE_SHUN_S_MIN: Final = 0.02
-"""For a node that refuses during a change of leader: about as long as a handover takes."""
+"""How long a node is avoided that refuses during a change of leader: about as long as a handover takes."""
 
 _NEVER: Final = math.inf
 
 IDS_KEPT_S: Final = 300.0
-"""For how long a write is sent again. Nodes keep ids for ten minutes at most, and a request may reach them late."""
+"""How long a write may be sent again. Nodes keep ids for ten minutes at most, and a request may reach them late."""
 
 
 class _Reaction(Enum):
@@ -104,7 +103,7 @@ _REACTIONS: Final = {
     "WRONG_CLUSTER": _Reaction.ELSEWHERE,
     "INTERNAL": _Reaction.ELSEWHERE,
 }
-"""By code; every other retryable code pauses."""
+"""The reaction to each error code; every other retryable code pauses."""
 
 _OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
 """Codes that say nothing of the node's other groups, whose keys must not wait because of them."""
@@ -197,7 +196,7 @@ class Operation(Generic[T]):
         self._awaits_mark = False
 
     def start(self, now: float) -> Step[T]:
-        """The first step."""
+        """Return the first step."""
         self._began_at, self._slot = now, self._nodes.slot(self._call.routed_by)
         self._nodes.latencies.earn()
         if now >= self._probes.members_at and self._only is None:
@@ -352,7 +351,7 @@ class Operation(Generic[T]):
         return self._done(value, event, now)
 
     def _on_mark(self, event: Event, now: float) -> Step[T]:
-        """A node that has not even answered this is left alone, if there is another."""
+        """Go on after asking for a mark. A node that has not answered is avoided, if there is another."""
         self._awaits_mark = self._nodes.marks.is_asked_for = False
         node = self._asked_for_mark[-1]
         if isinstance(event, Failed) and self._only is None and len(self._nodes) > 1:
@@ -361,9 +360,12 @@ class Operation(Generic[T]):
         return self._send(node, now)
 
     def _take_new_mark(self, error: DkvError, now: float) -> bool:
-        """The mark has expired, as a client's does that was idle beside many writes → whether the call goes on with the
-        error's. The caller knows of no attempt in doubt. But a proxy may have sent one twice, so the cluster must also
-        have forgotten nothing since the first one left."""
+        """Replace an expired mark by the one in ``error``, and return whether that was safe.
+
+        A mark expires when its client is idle beside many writes. The caller has checked that no attempt is in doubt.
+        But a proxy may have sent an attempt twice, so the cluster must also have forgotten nothing since the first one
+        left.
+        """
         reach_s: float = error.details.get("reach_s", IDS_KEPT_S)
         if not self._is_marked or self._mark_sent_at is None or now - self._mark_sent_at >= REACH_SHARE * reach_s:
             return False
@@ -378,7 +380,8 @@ class Operation(Generic[T]):
         return True
 
     def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
-        """Of a split batch. It is sent again as a whole, for the sake of the commands whose group has failed."""
+        """Handle the answers to a split batch. The whole batch is sent again for the commands whose group has
+        failed."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
         is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self.unanswered
         if is_refused and error is not None and self._take_new_mark(error, now):
@@ -446,14 +449,14 @@ class Operation(Generic[T]):
                 return self._pause(now, error.retry_after_s)
 
     def _doubt(self) -> None:
-        """From now on the change may have taken effect; its id guards it only for so long."""
+        """Record that the change may have taken effect. Its id guards it only for ``IDS_KEPT_S``."""
         self._may_be_applied = True
         if self._call.is_split:
             self._parts.doubt()
         self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
 
     def _follow(self, error: DkvError, now: float) -> Step[T]:
-        """Go where the hint points, unless that node has just failed: then the hint is older than that."""
+        """Follow a redirect, unless its target has just failed: the hint is then older than that failure."""
         self._nodes.disowned(self._asked(), self._slot)
         leader = self._nodes.learn(error.leader, self._slot) if error.leader else None
         is_usable = leader != self._node and self._only is None and self._hops < HOPS_MAX
@@ -463,7 +466,8 @@ class Operation(Generic[T]):
         return self._retry_at(leader, now)
 
     def _leave_alone(self, error: DkvError, now: float) -> Step[T]:
-        """A busy leader still leads: the others would only send a write back to it."""
+        """Avoid the node that refused, and try another. A write waits for a busy leader, to which others would redirect
+        it."""
         node, wait_s, is_change = self._asked(), error.retry_after_s, error.code in _OF_A_CHANGE
         busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader_of(self._slot) == node
         shun_s = SHUN_S if wait_s is None else wait_s
@@ -481,7 +485,7 @@ class Operation(Generic[T]):
         return self._elsewhere(now, wait_s, awaits_leader=is_change)
 
     def _elsewhere(self, now: float, retry_after_s: float | None, *, awaits_leader: bool) -> Step[T]:
-        """Each node gets one attempt without a pause."""
+        """Try another node at once. When each node has had one attempt, pause first."""
         other = self._choose(now)
         if other in self._failed_nodes or self._nodes.is_shunned(other, now, self._slot):
             return self._pause(now, retry_after_s, awaits_leader=awaits_leader)
@@ -496,8 +500,10 @@ class Operation(Generic[T]):
         return self._send(node, now)
 
     def _pause(self, now: float, retry_after_s: float | None, *, awaits_leader: bool = False) -> Step[T]:
-        """Full jitter, or the longer wait that was asked for, but so that the last attempt still has its time. A
-        wait that would outlast that is pointless. With ``awaits_leader`` the news of a new leader ends the pause.
+        """Wait with full jitter, or for the longer time that the node asked for.
+
+        The last attempt keeps its time; a call that would have to wait longer ends. With ``awaits_leader`` the news of
+        a new leader ends the pause.
         """
         if self._is_waiting():
             return self._wait(now)
@@ -579,8 +585,11 @@ class Operation(Generic[T]):
         return send
 
     def _may_choose_mark(self) -> bool:
-        """Until an attempt has left. No attempt with ``EARLIEST`` is applied by a cluster that has marks, so that one
-        gives way to a real mark for as long as no attempt is in doubt."""
+        """Whether the mark may still change, which is so until an attempt has left.
+
+        A cluster that has marks applies no attempt with ``EARLIEST``, so that mark gives way to a real one for as long
+        as no attempt is in doubt.
+        """
         if self._mark_sent_at is None:
             return True
         return self._mark == EARLIEST and not self._is_in_doubt() and self._last_reply is None
@@ -633,7 +642,7 @@ class Operation(Generic[T]):
 
 
 def _first_expired(answers: object) -> MarkExpired | None:
-    """Among the answers to a batch."""
+    """Return the first ``MarkExpired`` among the answers to a batch."""
     for answer in answers if isinstance(answers, list) else []:
         if isinstance(answer, MarkExpired):
             return answer
@@ -641,7 +650,8 @@ def _first_expired(answers: object) -> MarkExpired | None:
 
 
 def _as_error(failed: Failed, node: str, last_words: str) -> DkvError:
-    """``last_words``: why earlier attempts were refused, which tells more than that the last one ran out of time."""
+    """Turn a failed exchange into an error. ``last_words`` says why an earlier attempt was refused, which is often more
+    useful than that the last one timed out."""
     if failed.is_local:
         return Unreachable(
             f"This client has reached a limit of its own: {failed.reason}. Nothing was sent.{last_words}"

@@ -1,4 +1,4 @@
-"""How a client reaches a node: with TLS or without, and whom it believes."""
+"""Opens blocking connections to nodes, and decides whether they use TLS and which authorities they trust."""
 
 from __future__ import annotations
 
@@ -22,8 +22,11 @@ Trust = str | os.PathLike[str] | ssl.SSLContext | None
 
 
 def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
-    """With ``ca``, or any address in ``https://``, all nodes are reached by TLS, also those that redirects name.
-    Without ``ca`` the system's authorities count. Raises ``BadArgument``."""
+    """Return the TLS context for all nodes, also those that redirects name; None for plain HTTP.
+
+    TLS is used with ``ca``, or if any address begins with ``https://``. Without ``ca`` the system's authorities are
+    trusted. Raises ``BadArgument``.
+    """
     if isinstance(ca, ssl.SSLContext):
         return ca
     if ca is None and not any("https://" in address.lower() for address in addresses):

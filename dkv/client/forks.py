@@ -1,7 +1,7 @@
-"""A client that was made before ``fork`` and is used after it, as under gunicorn, uWSGI or ``multiprocessing``.
+"""Makes a client usable after ``fork``, as under gunicorn, uWSGI or ``multiprocessing``.
 
-Invariant: parent and child share nothing that could mix their answers or their deeds: no connection, no lock that a
-thread left behind may hold, no sequence of idempotency ids, no number in the history.
+Invariant: parent and child share nothing that could mix their replies or their writes. That covers connections, locks
+that another thread may hold, the sequence of idempotency ids, and the process number in the history.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ class Forkable(ABC):
 
     @property
     def _session(self) -> Session:
-        """Asked for as each operation begins, since uWSGI forks without telling Python unless it is set to."""
+        """The session of this process. The pid is checked for each call, since uWSGI by default forks unseen by
+        Python."""
         if self._pid != os.getpid():
             self._enter_child()
         return self._own
@@ -44,7 +45,7 @@ class Forkable(ABC):
 
     @abstractmethod
     def _disinherit(self) -> None:
-        """In a forked child: let go of the parent's connections, which go on there."""
+        """Let go of the parent's connections in a forked child; the parent goes on using them."""
 
 
 _clients: WeakSet[Forkable] = WeakSet()

@@ -1,7 +1,7 @@
-"""What a client did, told to whoever checks it: invocations and their ends, in Jepsen's words.
+"""Records each call's invocation and end for a linearizability checker, in Jepsen's terms.
 
-``ok``: it happened, with this result. ``fail``: it certainly did not. ``info``: nobody knows. Reads have no
-effect, so a read never ends as ``info``. Invariant: every ``invoke`` has exactly one end, also when the caller is
+``ok`` means that the call took effect, ``fail`` that it certainly did not, and ``info`` that this is unknown. A read
+has no effect, so it never ends as ``info``. Invariant: every ``invoke`` has exactly one end, also if the caller is
 cancelled.
 """
 
@@ -20,7 +20,7 @@ from dkv.errors import DkvError, Outcome
 
 
 class EventType(StrEnum):
-    """Jepsen's four."""
+    """The four types of Jepsen's events."""
 
     INVOKE = "invoke"
     OK = "ok"
@@ -30,12 +30,14 @@ class EventType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """``f``: get, set, delete, batch or txn. ``value``: what is written; for the ``ok`` of a get, what was read
-    (None: no such key); of a delete, whether the key was there. ``revision``: of the key, on ``ok`` (0: none
-    or unknown).
+    """The invocation or the end of one call.
 
-    ``node``: ``host:port`` of the node that answered or failed last. ``error``: its code. ``time_s``:
-    client's clock.
+    - ``f``: get, set, delete, batch or txn.
+    - ``value``: what is written. In the ``ok`` of a get it is what was read (None: no such key), and in that of a
+      delete whether the key was there.
+    - ``revision``: the key's, on ``ok``; 0 if it has none or it is unknown.
+    - ``node``: ``host:port`` of the node that answered or failed last. ``error``: the error's code.
+    - ``time_s``: by the client's clock.
     """
 
     process: int
@@ -57,7 +59,7 @@ class History(Protocol):
 
 
 class Recording:
-    """One operation's two events, as a context: leave it by ``ok`` or by an exception."""
+    """A context that records one call's two events. The block ends by calling ``ok``, or by an exception."""
 
     def __init__(self, history: History, clock: Callable[[], float], process: int, call: Call[Any]) -> None:
         self._history = history
@@ -70,7 +72,7 @@ class Recording:
         return self
 
     def ok(self, done: Done[Any]) -> None:
-        """It happened."""
+        """Record that the call has succeeded."""
         value, revision = self._call.value, 0
         if isinstance(done.value, Answer):
             revision = done.value.revision

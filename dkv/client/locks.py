@@ -39,28 +39,28 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 POLL_S: Final = 10.0
-"""Asked for at once; who waits longer asks again, and keeps the place. A waiter that is killed leaves a place behind
-for so long at most, and some seconds."""
+"""How long one request waits for a lock. A waiter then asks again, and keeps its place. A waiter that is killed leaves
+its place behind for this long, and some seconds more."""
 
 WAITING_TTL_S: Final = 10.0
-"""A waiter asks for no longer a time to live, and renews the lock for the whole once it has the grant. So a waiter
-whose machine has died, which no node can notice, keeps the others waiting for so long at most."""
+"""The longest time to live that a waiter asks for; it renews for the full time once it has the lock. So a waiter whose
+machine has died, which no node can notice, blocks the others for this long at most."""
 
 PAUSE_S: Final = 0.25
-"""Before a waiter asks again after no node has served it."""
+"""The pause before a waiter asks again after no node has served it."""
 
 LEAVING_S: Final = 2.0
-"""For giving a lock back, or a place in its queue: if no node can be reached, both end by themselves."""
+"""The timeout for giving up a lock or a place in its queue. If no node can be reached, both expire."""
 
 LOOK_S: Final = 1.0
-"""How late the holder is told at most that the lock ran out while the machine slept: timers of threads stand still
-then."""
+"""How often the renewing thread checks the clock. Its timers stand still while the machine sleeps, so a holder learns
+of an expiry during sleep this much later at most."""
 
 RETRY_S: Final = 0.05
-"""Between two operations that renew; each of them has tried all nodes."""
+"""The pause after a renewal that failed; it has tried all nodes."""
 
 PATIENCE_S: Final = 5.0
-"""For an answer, beside the time that is waited for the lock."""
+"""The timeout for an answer, on top of the time that a request waits for the lock."""
 
 
 now: Callable[[], float] = linux.boot_time
@@ -71,7 +71,8 @@ now: Callable[[], float] = linux.boot_time
 
 
 class Told(msgspec.Struct, frozen=True):
-    """The lock is ours for ``ttl`` more seconds. The node had the request for ``waited`` seconds before it said so."""
+    """A node's grant: the lock is held for ``ttl`` more seconds. The request had waited there for ``waited``
+    seconds."""
 
     token: int
     ttl: float
@@ -79,8 +80,8 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Holder(msgspec.Struct, frozen=True, repr_omit_defaults=True):
-    """Who has a lock, as they call themselves. ``ttl``: seconds that are left, if it is not renewed. ``revoked``: an
-    admin has seen to it that it is not."""
+    """The holder of a lock. ``label`` is its own name for itself, ``ttl`` the seconds left without a renewal, and
+    ``revoked`` says that an admin has forbidden renewals."""
 
     label: str
     token: int
@@ -89,8 +90,8 @@ class Holder(msgspec.Struct, frozen=True, repr_omit_defaults=True):
 
 
 class Revocation(msgspec.Struct, frozen=True):
-    """What ``unlock`` did. ``token``: of the grant that was revoked, None if the lock was free. ``ttl``: seconds until
-    the lock passes on."""
+    """The result of ``unlock``. ``token`` is the revoked grant's, or None if the lock was free. ``ttl`` is the seconds
+    until the lock passes on."""
 
     name: str
     token: int | None
@@ -98,7 +99,7 @@ class Revocation(msgspec.Struct, frozen=True):
 
 
 class LockState(msgspec.Struct, frozen=True):
-    """A lock as everybody sees it. ``holder`` None: it is free. ``waiting``: how many wait for it."""
+    """The public state of a lock. ``holder`` is None if it is free, and ``waiting`` is the number of waiters."""
 
     name: str
     holder: Holder | None
@@ -115,12 +116,12 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
 
 
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[Told]:
-    """Keep it. Each copy of the request that arrives may count: it has no idempotency id."""
+    """Renew the lock. The request has no idempotency id, so each copy that arrives may count."""
     return _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parser(Told))
 
 
 def give_back(name: str, id: str) -> Call[Any]:
-    """The lock, or the place in its queue."""
+    """Release the lock, or leave its queue."""
     return _call("DELETE", name, {"id": id}, lambda reply: None)
 
 
@@ -135,7 +136,7 @@ def revoke(name: str, token: int | None, at_once: bool, command_id: str) -> Call
 
 
 def look(name: str, level: str) -> Call[LockState]:
-    """Who has it."""
+    """Read the state of the lock."""
     request = Request("GET", f"{_path(name)}?level={quote(arguments.text('level', level), safe='')}")
     return Call(request, _parser(LockState), at_leader=level in ("weak", "strong"))
 
@@ -175,7 +176,7 @@ def _parser(kind: type[T]) -> Callable[[Reply], T]:
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What a lock is asked for with. ``timeout_s`` None: wait as long as it takes; 0: not at all."""
+    """The arguments of a request for a lock. ``timeout_s`` is None to wait for ever, and 0 not to wait."""
 
     name: str
     ttl_s: float
@@ -193,11 +194,12 @@ class Terms:
 
 
 Steps = Generator[tuple[Call[Any] | None, float], Any, None]
-"""Calls with their patience in seconds; each one's value is sent back, or its error thrown. None is a pause."""
+"""A generator of calls, each with its timeout in seconds; a call of None is a pause. The driver sends each call's value
+back, or throws its error."""
 
 
 def _is_outage(error: DkvError) -> bool:
-    """Whether waiting can mend it. Another cluster at the same address knows nothing of this one's tokens."""
+    """Whether waiting can mend the error. Another cluster at the same address knows nothing of this one's tokens."""
     return isinstance(error, UnknownOutcome) or (error.retryable and not isinstance(error, WrongCluster))
 
 
@@ -212,9 +214,10 @@ def random_id() -> str:
 
 
 class Tenure:
-    """One process and one lock, from the request to the end. Pure but for what it is given, and the process id.
+    """The state machine of one process's hold on one lock, from the request to the release.
 
-    One thread writes the numbers and others read them, each at once.
+    It is pure but for its arguments and the process id. One thread writes the fields and others read them; each access
+    is atomic.
     """
 
     def __init__(
@@ -247,16 +250,19 @@ class Tenure:
 
     @property
     def renews_at(self) -> float:
-        """With two thirds of the time left for trying again."""
+        """When to renew, which leaves two thirds of the time to live for retries."""
         return self._renewed_at + self.terms.ttl_s / 3
 
     def end(self) -> None:
-        """For good: the answer to a renewal that is still under way comes too late."""
+        """End the hold for good. The answer to a renewal that is still under way changes nothing."""
         self._is_over = True
 
     def taking(self) -> Steps:
-        """Until the lock is held, through any outage. When the time is over it raises ``Locked``, or why no node has
-        answered. It leaves the queue however it ends."""
+        """Acquire the lock, through any outage.
+
+        After the timeout it raises ``Locked``, or the reason why no node has answered. It leaves the queue however it
+        fails.
+        """
         timeout_s, wait_s, is_warned = self.terms.timeout_s, 0.0, False
         until = math.inf if timeout_s is None else self.now() + timeout_s
         try:
@@ -296,13 +302,13 @@ class Tenure:
             yield from self.renewing()
 
     def renewing(self) -> Steps:
-        """Once."""
+        """Renew the lock once."""
         asked_at = self.now()
         patience_s = max(self._ends_at - asked_at, RETRY_S)
         self._hold((yield renew(self.terms.name, self.id, self.terms.ttl_s, self.token), patience_s), asked_at)
 
     def giving_back(self) -> Steps:
-        """Tells the cluster, if it can be reached; else the lock ends by itself."""
+        """Release the lock if the cluster can be reached; otherwise the lock expires."""
         self.end()
         if self.pid == os.getpid():
             self.is_release_pending = True
@@ -316,7 +322,7 @@ class Tenure:
 
 
 class Claim:
-    """What both kinds of locks have in common: their holder's view."""
+    """The base of ``Lock`` and ``AsyncLock``: what a holder can ask about its lock."""
 
     def __init__(self, terms: Terms) -> None:
         self._terms = terms
@@ -365,7 +371,7 @@ class Claim:
         return self._tenure
 
     def _finish(self, keeper: Keeper | None) -> tuple[Tenure, LockLost | None]:
-        """The block was left; the error if the lock was lost before."""
+        """Stop renewing at the end of the block. Returns the tenure, and the error if the lock was lost."""
         assert keeper is not None, "left before it was entered"
         assert self._tenure is not None, "left twice"
         if self._tenure.pid == os.getpid():  # a fork copies no thread, but perhaps a lock that it held
@@ -376,7 +382,7 @@ class Claim:
 
 
 def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[[float], None] | None = None) -> None:
-    """Carry out steps one by one."""
+    """Carry out ``steps`` one by one with the blocking ``run``."""
     try:
         call, patience_s = next(steps)
         while True:
@@ -391,7 +397,7 @@ def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[
 
 
 async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[Any]]) -> None:
-    """The same, awaited."""
+    """Carry out ``steps`` one by one with the asynchronous ``run``."""
     import asyncio
 
     try:
@@ -408,7 +414,7 @@ async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[
 
 
 class Keeper:
-    """The thread that renews one lock from its grant until it is given back or lost. ``run``: blocks."""
+    """The thread that renews one lock until it is released or lost. ``run`` is a blocking function."""
 
     def __init__(self, tenure: Tenure, run: Callable[[Call[Any], float], Any], on_lost: Callable[[], None]) -> None:
         self._tenure, self._run, self._on_lost = tenure, run, on_lost
@@ -416,7 +422,7 @@ class Keeper:
         threading.Thread(target=self._keep, name=f"dkv-lock-{tenure.terms.name[:40]}", daemon=True).start()
 
     def stop(self) -> None:
-        """From here on nobody is told of a loss. Does not wait for a renewal that is under way."""
+        """Stop renewing and reporting a loss. This does not wait for a renewal that is under way."""
         self._is_over.set()
 
     def _keep(self) -> None:
@@ -436,7 +442,7 @@ class Keeper:
 
 
 class Lock(Claim):
-    """What ``Client.lock`` returns: a context manager. It can be entered again once it was left."""
+    """The context manager that ``Client.lock`` returns. It can be entered again once it was left."""
 
     def __init__(
         self, terms: Terms, run: Callable[[Call[Any], float], Any], on_lost: Callable[[], None] | None
@@ -474,8 +480,10 @@ class Lock(Claim):
 
 
 class AsyncLock(Claim):
-    """What ``AsyncClient.lock`` returns. ``on_lost`` is called in the event loop. ``blocking``: makes what the renewing
-    thread asks by, and how it ends."""
+    """The context manager that ``AsyncClient.lock`` returns. ``on_lost`` is called in the event loop.
+
+    ``blocking`` makes a client for the renewing thread, and returns its functions to run a call and to close it.
+    """
 
     def __init__(
         self,
@@ -561,7 +569,7 @@ S = TypeVar("S")
 
 
 class Election(Generic[L, S]):
-    """What a client's ``election`` returns: a lock by which one of many leads, and all others can see who."""
+    """A leader election, as a client's ``election`` returns it. The holder of the lock of that name leads."""
 
     def __init__(self, name: str, lock: Callable[..., L], leader: Callable[[], S]) -> None:
         self.name = name
@@ -579,5 +587,5 @@ class Election(Generic[L, S]):
         return self._lock(self.name, ttl=ttl, timeout=timeout, label=label, on_lost=on_lost)
 
     def leader(self) -> S:
-        """Who leads now (a ``Holder``), None while nobody does; to be awaited where the client is asynchronous."""
+        """Return the leader's ``Holder``, or None if there is none. With an ``AsyncClient``, await the result."""
         return self._leader()

@@ -23,7 +23,7 @@ _CLUSTER: Final = cluster_header.HEADER.lower()
 
 
 class Marks:
-    """Shared by all operations of one client."""
+    """The newest mark and its age, shared by all operations of one client."""
 
     def __init__(self) -> None:
         self.newest: int = marks.EARLIEST
@@ -36,7 +36,7 @@ class Marks:
         return self._fresh_until is not None and now < self._fresh_until
 
     def hear(self, headers: Mapping[str, str], now: float) -> None:
-        """The headers of any reply, in lower case."""
+        """Take the mark from the headers of any reply, whose names are in lower case."""
         text = headers.get(_MARK)
         if text is None:
             if headers.get("x-dkv-term", "0") != "0":  # A member that is too old to have marks.

@@ -1,8 +1,8 @@
-"""Which node to ask: the leader where only it can serve, otherwise the quick nodes in turn; failed nodes last.
+"""Parses addresses, and chooses the node for each request. Pure.
 
-Pure, shared by all operations of one client. A node that failed is *shunned* for a while: it is still asked
-when nobody else is left, so being wrong about a node costs time, never an operation. In a sharded cluster the
-leader is that of the key's slot, and the round leaves out nodes that have no replica of it.
+A request goes to the leader if only the leader serves it, and otherwise to the quick nodes in turn. A node that has
+failed is *shunned* for a while. It is still asked if no other is left, so a wrong judgement costs time and never a
+call. In a sharded cluster the leader is that of the key's slot, and nodes without a replica are left out.
 """
 
 from __future__ import annotations
@@ -24,12 +24,11 @@ if TYPE_CHECKING:
     import random
 
 SHUN_S = 1.0
-"""Longer than an election usually takes: nobody follows an old hint to a leader that just fell silent."""
+"""How long a failed node is avoided. An election usually takes less, so an old hint to a silent leader is not
+followed."""
 
 NODES_MAX = 64
-"""Given and learnt addresses; far above any sensible number of voters, so that hints cannot grow the list for
-ever.
-"""
+"""The limit of given and learnt addresses. It is far above any sensible number of voters, and bounds what hints add."""
 
 
 EXAMPLE = "write it as 127.0.0.1:30001"
@@ -43,13 +42,13 @@ _CLUSTER = lineage.HEADER.lower()
 
 _PORTS = {"http": 80, "https": 443}
 _PREFIX = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9._~%@:+=-]+)*/?")
-"""A proxy's path. One that begins with ``/v1`` is a route of the node's own, which somebody has pasted along."""
+"""The path under which a proxy serves the nodes. A path that begins with ``/v1`` is a node's route, pasted by
+mistake."""
 
 
 def parse_addresses(text: str) -> list[str]:
-    """Several, as people keep them in ``DKV_NODES``: with commas or blanks between them, in any number, line ends and
-    quotes. ``ValueError`` as of ``parse_address``.
-    """
+    """Parse a list of addresses as in ``DKV_NODES``, with any commas, blanks, line ends and quotes. Raises
+    ``ValueError``."""
     parts = [part.strip(_AROUND) for part in _BETWEEN.split(text.strip(_AROUND))]
     addresses = [parse_address(part) for part in parts if part]
     if not addresses:
@@ -77,7 +76,7 @@ def parse_address(given: object) -> str:
 
 
 def _cause(text: str) -> str:
-    """What people get wrong most; "" for the rest."""
+    """Name the usual mistakes in an address; "" for others."""
     if text.count(":") > 1 and "[" not in text and "://" not in text:
         return " (an IPv6 address stands in brackets: [::1]:30001)"
     return "" if ":" in text else " (it has no port)"
@@ -94,9 +93,7 @@ def _label(headers: Mapping[str, str]) -> str:
 
 
 class Nodes:
-    """The addresses (``host:port``) of a cluster as one client knows them, and what it lived through with
-    each.
-    """
+    """The addresses (``host:port``) of a cluster as one client knows them, with each node's failures and latency."""
 
     def __init__(self, addresses: Iterable[object], rng: random.Random) -> None:
         self._known = list(dict.fromkeys(parse_address(address) for address in addresses))
@@ -135,11 +132,11 @@ class Nodes:
         return self._term >= 0
 
     def slot(self, key: str | None) -> int | None:
-        """What the other methods take as ``slot``. It is None unless the cluster is known to be sharded."""
+        """Return the slot of ``key`` for the other methods; None unless the cluster is known to be sharded."""
         return slot_of(key) if key is not None and self.routes.is_sharded else None
 
     def leader_of(self, slot: int | None) -> str | None:
-        """Where writes go. If the slot's own leader is not known, that of the home group relays them."""
+        """Return the node that takes writes. If the slot's leader is not known, the home group's leader relays them."""
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
     def choose(
@@ -188,11 +185,12 @@ class Nodes:
         return max(self._shunned_until.get((node, None), now), self._shunned_until.get((node, slot), now), now)
 
     def shun(self, node: str, now: float, seconds: float = SHUN_S, slot: int | None = None) -> None:
-        """``node`` failed, or asked to be left alone. With ``slot`` it is still asked for all other slots."""
+        """Avoid ``node`` for ``seconds``, since it failed or asked for that. With ``slot``, avoid it only for that
+        slot."""
         self._shunned_until[node, slot] = now + seconds
 
     def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
-        """``node`` served; if only the leader can serve such a request, it is the leader."""
+        """Record that ``node`` has served a request. If only the leader can serve that request, the node leads."""
         self._shunned_until.pop((node, None), None)
         self.latencies.of_node(node).is_suspect = False
         if slot is not None:
@@ -203,8 +201,11 @@ class Nodes:
             self.leader = node
 
     def hold_on(self, headers: Mapping[str, str]) -> None:
-        """Stay with the cluster that sent these headers, in lower case. Raises ``WrongCluster`` if it is another one
-        that should not have answered: its node is too old to know that, or two first requests left at once."""
+        """Bind the client to the cluster that sent these headers, whose names are in lower case.
+
+        Raises ``WrongCluster`` if it is bound to another one. Such a reply comes from a node that is too old to check
+        the request, or if two first requests left at once.
+        """
         if headers.get(_CLUSTER) == self.cluster:
             return
         met = _label(headers)
@@ -263,18 +264,18 @@ class Nodes:
                 self.admit(address)
 
     def cluster_header(self) -> dict[str, str]:
-        """For each request, so that a node of another cluster does nothing."""
+        """Return the header that makes a node of another cluster refuse the request."""
         return {lineage.HEADER: self.cluster} if self.cluster else {}
 
     def disowned(self, node: str, slot: int | None = None) -> None:
-        """``node`` does not lead (any more), whatever was heard."""
+        """Forget that ``node`` leads."""
         if self.leader == node and slot not in self.routes.leaders:
             self.leader = None
         if slot is not None:
             self.routes.forget(slot, node)
 
     def learn(self, hint: LeaderHint, slot: int | None = None) -> str | None:
-        """Remember who leads. Returns its address, or None for a hint that names no address."""
+        """Remember the leader that a hint names. Returns its address, or None if the hint has none."""
         leader = self.admit(hint.rest)
         if leader is None:
             return None
@@ -286,7 +287,7 @@ class Nodes:
         return leader
 
     def admit(self, told: str | None) -> str | None:
-        """The address that a node told, which is known from now on; None if it is none, or one too many."""
+        """Add an address that a node has named, and return it; None if it is invalid or there are too many."""
         if told is None or told in self._known:
             return told
         try:

@@ -1,7 +1,7 @@
 """Kept-alive HTTP connections to nodes, in one event loop.
 
-The laws are those of ``pool_sync``. A general HTTP client would send some requests again by itself, does not tell
-whether one has left, and takes several times as long for a request as the node does.
+The invariants are those of ``pool_sync``. A general HTTP client would send some requests again by itself, does not tell
+whether a request has left, and takes several times as long for a request as the node does.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from dkv.errors import Misdirected
 from dkv.protocol import pipelining
 
 CONNECTIONS_MAX = 1024
-"""In use, to all nodes together: as many requests as a node takes at once. Waits for locks do not count."""
+"""The limit of connections in use, to all nodes: as many requests as a node takes at once. Lock waits do not count."""
 
 TICK_S: Final = 0.004
 """Tasks that want to be woken within the same tick share a timer, which costs far less than one for each call."""
@@ -39,10 +39,10 @@ IDLE_S_MAX = 15.0
 """A connection that has rested longer is not used again: a node or a proxy may be closing it at that very moment."""
 
 NEXT_ADDRESS_S = 0.25
-"""Before a name's next address is tried as well (RFC 8305)."""
+"""The delay before a name's next address is tried as well (RFC 8305)."""
 
 UNSHARED_CALLS_MAX = 4
-"""To one node at once. So few gain nothing by sharing a connection."""
+"""Up to this many calls to one node get a connection each, since so few gain nothing by sharing one."""
 
 SHARED_BODY_BYTES_MAX: Final = 16 * 1024
 """A larger request would hold others up while it is sent."""
@@ -51,8 +51,8 @@ ANNOUNCEMENT_S = 0.1
 """How long calls wait for a node's first reply, which says whether they can share a connection, before each dials."""
 
 UNSHARED_S = 0.5
-"""After a node has sent a request back. It relays or redirects this group's keys, or they move or are locked, and the
-next requests are likely to fare the same."""
+"""How long a queue's calls share no connection after the node has sent one back. The node relays or redirects that
+group's keys, or they move or are locked, so the next requests would probably be sent back too."""
 
 _ANNOUNCED: Final = pipelining.HEADER.lower()
 _HOP: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: "
@@ -70,8 +70,8 @@ async def _wait(event: asyncio.Event, timeout_s: float) -> None:
 
 
 class _Node:
-    """What the pool has and knows of one node. ``in_flight_max``: what the node has announced, 0 for nothing.
-    ``heard``: an exchange with it has ended, so that is known."""
+    """The pool's connections to one node. ``in_flight_max`` is the pipeline depth that the node has announced, or 0.
+    ``heard`` is set once an exchange has ended, so that the depth is known."""
 
     def __init__(self) -> None:
         self.idle: deque[Connection] = deque()
@@ -336,7 +336,7 @@ class Pool:
             connection.fail(not_connected(error).reason)
 
     async def close(self) -> None:
-        """Also those in use. Idempotent."""
+        """Close all connections, also those in use. Idempotent."""
         self.is_closed = True
         if not self._loop.is_closed():
             idle = [each for node in self._nodes.values() for each in node.idle]

@@ -26,7 +26,7 @@ from dkv.client.steps import Failed, Failure, Send
 READ_BYTES = 64 * 1024
 
 IDLE_PER_NODE_MAX = 32
-"""Connections kept for later, a node. As many threads can share one client without dialling anew."""
+"""The idle connections kept for each node. This many threads can share one client without connecting again."""
 
 SOCKET_S_MAX = 1e6
 """A socket's own time-out is counted in 32 bits of milliseconds."""
@@ -132,9 +132,10 @@ class Pool:
         self.tls: ssl.SSLContext | None = None
 
     def disinherit(self) -> None:
-        """In a forked child: let go of the parent's connections, which go on there, and of a lock that a thread may
-        have held which the child does not have. Those in use too: greenlets live on in the child, and would read what
-        the parent is told.
+        """Let go of the parent's connections in a forked child, and of a lock that one of the parent's threads may
+        hold.
+
+        Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
         self._lock, self._idle, self._busy = threading.RLock(), {}, set()

@@ -1,7 +1,7 @@
-"""What travels between a client and a node: requests, replies, and refusals turned back into typed errors.
+"""Requests and replies, and the parsers that turn a reply into a value or a typed error. Pure.
 
-Pure. Invariant: a reply that does not say ``not_applied`` in dkv's own words counts as ``unknown``. Garbage is
-never taken for an answer, whatever its status.
+Invariant: a reply that does not say ``not_applied`` in dkv's own format counts as ``unknown``. Garbage is never taken
+for an answer, whatever its status.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ POST.
 
 
 class Overloaded(DkvError):
-    """No node says so, for one whose queue is full is ``Busy``; the name stays for programs that catch it."""
+    """An error that no node sends, since a full queue is ``Busy``. The name stays for programs that catch it."""
 
     code, status, retryable = "OVERLOADED", 503, True
 
@@ -91,7 +91,7 @@ STORED = Answer(None, 0)
 
 
 class _Told(msgspec.Struct, frozen=True):
-    """An answer as it travels: bytes in base64, with ``type`` "bytes"."""
+    """An answer as it is sent: bytes are in base64, with ``type`` "bytes"."""
 
     val: str | None
     revision: int
@@ -185,7 +185,7 @@ def parse_answers(reply: Reply, size: int) -> list[Answer | DkvError]:
 
 
 def parse_stored(reply: Reply, size: int) -> list[Answer | DkvError]:
-    """The same for sets that all succeeded, of which nobody wants to know more."""
+    """Parse the reply to a batch of sets that all succeeded, without decoding each answer."""
     try:
         return [STORED] * len(_of_size(_unread_results.decode(reply.body), size))
     except _UNREADABLE as error:
@@ -193,7 +193,7 @@ def parse_stored(reply: Reply, size: int) -> list[Answer | DkvError]:
 
 
 def parse_stored_in_txn(reply: Reply, size: int) -> list[Answer | DkvError]:
-    """The same from a transaction without comparisons or replies."""
+    """Parse the reply to such sets in a transaction without comparisons or replies."""
     if not parse_txn(reply, 0, 0)[0]:
         raise Garbage("a transaction without comparisons did not succeed")
     return [STORED] * size
@@ -264,7 +264,7 @@ def parse_refusal(reply: Reply) -> Refusal:
 
 
 def garbled(reply: Reply, why: str) -> Refusal:
-    """The refusal that stands for a reply which nobody can make sense of."""
+    """Return the refusal that stands for an unreadable reply."""
     error = InternalError(f"The reply (status {reply.status}) is {why}: is this the address of a dkv node?")
     return Refusal(error, True)
 
@@ -297,7 +297,7 @@ def _located(reply: Reply) -> LeaderHint | None:
 
 
 def _retry_after_s(told: float | str) -> float | None:
-    """Whole or broken seconds; HTTP dates, which dkv never sends, are ignored, and so is what is no time to wait."""
+    """Parse a time to wait in seconds. HTTP dates, which dkv never sends, and absurd values give None."""
     try:
         seconds = float(told)
     except ValueError:

@@ -14,8 +14,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """How often, and how patiently. ``max_attempts``: requests sent in all. Pauses have full jitter:
-    uniform between 0 and ``base_s`` · 2ⁿ, at most ``max_s``; seconds. The default rides out an election.
+    """The policy for retries. The default lasts longer than an election.
+
+    ``max_attempts`` counts all requests of a call. Pauses have full jitter: they are uniform between 0 and ``base_s`` ·
+    2ⁿ seconds, and at most ``max_s``.
     """
 
     max_attempts: int = 20

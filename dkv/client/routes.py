@@ -1,6 +1,7 @@
-"""A client's copy of ``/v1/shards``: who leads each slot, who has no replica of it, and when to ask again. Pure.
+"""A client's copy of ``/v1/shards``: each slot's leader, the nodes without a replica, and when to fetch it again.
 
-The copy only saves hops. Nodes check who owns a slot, so an old copy costs a redirect and never a wrong answer.
+It is pure. The copy only saves hops: nodes check which group owns a slot, so an old copy costs a redirect and never a
+wrong answer.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class _Table(msgspec.Struct, frozen=True):
 
 
 class Routes:
-    """It stays empty, and nobody is asked for a copy, until a reply shows that the cluster is sharded."""
+    """The table of slots. It stays empty, and is not fetched, until a reply shows that the cluster is sharded."""
 
     def __init__(self) -> None:
         self.is_sharded = False
@@ -54,20 +55,21 @@ class Routes:
         self._asked_at = -math.inf
 
     def group_of(self, slot: int | None) -> int:
-        """0 as long as there is no copy. A cluster that is not sharded has no slots, and one group."""
+        """Return the group of ``slot``, or 0 while there is no table. A cluster that is not sharded has one group."""
         if slot is None:
             return HOME
         return self._groups[slot] if self._groups else 0
 
     def heard(self, node: str, version: str) -> None:
-        """A reply of ``node`` had this ``X-DKV-Shards``."""
+        """Record the ``X-DKV-Shards`` of a reply from ``node``."""
         if version.isascii() and version.isdigit() and len(version) < 20:
             self.is_sharded = True
             if self._is_doubted or int(version) > self._version:
                 self._source = node
 
     def forget(self, slot: int, node: str) -> None:
-        """``node`` did not serve the slot. Whoever answers next is asked for a copy, whatever its version."""
+        """Record that ``node`` did not serve the slot. The next node to answer is asked for a table, whatever its
+        version."""
         self._is_doubted = True
         if self.leaders.get(slot) == node:
             del self.leaders[slot]

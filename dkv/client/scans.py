@@ -1,7 +1,7 @@
-"""Scans: many keys in order, as an iterator that fetches page after page.
+"""Scans: iterators over many keys in order, which fetch page after page.
 
-``Paging`` is the pure part: it makes the request for the next page and learns from the reply where that begins. Each
-page is an operation of its own, with the whole patience of the client and the retries of a read.
+``Paging`` is the pure part. It builds the request for the next page, and learns from the reply where that page begins.
+Each page is a call of its own, with the client's whole timeout and the retries of a read.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from dkv.errors import BadArgument
 T = TypeVar("T")
 
 PAGE_KEYS_MAX = 1000
-"""What a node gives at once."""
+"""The most keys that a node returns at once."""
 
 CLOSING_S = 1.0
-"""For telling a node that a scan has ended. A node that is not told lets the state go after a minute."""
+"""The timeout for telling a node that a scan has ended. A node that is not told drops the state after a minute."""
 
 
 class _Found(msgspec.Struct, frozen=True):
@@ -40,7 +40,7 @@ class _Found(msgspec.Struct, frozen=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """What a node answers. ``next``: the token of the next page; ``token``: where a watch goes on."""
+    """One page of a scan. ``next`` is the token of the next page, and ``token`` is where a watch goes on."""
 
     items: list[_Found]
     next: str | None
@@ -59,14 +59,14 @@ class Item:
 
     @staticmethod
     def of(found: _Found) -> Item:
-        """As a node tells it."""
+        """Decode an item of a page."""
         assert found.val is not None, "parse_page has looked"
         value = b64decode(found.val) if found.type == "bytes" else found.val
         return Item(found.key, value, found.revision, found.ttl)
 
 
 def key_of(found: _Found) -> str:
-    """All that is of interest where only keys were asked for."""
+    """Decode an item of a page of keys alone."""
     return found.key
 
 
@@ -114,8 +114,8 @@ def _query(**parameters: str | int) -> str:
 
 
 class Paging(Generic[T]):
-    """Where a scan stands. ``node``: the only one that has its next page, None: any. ``token``: see ``Page``; None
-    before the first page."""
+    """The position of a scan. ``node`` is the only node that has the next page, or None for any. ``token`` is as in
+    ``Page``, and None before the first page."""
 
     def __init__(
         self,
@@ -195,7 +195,7 @@ class OpenScans:
 
 
 class Scan(Iterator[T]):
-    """What ``Client.scan`` returns. For one thread; it fetches when it is asked for more than it has."""
+    """The iterator that ``Client.scan`` returns, for one thread. It fetches a page when it has run out of items."""
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]]) -> None:
         self._paging = paging
@@ -217,7 +217,7 @@ class Scan(Iterator[T]):
 
 
 class AsyncScan(AsyncIterator[T]):
-    """What ``AsyncClient.scan`` returns. For one task."""
+    """The iterator that ``AsyncClient.scan`` returns, for one task."""
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Awaitable[Done[Page]]]) -> None:
         self._paging = paging

@@ -1,8 +1,7 @@
-"""What a client holds between its operations, whichever way it does its I/O: settings, nodes, the index it
-has seen.
+"""The state of a client between its calls: settings, nodes, and the highest index that it has seen.
 
-Pure but for the clock and the source of ids, which are given. Invariant: with ``read_your_writes``, an index once
-seen is asked of every later read.
+Both clients use it. It is pure but for the clock and the source of ids, which are given. Invariant: with
+``read_your_writes``, every read asks for the highest index seen before it.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PROCESSES_MAX = 1_000_000
-"""In the history of one process. A forked child's number is above that: its process id, then the one that it had."""
+"""The limit of process numbers in one history. A forked child's number is its pid times this, plus its old number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +70,7 @@ def address_of(nodes: Any, name: str) -> str:
 
 
 class Session:
-    """Makes operations and learns from their ends. Not thread-safe: its owner serialises the calls."""
+    """Builds a client's calls and operations. It is not thread-safe: the client holds a lock around it."""
 
     def __init__(
         self,
@@ -107,7 +106,7 @@ class Session:
         self._rng = rng
 
     def disinherit(self, pid: int, rng: random.Random) -> None:
-        """In a forked child, the process ``pid``: other ids than the parent's, and another number in the history."""
+        """Give the forked child ``pid`` other ids than its parent's, and another process number in the history."""
         self._rng, self.scans = rng, OpenScans()
         self.nodes.latencies = Latencies()  # The requests of the parent's threads never end here.
         self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
@@ -172,7 +171,7 @@ class Session:
         return admission.queue(routes.group_of(slot_of(call.routed_by)) if routes.is_sharded else HOME, call.queue)
 
     def watching(self, prefix: str, token: str | None) -> Watching:
-        """A watch that a node takes within the session's patience."""
+        """Return the state machine of a watch, which a node must accept within the session's timeout."""
         now = self._clock()
         return Watching(
             prefix,
@@ -202,7 +201,8 @@ class Session:
             self.catch_up(done.value.revision)
 
     def catch_up(self, index: int) -> None:
-        """Not by ``max``: a signal handler can run when a call returns, and its index would then be overwritten."""
+        """Raise ``index``. ``max`` would not do: a signal handler can run when it returns, and its index would be
+        lost."""
         if index > self.index:
             self.index = index
 

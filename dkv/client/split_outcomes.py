@@ -1,7 +1,7 @@
-"""What became of each command of a batch that is not atomic, over all its attempts. ``Operation`` keeps it. Pure.
+"""The outcome of each command of a batch that is not atomic, over all attempts. Pure.
 
 Invariant: an answer or a verdict of the state machine is final. A change ends as ``not_applied`` only if each attempt
-said so, and else as ``UnknownOutcome``.
+said so, and otherwise as ``UnknownOutcome``.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ class SplitOutcomes:
         """The places of the commands that an attempt carries."""
 
     def doubt(self) -> None:
-        """An attempt may have been carried out, and nobody knows how far."""
+        """Record that an attempt may have been carried out, wholly or in part."""
         self._doubted |= self._changes
 
     def add(self, told: Sequence[Answer | DkvError]) -> None:
-        """The reply to one attempt."""
+        """Record the reply to one attempt."""
         for place, each in zip(self._sent, told, strict=True):
             if not isinstance(self._told.get(place), _FINAL | MarkExpired):
                 self._told[place] = each
@@ -38,12 +38,12 @@ class SplitOutcomes:
 
     @property
     def open_places(self) -> list[int]:
-        """Of the commands that have neither an answer nor a verdict."""
+        """The places of the commands that have neither an answer nor a verdict."""
         return [place for place, each in self._told.items() if not isinstance(each, _FINAL)]
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether one of these may have been applied by an attempt whose reply did not say so."""
+        """Whether an open command may have been applied by an attempt whose reply did not say so."""
         return not (self._doubted & self._changes).isdisjoint(self.open_places)
 
     def narrow(self) -> list[int]:
@@ -74,7 +74,7 @@ class SplitOutcomes:
 
 
 def unknown(last: DkvError) -> UnknownOutcome:
-    """What a change ends with that may have been applied."""
+    """Return the error for a change that may have been applied."""
     error = UnknownOutcome(f"{last.message} The change may have taken effect, or may yet: read before you write again.")
     error.node, error.leader, error.__cause__ = last.node, last.leader, last
     return error

@@ -14,7 +14,7 @@ from dkv.errors import DkvError
 T = TypeVar("T")
 
 CONNECT_TIMEOUT_S = 1.0
-"""For the connection alone: a host that is switched off must not use up the time that the others need."""
+"""The timeout for connecting: a host that is switched off must not use up the time that the others need."""
 
 
 class Failure(StrEnum):
@@ -70,7 +70,7 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, Generic[T], frozen=True):
-    """``index``: how far the node that answered had applied; 0 if it did not say."""
+    """The successful end of a call. ``index`` is how far the answering node had applied, or 0 if it did not say."""
 
     value: T
     node: str
@@ -78,7 +78,7 @@ class Done(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Raise(msgspec.Struct, frozen=True):
-    """The end, with ``error.outcome`` and ``error.node`` set."""
+    """The failed end of a call, with ``error.outcome`` and ``error.node`` set."""
 
     error: DkvError
 

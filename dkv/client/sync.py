@@ -1,6 +1,6 @@
-"""The blocking client: threads (or greenlets) may share one.
+"""The blocking client, which threads and greenlets may share.
 
-A thin shell: ``core.Operation`` decides, this file sends, waits and asks again.
+``core.Operation`` makes the decisions; this module sends the requests and waits.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ class Client(Forkable):
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
     ) -> Scan[str]:
-        """As ``scan``, the keys alone: their values are not sent."""
+        """Iterate over keys as ``scan`` does, without fetching their values."""
         return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
 
     def set(
@@ -227,7 +227,7 @@ class Client(Forkable):
         return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost)
 
     def lock_state(self, name: str, level: str | None = None) -> LockState:
-        """Who holds the lock, and how many wait for it."""
+        """Return the lock's holder and the number of its waiters."""
         return self._run(self._session.lock_state(name, level))
 
     def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
@@ -252,7 +252,7 @@ class Client(Forkable):
         return self._run(calls.nodes())
 
     def leader(self) -> dict[str, Any]:
-        """``/leader``: who leads, as one node sees it."""
+        """Return the leader as one node sees it (``/leader``)."""
         return self._run(calls.leader())
 
     def hashkv(self, node: str) -> dict[str, Any]:
@@ -323,7 +323,7 @@ class Client(Forkable):
 
     @property
     def process(self) -> int:
-        """Who acts, in the history. After an ``info`` Jepsen's rule is to go on as somebody new."""
+        """The process number in the history. After an ``info``, Jepsen's rule is to go on under a new number."""
         return self._session.process
 
     @process.setter
@@ -432,7 +432,7 @@ class Client(Forkable):
                 pool.abandon(exchanges)
 
     def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
-        """Returns the time of the admission, or raises ``Timeout``."""
+        """Wait until the call is admitted, and return the time. Raises ``Timeout``."""
         try:
             if not (turn.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
                 raise queue.refusal()
@@ -443,7 +443,7 @@ class Client(Forkable):
         return self._clock()
 
     def _learn_members(self) -> None:
-        """For watches, whose client may make no call for a long time."""
+        """Probe for members when that is due. Watches call this, since their client may make no other call."""
         session = self._session
         with self._lock:
             if (now := self._clock()) >= session.probes.members_at:

@@ -18,7 +18,7 @@ Prefixes = str | Iterable[str]
 
 
 class TokenInfo(msgspec.Struct, frozen=True):
-    """A token's name and rights. ``fingerprint``: how its SHA-256 begins, by which a node's log names it."""
+    """A token's name and rights. ``fingerprint`` is the start of its SHA-256, by which a node's log names it."""
 
     name: str
     read: tuple[str, ...]
@@ -36,7 +36,7 @@ def listing() -> Call[list[TokenInfo]]:
 
 
 def create(name: str, token: str, read: Prefixes, write: Prefixes, admin: bool, id: str) -> Call[Any]:
-    """Only the token's hash is sent."""
+    """Create a token. Only its hash is sent."""
     return _change("PUT", name, {**_rights(read, write, admin), "sha256": hash_of(token)}, id)
 
 

@@ -35,9 +35,10 @@ def Delete(key: str) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """``succeeded``: all comparisons held, so ``then`` ran, else ``otherwise``. ``answers``: of its commands, in order.
+    """The result of a transaction, which is true if it ``succeeded``.
 
-    It is true if it succeeded.
+    It succeeded if all comparisons held, so that ``then`` ran and not ``otherwise``. ``answers`` are those of the
+    branch that ran, in order.
     """
 
     succeeded: bool

@@ -152,7 +152,7 @@ class AsyncWatch:
                 step.result()
 
     async def _connect(self) -> None:
-        """Until a node streams, or ``aclose``."""
+        """Try nodes until one streams, or the watch is closed."""
         await self._finish_step()
         while self._response is None and not self._is_closed:
             with self._lock:

@@ -28,11 +28,11 @@ READ_S_MIN = 0.005
 
 
 class Watch:
-    """Changes, one after the other, until ``close``, which any thread or signal handler may call. For one reader.
+    """A blocking iterator over changes, for one reader. Any thread or signal handler may ``close`` it.
 
-    Whatever breaks, it goes on by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
-    ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if nobody has served
-    it for minutes; after that a new watch may begin with ``token``.
+    After a failure it resumes by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
+    ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if no node has
+    served it for minutes. After that a new watch may begin at ``token``.
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class Watch:
         self._let_go()
 
     def _let_go(self) -> None:
-        """Of the connection, unless somebody reads: that thread does it then."""
+        """Close the connection, unless a thread is reading; that thread closes it then."""
         if self._reading.acquire(blocking=False):
             try:
                 self._drop()
@@ -131,7 +131,7 @@ class Watch:
         self.close()
 
     def _connect(self) -> None:
-        """Until a node streams, or ``close``."""
+        """Try nodes until one streams, or the watch is closed."""
         while self._response is None and not self._is_closed:
             with self._lock:
                 step = self._watching.next_step(self._clock())

@@ -1,8 +1,8 @@
-"""A watch on its way from node to node: what a stream says, where to ask next, and when to give up. Pure.
+"""The state machine of a watch: it parses the stream, chooses the next node, and decides when to give up. Pure.
 
-Invariants: a watch goes on from the token behind the last event that its reader took, so nothing is missed and nothing
-comes twice, whatever broke in between. What was missed all the same (``Compacted``) is said, never passed over, and so
-is a cluster that has taken the place of the watched one (``ClusterReplaced``).
+Invariants: a watch resumes from the token after the last event that its reader took, so no event is missed or repeated.
+If events were lost all the same, it raises ``Compacted``. If another cluster has taken the place of the watched one, it
+raises ``ClusterReplaced``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ SILENCE_S = 45.0
 15 s and do not say so."""
 
 HEARTBEATS_MISSED = 3
-"""The same for a node that says how often it sends one."""
+"""A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
 
 REPLACED_S = 10.0
 """Once another cluster has answered, a watch waits so long for its own at the addresses that are silent."""
@@ -50,16 +50,16 @@ AWAY_S = 300.0
 """How long a watch that was cut off looks for a node that takes it, before it says that there is none."""
 
 ATTEMPT_S = 5.0
-"""For one node to answer, which waits for a majority, or until it has come to the token."""
+"""The timeout for one node to accept a watch. The node waits for a majority, or until it has reached the token."""
 
 STEADY_S = 1.0
-"""A stream that lived longer was one: who is cut off then asks the next node at once."""
+"""A stream that lasted this long counts as healthy: when it breaks, the next node is asked without a pause."""
 
 BLOCK_BYTES_MAX = 16 * 1024 * 1024
-"""One event: a value of 1 MiB may take six times as much in JSON. What is longer comes from no node of dkv."""
+"""The limit for one event. A value of 1 MiB may take six times as much in JSON; no node sends more."""
 
 LEAST_S = 0.05
-"""Less is not worth a connection."""
+"""The shortest timeout that is worth a connection."""
 
 HOPS_MAX = 3
 """Redirects followed without a pause."""
@@ -67,10 +67,12 @@ HOPS_MAX = 3
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """``kind``: "set", "delete", "expire", or "delete_prefix": all keys that begin with ``key`` went at once.
+    """One change that a watch reports.
 
-    ``val``: what was set, else None. ``revision``: the key's from then on; of a key that went, that of its end.
-    ``token``: a watch that begins with it goes on behind this event.
+    - ``kind``: "set", "delete", "expire", or "delete_prefix", in which all keys that begin with ``key`` went at once.
+    - ``val``: the value that was set, else None.
+    - ``revision``: the key's new revision, or that of its removal.
+    - ``token``: a watch that begins with it resumes after this event.
     """
 
     kind: str
@@ -110,7 +112,7 @@ _bodies = msgspec.json.Decoder(_Body)
 
 
 class BrokenStream(Exception):
-    """What a stream says is not what a node of dkv would."""
+    """The stream's content is not what a node of dkv sends."""
 
 
 class StreamReader:
@@ -244,7 +246,7 @@ class Watching:
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
 
     def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
-        """The node streams; ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
+        """Record that the node streams. ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
         headers = headers or {}
         self._nodes.hold_on(headers)
         self._nodes.hear_term(headers)
@@ -254,7 +256,7 @@ class Watching:
         self._error, self._opened_at, self._hops = None, now, 0
 
     def broke(self, reason: str, now: float) -> None:
-        """No answer came, or the stream ended."""
+        """Record that no answer came, or that the stream ended."""
         self._nodes.shun(self._asked, now)
         self._whereabouts.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
@@ -340,7 +342,7 @@ def _oldest_in(reply: Reply) -> Any:
 
 
 def not_streaming(reply: Reply, node: str) -> DkvError:
-    """A success that is no stream: another kind of server."""
+    """Return the error for a success that is no stream, as another kind of server would send."""
     text = f"The reply (status {reply.status}) is no stream of events: is this the address of a dkv node?"
     error = InternalError(text)
     error.node = node
