@@ -351,8 +351,8 @@ class AsyncClient(Forkable):
     ) -> None:
         await self.close()
 
-    async def _ask(self, call: Call[T], patience_s: float) -> T:
-        return await self._run(call, None, patience_s)
+    async def _ask(self, call: Call[T], timeout_s: float) -> T:
+        return await self._run(call, None, timeout_s)
 
     def _blocking(self) -> tuple[Callable[[Call[Any], float], Any], Callable[[], None]]:
         client = self._blocking_client()
@@ -495,9 +495,9 @@ class AsyncClient(Forkable):
                 await self._leases.pop(ended).end.aclose()
         return lease
 
-    def _disinherit(self) -> None:
+    def _reset_after_fork(self) -> None:
         for lease in self._leases.values():
-            lease.disinherit()
+            lease.reset_after_fork()
         self._leases = {}
 
 
@@ -550,7 +550,7 @@ class _Lease:
         self._sockets.add(made)
         return made
 
-    def disinherit(self) -> None:
+    def reset_after_fork(self) -> None:
         """Detach a forked child from its parent's sockets.
 
         The child has the loop too, with the parent's selector. Running it would read the parent's replies, or

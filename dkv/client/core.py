@@ -133,8 +133,8 @@ class Operation(Generic[T]):
     # Without slots, Python gives an object of more than 30 attributes a dictionary of its own, which is slower.
     __slots__ = (
         "_asked_for_mark", "_attempts", "_awaits_leader", "_awaits_mark", "_awaits_table", "_began_at", "_call",
-        "_deadline", "_ended", "_failed_at", "_failed_nodes", "_hops", "_is_get", "_is_marked", "_last_error",
-        "_last_reply", "_last_sent", "_last_words", "_latency", "_leader_changes", "_least_s", "_mark",
+        "_deadline", "_earlier_refusal", "_ended", "_failed_at", "_failed_nodes", "_hops", "_is_get", "_is_marked",
+        "_last_error", "_last_reply", "_last_sent", "_latency", "_leader_changes", "_least_s", "_mark",
         "_mark_sent_at", "_mark_waits", "_may_be_applied", "_new_marks", "_node", "_nodes", "_only", "_pause_left_s",
         "_pauses", "_probes", "_refusal", "_resume_at", "_retry", "_rng", "_sent_at", "_slot", "_split",
         "_whole_call", "unanswered",
@@ -184,7 +184,7 @@ class Operation(Generic[T]):
         self._last_error: DkvError | None = None
         self._refusal: DkvError | None = None
         """The last one that gives a reason, and not only another address."""
-        self._last_words = ""
+        self._earlier_refusal = ""
         self._split: SplitOutcomes | None = None
         self._last_reply: Reply | None = None
         self._is_marked = call.has_ids or ID_HEADER in call.request.headers
@@ -413,13 +413,13 @@ class Operation(Generic[T]):
 
     def _on_failure(self, failed: Failed, now: float) -> Step[T]:
         node = self._asked()
-        self._remember(_as_error(failed, node, self._last_words))
+        self._remember(_as_error(failed, node, self._earlier_refusal))
         if failed.is_local:
             return self._wait(now) if self._is_waiting() else self._pause(now, None)
         self._nodes.shun(node, now)
         self._blame(node, now)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
-            self._doubt()
+            self._mark_outcome_unknown()
             if not self._call.resendable:
                 return self._give_up()
         return self._elsewhere(now, None, awaits_leader=len(self._nodes) > 1)
@@ -433,26 +433,26 @@ class Operation(Generic[T]):
     def _on_refusal(self, refusal: Refusal, now: float) -> Step[T]:
         error = refusal.error
         self._remember(error)
-        self._last_words = f" Before that, node {self._node} said: {error.message}"
+        self._earlier_refusal = f" Before that, node {self._node} said: {error.message}"
         if error.code != "NOT_LEADER":
             self._refusal = error
         if self._call.mutation and error.outcome is Outcome.UNKNOWN:
-            self._doubt()
+            self._mark_outcome_unknown()
         if not refusal.retryable or (self._may_be_applied and not self._call.resendable):
             return self._give_up()
         match _REACTIONS.get(error.code, _Reaction.PAUSE):
             case _Reaction.FOLLOW:
                 return self._follow(error, now)
             case _Reaction.ELSEWHERE:
-                return self._leave_alone(error, now)
+                return self._avoid_node(error, now)
             case _Reaction.PAUSE:
                 return self._pause(now, error.retry_after_s)
 
-    def _doubt(self) -> None:
+    def _mark_outcome_unknown(self) -> None:
         """Record that the change may have taken effect. Its id guards it only for ``IDS_KEPT_S``."""
         self._may_be_applied = True
         if self._call.is_split:
-            self._parts.doubt()
+            self._parts.mark_unknown()
         self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
 
     def _follow(self, error: DkvError, now: float) -> Step[T]:
@@ -465,7 +465,7 @@ class Operation(Generic[T]):
         self._hops += 1
         return self._retry_at(leader, now)
 
-    def _leave_alone(self, error: DkvError, now: float) -> Step[T]:
+    def _avoid_node(self, error: DkvError, now: float) -> Step[T]:
         """Avoid the node that refused, and try another. A write waits for a busy leader, to which others would redirect
         it."""
         node, wait_s, is_change = self._asked(), error.retry_after_s, error.code in _OF_A_CHANGE
@@ -507,7 +507,7 @@ class Operation(Generic[T]):
         """
         if self._is_waiting():
             return self._wait(now)
-        most_s = self._deadline - now - 2 * self._least_s  # twice: who sleeps on a busy machine wakes late
+        most_s = self._deadline - now - 2 * self._least_s  # Twice, since a busy machine wakes a sleeper late.
         seconds = max(min(self._retry.pause_s(self._pauses, self._rng), most_s), retry_after_s or 0.0)
         if awaits_leader and seconds <= SHUN_S and most_s > 0:
             seconds = min(seconds, most_s)
@@ -543,7 +543,7 @@ class Operation(Generic[T]):
         if self._mark_sent_at is None:
             self._mark_sent_at = sent_at
         if self._call.is_split:
-            self._parts.doubt()
+            self._parts.mark_unknown()
 
     def _begin_attempt(self, node: str, left_s: float, now: float) -> Send:
         call, nodes = self._call, self._nodes
@@ -649,15 +649,15 @@ def _first_expired(answers: object) -> MarkExpired | None:
     return None
 
 
-def _as_error(failed: Failed, node: str, last_words: str) -> DkvError:
-    """Turn a failed exchange into an error. ``last_words`` says why an earlier attempt was refused, which is often more
-    useful than that the last one timed out."""
+def _as_error(failed: Failed, node: str, earlier_refusal: str) -> DkvError:
+    """Turn a failed exchange into an error. ``earlier_refusal`` says why an earlier attempt was refused, which is
+    often more useful than that the last one timed out."""
     if failed.is_local:
         return Unreachable(
-            f"This client has reached a limit of its own: {failed.reason}. Nothing was sent.{last_words}"
+            f"This client has reached a limit of its own: {failed.reason}. Nothing was sent.{earlier_refusal}"
         )
     if failed.failure is Failure.NOT_SENT:
-        return Unreachable(f"{node} cannot be reached ({failed.reason}); nothing was sent.{last_words}")
+        return Unreachable(f"{node} cannot be reached ({failed.reason}); nothing was sent.{earlier_refusal}")
     if failed.failure is Failure.SILENT:
-        return Timeout(f"{node} did not answer in time.{last_words}")
-    return Unreachable(f"{node} broke off before it had answered ({failed.reason}).{last_words}")
+        return Timeout(f"{node} did not answer in time.{earlier_refusal}")
+    return Unreachable(f"{node} broke off before it had answered ({failed.reason}).{earlier_refusal}")

@@ -40,11 +40,11 @@ class Forkable(ABC):
     def _enter_child(self) -> None:
         self._pid = os.getpid()
         self._lock = threading.RLock()
-        self._disinherit()
-        self._own.disinherit(self._pid, random.SystemRandom())
+        self._reset_after_fork()
+        self._own.reset_after_fork(self._pid, random.SystemRandom())
 
     @abstractmethod
-    def _disinherit(self) -> None:
+    def _reset_after_fork(self) -> None:
         """Let go of the parent's connections in a forked child; the parent goes on using them."""
 
 

@@ -49,17 +49,17 @@ machine has died, which no node can notice, blocks the others for this long at m
 PAUSE_S: Final = 0.25
 """The pause before a waiter asks again after no node has served it."""
 
-LEAVING_S: Final = 2.0
+RELEASE_TIMEOUT_S: Final = 2.0
 """The timeout for giving up a lock or a place in its queue. If no node can be reached, both expire."""
 
-LOOK_S: Final = 1.0
+CLOCK_POLL_S: Final = 1.0
 """How often the renewing thread checks the clock. Its timers stand still while the machine sleeps, so a holder learns
 of an expiry during sleep this much later at most."""
 
 RETRY_S: Final = 0.05
 """The pause after a renewal that failed; it has tried all nodes."""
 
-PATIENCE_S: Final = 5.0
+ANSWER_TIMEOUT_S: Final = 5.0
 """The timeout for an answer, on top of the time that a request waits for the lock."""
 
 
@@ -135,7 +135,7 @@ def revoke(name: str, token: int | None, at_once: bool, command_id: str) -> Call
     return Call(request, _parser(Revocation), mutation=True, resendable=True, at_leader=True)
 
 
-def look(name: str, level: str) -> Call[LockState]:
+def read_state(name: str, level: str) -> Call[LockState]:
     """Read the state of the lock."""
     request = Request("GET", f"{_path(name)}?level={quote(arguments.text('level', level), safe='')}")
     return Call(request, _parser(LockState), at_leader=level in ("weak", "strong"))
@@ -271,11 +271,11 @@ class Tenure:
                 wait_s = min(POLL_S, left_s)
                 try:
                     # There is time for a second wait, at another node, if the first node is silent.
-                    yield from self._asking(wait_s, min(2 * wait_s, left_s) + PATIENCE_S)
+                    yield from self._asking(wait_s, min(2 * wait_s, left_s) + ANSWER_TIMEOUT_S)
                 except LockLost:  # The grant ran out, or was revoked, before it was used.
                     self.token, self._ends_at = 0, -math.inf
                     with suppress(DkvError):
-                        yield give_back(self.terms.name, self.id), LEAVING_S
+                        yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
                 except DkvError as error:
                     self.token, self._ends_at = 0, -math.inf
                     if self.now() >= until or not (isinstance(error, Locked) or _is_outage(error)):
@@ -289,14 +289,14 @@ class Tenure:
         except GeneratorExit:
             raise
         except BaseException as error:
-            if wait_s or not isinstance(error, Locked):  # who did not wait has no place to give back
+            if wait_s or not isinstance(error, Locked):  # Without a wait there is no place to give up.
                 yield from self.giving_back()
             raise
 
-    def _asking(self, wait_s: float, patience_s: float) -> Steps:
+    def _asking(self, wait_s: float, timeout_s: float) -> Steps:
         terms, asked_at = self.terms, self.now()
         ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
-        self._hold((yield ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id()), patience_s), asked_at)
+        self._hold((yield ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id()), timeout_s), asked_at)
         # An earlier attempt may have taken long, and counts.
         if ttl_s < terms.ttl_s or self._ends_at - self.now() < terms.ttl_s * 2 / 3:
             yield from self.renewing()
@@ -304,8 +304,8 @@ class Tenure:
     def renewing(self) -> Steps:
         """Renew the lock once."""
         asked_at = self.now()
-        patience_s = max(self._ends_at - asked_at, RETRY_S)
-        self._hold((yield renew(self.terms.name, self.id, self.terms.ttl_s, self.token), patience_s), asked_at)
+        timeout_s = max(self._ends_at - asked_at, RETRY_S)
+        self._hold((yield renew(self.terms.name, self.id, self.terms.ttl_s, self.token), timeout_s), asked_at)
 
     def giving_back(self) -> Steps:
         """Release the lock if the cluster can be reached; otherwise the lock expires."""
@@ -313,7 +313,7 @@ class Tenure:
         if self.pid == os.getpid():
             self.is_release_pending = True
             with suppress(DkvError):
-                yield give_back(self.terms.name, self.id), LEAVING_S
+                yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
             self.is_release_pending = False
 
     def _hold(self, told: Told, asked_at: float) -> None:
@@ -370,12 +370,12 @@ class Claim:
         self._tenure = Tenure(self._terms)
         return self._tenure
 
-    def _finish(self, keeper: Keeper | None) -> tuple[Tenure, LockLost | None]:
+    def _finish(self, renewer: Renewer | None) -> tuple[Tenure, LockLost | None]:
         """Stop renewing at the end of the block. Returns the tenure, and the error if the lock was lost."""
-        assert keeper is not None, "left before it was entered"
+        assert renewer is not None, "left before it was entered"
         assert self._tenure is not None, "left twice"
         if self._tenure.pid == os.getpid():  # a fork copies no thread, but perhaps a lock that it held
-            keeper.stop()
+            renewer.stop()
         lost = None if self.is_held else self._lost()
         tenure, self._tenure = self._tenure, None
         return tenure, lost
@@ -384,14 +384,14 @@ class Claim:
 def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[[float], None] | None = None) -> None:
     """Carry out ``steps`` one by one with the blocking ``run``."""
     try:
-        call, patience_s = next(steps)
+        call, timeout_s = next(steps)
         while True:
             try:
-                value = (sleep or time.sleep)(patience_s) if call is None else run(call, patience_s)
+                value = (sleep or time.sleep)(timeout_s) if call is None else run(call, timeout_s)
             except BaseException as error:
-                call, patience_s = steps.throw(error)
+                call, timeout_s = steps.throw(error)
             else:
-                call, patience_s = steps.send(value)
+                call, timeout_s = steps.send(value)
     except StopIteration:
         return
 
@@ -401,33 +401,33 @@ async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[
     import asyncio
 
     try:
-        call, patience_s = next(steps)
+        call, timeout_s = next(steps)
         while True:
             try:
-                value = await (asyncio.sleep(patience_s) if call is None else run(call, patience_s))
+                value = await (asyncio.sleep(timeout_s) if call is None else run(call, timeout_s))
             except BaseException as error:
-                call, patience_s = steps.throw(error)
+                call, timeout_s = steps.throw(error)
             else:
-                call, patience_s = steps.send(value)
+                call, timeout_s = steps.send(value)
     except StopIteration:
         return
 
 
-class Keeper:
+class Renewer:
     """The thread that renews one lock until it is released or lost. ``run`` is a blocking function."""
 
     def __init__(self, tenure: Tenure, run: Callable[[Call[Any], float], Any], on_lost: Callable[[], None]) -> None:
         self._tenure, self._run, self._on_lost = tenure, run, on_lost
         self._is_over = threading.Event()
-        threading.Thread(target=self._keep, name=f"dkv-lock-{tenure.terms.name[:40]}", daemon=True).start()
+        threading.Thread(target=self._renew, name=f"dkv-lock-{tenure.terms.name[:40]}", daemon=True).start()
 
     def stop(self) -> None:
         """Stop renewing and reporting a loss. This does not wait for a renewal that is under way."""
         self._is_over.set()
 
-    def _keep(self) -> None:
+    def _renew(self) -> None:
         tenure = self._tenure
-        while not self._is_over.wait(min(LOOK_S, max(0.0, tenure.renews_at - tenure.now()))) and tenure.is_held:
+        while not self._is_over.wait(min(CLOCK_POLL_S, max(0.0, tenure.renews_at - tenure.now()))) and tenure.is_held:
             if tenure.renews_at > tenure.now():
                 continue
             try:
@@ -449,7 +449,7 @@ class Lock(Claim):
     ) -> None:
         super().__init__(terms)
         self._run, self._on_lost = run, on_lost or _ignore
-        self._keeper: Keeper | None = None
+        self._renewer: Renewer | None = None
 
     def __enter__(self) -> Self:
         """Raises ``Locked`` if it is not to be had in time."""
@@ -459,16 +459,16 @@ class Lock(Claim):
         except BaseException:
             self._tenure = None
             raise
-        self._keeper = Keeper(tenure, self._run, self._on_lost)
+        self._renewer = Renewer(tenure, self._run, self._on_lost)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Raises ``LockLost`` if it was lost, unless the block ends by an error of its own, which gets a note."""
-        tenure, lost = self._finish(self._keeper)
+        tenure, lost = self._finish(self._renewer)
         self._drive(tenure, tenure.giving_back())
-        _tell(lost, error)
+        _report_loss(lost, error)
 
     def _drive(self, tenure: Tenure, steps: Steps) -> None:
         """A release that is interrupted, by Ctrl-C or by gevent's timeout, goes on in a thread."""
@@ -494,7 +494,7 @@ class AsyncLock(Claim):
     ) -> None:
         super().__init__(terms)
         self._run, self._blocking, self._on_lost = run, blocking, on_lost
-        self._keeper: Keeper | None = None
+        self._renewer: Renewer | None = None
         self._close: Callable[[], None] = _ignore
 
     async def __aenter__(self) -> Self:
@@ -508,17 +508,17 @@ class AsyncLock(Claim):
             self._tenure = None
             raise
         run, self._close = self._blocking()
-        self._keeper = Keeper(tenure, run, in_loop(asyncio.get_running_loop(), self._on_lost))
+        self._renewer = Renewer(tenure, run, in_loop(asyncio.get_running_loop(), self._on_lost))
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """As ``Lock.__exit__``."""
-        tenure, lost = self._finish(self._keeper)
+        tenure, lost = self._finish(self._renewer)
         self._close()
         await self._drive(tenure, tenure.giving_back())
-        _tell(lost, error)
+        _report_loss(lost, error)
 
     async def _drive(self, tenure: Tenure, steps: Steps) -> None:
         """A release whose task is cancelled goes on in a thread."""
@@ -551,7 +551,7 @@ def in_loop(loop: asyncio.AbstractEventLoop, on_lost: Callable[[], None] | None)
     return tell
 
 
-def _tell(lost: LockLost | None, error: BaseException | None) -> None:
+def _report_loss(lost: LockLost | None, error: BaseException | None) -> None:
     if lost is None or isinstance(error, LockLost):
         return
     if error is None:

@@ -64,7 +64,7 @@ class Lookup:
         self._waiters.add(pause.release)
         try:
             if not self._is_done:
-                pause.acquire(timeout=self._patience_s(timeout_s))
+                pause.acquire(timeout=self._wait_s(timeout_s))
         finally:
             self._waiters.discard(pause.release)
         return self._answer()
@@ -81,7 +81,7 @@ class Lookup:
         self._waiters.add(wake)
         try:
             if not self._is_done:
-                async with asyncio.timeout(self._patience_s(timeout_s)):
+                async with asyncio.timeout(self._wait_s(timeout_s)):
                     await done.wait()
         except TimeoutError:
             pass
@@ -89,7 +89,7 @@ class Lookup:
             self._waiters.discard(wake)
         return self._answer()
 
-    def _patience_s(self, timeout_s: float | None) -> float:
+    def _wait_s(self, timeout_s: float | None) -> float:
         left_s = LOOKUP_S_MAX if timeout_s is None else max(0.0, min(timeout_s, LOOKUP_S_MAX))
         return min(left_s / 2, LAST_ANSWER_AFTER_S) if self.addresses else left_s
 

@@ -131,7 +131,7 @@ class Pool:
         self._closed = False
         self.tls: ssl.SSLContext | None = None
 
-    def disinherit(self) -> None:
+    def reset_after_fork(self) -> None:
         """Let go of the parent's connections in a forked child, and of a lock that one of the parent's threads may
         hold.
 

@@ -90,7 +90,7 @@ ABSENT = Answer(None, 0, found=False)
 STORED = Answer(None, 0)
 
 
-class _Told(msgspec.Struct, frozen=True):
+class _WireAnswer(msgspec.Struct, frozen=True):
     """An answer as it is sent: bytes are in base64, with ``type`` "bytes"."""
 
     val: str | None
@@ -110,9 +110,9 @@ class _Told(msgspec.Struct, frozen=True):
         return Answer(val, self.revision, self.found, self.lost, self.created, self.ttl)
 
 
-class _ToldTxn(msgspec.Struct, frozen=True):
+class _WireTxn(msgspec.Struct, frozen=True):
     succeeded: bool
-    replies: list[_Told]
+    replies: list[_WireAnswer]
 
 
 class _Leader(msgspec.Struct, frozen=True):
@@ -144,8 +144,8 @@ class _FailedBatch(msgspec.Struct, frozen=True):
 
 _failed_batches = msgspec.json.Decoder(_FailedBatch)
 _errors = msgspec.json.Decoder(_ErrorBody)
-_answers = msgspec.json.Decoder(_Told)
-_txns = msgspec.json.Decoder(_ToldTxn)
+_answers = msgspec.json.Decoder(_WireAnswer)
+_txns = msgspec.json.Decoder(_WireTxn)
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, ValueError)
 """The last one is base64 that is none."""
 _results = msgspec.json.Decoder(list[dict[str, Any]])
@@ -207,7 +207,7 @@ def _of_size(rows: list[Any], size: int) -> list[Any]:
 
 def _parse_result(row: dict[str, Any]) -> Answer | DkvError:
     if "code" not in row:
-        return msgspec.convert(row, _Told).answer()
+        return msgspec.convert(row, _WireAnswer).answer()
     body = msgspec.convert(row, _ErrorBody)
     if body.code == "KEY_NOT_FOUND":
         return ABSENT

@@ -19,7 +19,7 @@ from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
 from dkv.client.history import History, Recording
 from dkv.client.latencies import Latencies
-from dkv.client.locks import LockState, look
+from dkv.client.locks import LockState, read_state
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.probes import Probes
 from dkv.client.protocol import Answer, Value, find_rest
@@ -105,7 +105,7 @@ class Session:
         self._clock = clock
         self._rng = rng
 
-    def disinherit(self, pid: int, rng: random.Random) -> None:
+    def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` other ids than its parent's, and another process number in the history."""
         self._rng, self.scans = rng, OpenScans()
         self.nodes.latencies = Latencies()  # The requests of the parent's threads never end here.
@@ -144,8 +144,8 @@ class Session:
         return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent), atomic=atomic))
 
     def lock_state(self, name: str, level: str | None) -> Call[LockState]:
-        """As ``locks.look``, at the session's level and, if asked for, not behind what it has seen."""
-        return self._up_to_date(look(name, level or self._level))
+        """As ``locks.read_state``, at the session's level and, if asked for, not behind what it has seen."""
+        return self._up_to_date(read_state(name, level or self._level))
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
         """As ``calls.txn``, under a fresh id."""

@@ -19,55 +19,55 @@ _NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one
 class SplitOutcomes:
     def __init__(self, commands: Sequence[Command]) -> None:
         self._changes = {place for place, command in enumerate(commands) if command.get("cmd") != "get"}
-        self._doubted: set[int] = set()
-        self._told: dict[int, Answer | DkvError] = {}
+        self._unknown: set[int] = set()
+        self._answers: dict[int, Answer | DkvError] = {}
         self._sent: Sequence[int] = range(len(commands))
         """The places of the commands that an attempt carries."""
 
-    def doubt(self) -> None:
+    def mark_unknown(self) -> None:
         """Record that an attempt may have been carried out, wholly or in part."""
-        self._doubted |= self._changes
+        self._unknown |= self._changes
 
     def add(self, told: Sequence[Answer | DkvError]) -> None:
         """Record the reply to one attempt."""
         for place, each in zip(self._sent, told, strict=True):
-            if not isinstance(self._told.get(place), _FINAL | MarkExpired):
-                self._told[place] = each
+            if not isinstance(self._answers.get(place), _FINAL | MarkExpired):
+                self._answers[place] = each
             if isinstance(each, DkvError) and each.outcome is Outcome.UNKNOWN and not isinstance(each, MarkExpired):
-                self._doubted.add(place)
+                self._unknown.add(place)
 
     @property
     def open_places(self) -> list[int]:
         """The places of the commands that have neither an answer nor a verdict."""
-        return [place for place, each in self._told.items() if not isinstance(each, _FINAL)]
+        return [place for place, each in self._answers.items() if not isinstance(each, _FINAL)]
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether an open command may have been applied by an attempt whose reply did not say so."""
-        return not (self._doubted & self._changes).isdisjoint(self.open_places)
+        return not (self._unknown & self._changes).isdisjoint(self.open_places)
 
     def narrow(self) -> list[int]:
         """From now on attempts carry only the ``open_places``, under a new mark → those places. The other commands stay
         out: their ids are kept with the old mark, which would not protect them from an attempt with the new one."""
         self._sent = places = self.open_places
         for place in places:
-            if isinstance(self._told[place], MarkExpired):
-                self._told[place] = Timeout(_NOT_SENT_AGAIN, outcome=Outcome.NOT_APPLIED)
+            if isinstance(self._answers[place], MarkExpired):
+                self._answers[place] = Timeout(_NOT_SENT_AGAIN, outcome=Outcome.NOT_APPLIED)
         return places
 
     @property
     def is_settled(self) -> bool:
         """Another attempt would change nothing."""
-        return not any(isinstance(each, DkvError) and each.retryable for each in self._told.values())
+        return not any(isinstance(each, DkvError) and each.retryable for each in self._answers.values())
 
     @property
     def answers(self) -> list[Answer | DkvError]:
-        return [self._judged(place, each) for place, each in self._told.items()]
+        return [self._judged(place, each) for place, each in self._answers.items()]
 
     def _judged(self, place: int, told: Answer | DkvError) -> Answer | DkvError:
         if isinstance(told, _FINAL):
             return told
-        if isinstance(told, MarkExpired) or (place in self._doubted and place in self._changes):
+        if isinstance(told, MarkExpired) or (place in self._unknown and place in self._changes):
             return unknown(told)
         told.outcome = Outcome.NOT_APPLIED
         return told

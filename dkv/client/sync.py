@@ -345,12 +345,12 @@ class Client(Forkable):
     ) -> None:
         self.close()
 
-    def _disinherit(self) -> None:
-        self._pool.disinherit()
+    def _reset_after_fork(self) -> None:
+        self._pool.reset_after_fork()
         self._admission = Admission()
 
-    def _ask(self, call: Call[T], patience_s: float) -> T:
-        return self._run(call, None, patience_s)
+    def _ask(self, call: Call[T], timeout_s: float) -> T:
+        return self._run(call, None, timeout_s)
 
     def _scan(self, paging: Paging[T]) -> Scan[T]:
         scan, session = Scan(paging, self._page), self._session

@@ -82,7 +82,7 @@ class AsyncWatch:
         self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
         self._response: aiohttp.ClientResponse | None = None
         self._reader = StreamReader()
-        self._told: deque[tuple[str, WatchEvent | None]] = deque()
+        self._received: deque[tuple[str, WatchEvent | None]] = deque()
         self._is_closed, self._tls = False, tls
 
     @property
@@ -101,8 +101,8 @@ class AsyncWatch:
 
     async def __anext__(self) -> WatchEvent:
         while not self._is_closed:
-            while self._told:
-                self._watching.token, event = self._told.popleft()
+            while self._received:
+                self._watching.token, event = self._received.popleft()
                 if event is not None:
                     return event
             if self._step is not None:
@@ -166,10 +166,10 @@ class AsyncWatch:
             if self._is_closed:  # by another task, while this one connected
                 self._drop()
             # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
-            while self._response is not None and not self.token and not self._told:
+            while self._response is not None and not self.token and not self._received:
                 await self._take_step(self._read(self._response))
-        if self._told and self._told[0][1] is None:
-            self._watching.token = self._told.popleft()[0]
+        if self._received and self._received[0][1] is None:
+            self._watching.token = self._received.popleft()[0]
 
     async def _ask(self, connect: Connect) -> None:
         try:
@@ -204,7 +204,7 @@ class AsyncWatch:
             async with asyncio.timeout(self._watching.silence_s):
                 data = await response.content.readany()
             if data:
-                self._told += self._reader.feed(data)
+                self._received += self._reader.feed(data)
                 await self._on_data()
             else:
                 self._break(None)

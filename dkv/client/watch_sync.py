@@ -55,7 +55,7 @@ class Watch:
         self._pid = os.getpid()
         self._response: HTTPResponse | None = None
         self._reader = StreamReader()
-        self._told: deque[tuple[str, WatchEvent | None]] = deque()
+        self._received: deque[tuple[str, WatchEvent | None]] = deque()
         try:
             self._connect()
         except BaseException:  # The caller gets no object to close.
@@ -82,7 +82,7 @@ class Watch:
                 event = self._next()
         finally:
             if self._is_closed:
-                self._let_go()
+                self._drop_unless_reading()
         if event is None:
             raise StopIteration
         return event
@@ -91,10 +91,10 @@ class Watch:
         while not self._is_closed:
             if self._pid != os.getpid():  # a forked child must not read what its parent is told
                 self._pid = os.getpid()
-                self._told.clear()
+                self._received.clear()
                 self._drop()
-            while self._told:
-                self._watching.token, event = self._told.popleft()
+            while self._received:
+                self._watching.token, event = self._received.popleft()
                 if event is not None:
                     return event
             if self._response is None:
@@ -112,9 +112,9 @@ class Watch:
         if sock is not None:
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
-        self._let_go()
+        self._drop_unless_reading()
 
-    def _let_go(self) -> None:
+    def _drop_unless_reading(self) -> None:
         """Close the connection, unless a thread is reading; that thread closes it then."""
         if self._reading.acquire(blocking=False):
             try:
@@ -142,10 +142,10 @@ class Watch:
             else:
                 self._ask(step)
             # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
-            while self._response is not None and not self.token and not self._told:
+            while self._response is not None and not self.token and not self._received:
                 self._read(self._response)
-        if self._told and self._told[0][1] is None:
-            self._watching.token = self._told.popleft()[0]
+        if self._received and self._received[0][1] is None:
+            self._watching.token = self._received.popleft()[0]
 
     def _ask(self, connect: Connect) -> None:
         self._drop()  # An earlier attempt may have been interrupted.
@@ -187,7 +187,7 @@ class Watch:
             data = response.read1(READ_BYTES)
             if data:
                 self._heard_at = time.monotonic()
-                self._told += self._reader.feed(data)
+                self._received += self._reader.feed(data)
                 self._on_data()
             else:
                 self._break(None)

@@ -156,7 +156,7 @@ def _told(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None
     return token, WatchEvent(body.kind, body.key, val, body.revision, token)
 
 
-class Whereabouts:
+class ClustersSeen:
     """Which cluster has answered at each address since a watch was last served.
 
     One stranger proves nothing, since an address may have gone to another cluster while the watched one lives on.
@@ -199,7 +199,7 @@ class Watching:
         first_s: float,
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """``first_s``: the patience for the first node that takes it. ``headers``: beside the usual ones."""
+        """``first_s``: the timeout for the first node that takes it. ``headers``: beside the usual ones."""
         self._headers = headers or {}
         self._prefix = arguments.text("prefix", prefix)
         self.token = "" if token is None else arguments.text("token", token)
@@ -213,7 +213,7 @@ class Watching:
         self._must_wait = False
         self._retry_after_s = 0.0
         self._error: DkvError | None = None
-        self._cluster, self._whereabouts = "", Whereabouts()
+        self._cluster, self._clusters_seen = "", ClustersSeen()
         self._trouble: DkvError | None = None
         self._failing_since: float | None = None
         self.silence_s = SILENCE_S
@@ -227,7 +227,7 @@ class Watching:
         return self._opened_at is not None and now - self._opened_at >= WELL_S
 
     def next_step(self, now: float) -> Connect | Wait | Raise:
-        if strangers := self._whereabouts.strangers(self._nodes.known, now):
+        if strangers := self._clusters_seen.strangers(self._nodes.known, now):
             return Raise(_replaced(strangers[0]))
         if self._error is not None and now >= self._deadline:
             return Raise(self._error)
@@ -250,7 +250,7 @@ class Watching:
         headers = headers or {}
         self._nodes.hold_on(headers)
         self._nodes.hear_term(headers)
-        self._cluster, self._whereabouts = headers.get(_CLUSTER, ""), Whereabouts()
+        self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
         self._nodes.answered(self._asked, at_leader=False)
         self._error, self._opened_at, self._hops = None, now, 0
@@ -258,7 +258,7 @@ class Watching:
     def broke(self, reason: str, now: float) -> None:
         """Record that no answer came, or that the stream ended."""
         self._nodes.shun(self._asked, now)
-        self._whereabouts.note(self._asked, None, now)
+        self._clusters_seen.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
         opened_at, self._opened_at, self._must_wait = self._opened_at, None, True
         if opened_at is not None:
@@ -272,7 +272,7 @@ class Watching:
         error = refusal.error
         error.node = self._asked
         is_ours = self._is_ours(reply, error)
-        self._whereabouts.note(self._asked, is_ours, now)
+        self._clusters_seen.note(self._asked, is_ours, now)
         if reply.status == 307 and self._hops < HOPS_MAX:
             self._hops += 1
             self._sent_to = _address_in(reply.headers.get("location", ""))

@@ -132,7 +132,7 @@ def test_with_a_limit_an_outage_is_waited_out_until_then(clock: Clock) -> None:
     with pytest.raises(Unreachable):
         locks.drive(Tenure(terms(12), warn=len).taking(), cluster, lambda seconds: None)
     assert cluster.asked == ["PUT 10", "PUT 8", "PUT 4", "DELETE 0"]
-    assert cluster.patience[:3] == [left_s + locks.PATIENCE_S for left_s in (12, 8, 4)]
+    assert cluster.patience[:3] == [left_s + locks.ANSWER_TIMEOUT_S for left_s in (12, 8, 4)]
 
 
 def test_a_lock_whose_first_renewal_fails_is_not_entered(clock: Clock) -> None:
