@@ -1,6 +1,6 @@
-"""The asyncio client: the same surface as ``sync.Client``, awaited.
+"""The asyncio client, with the methods of ``sync.Client`` as coroutines.
 
-A thin shell: ``core.Operation`` decides, this file sends, waits and asks again.
+``core.Operation`` makes the decisions; this module sends the requests and waits.
 """
 
 from __future__ import annotations
@@ -21,17 +21,21 @@ from weakref import WeakSet
 import aiohttp
 
 from dkv.client import calls, cleanup, tokens
+from dkv.client.admission import Admission, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
+from dkv.client.connection_aio import Exchange, wake
 from dkv.client.dialling import Trust
+from dkv.client.ephemeral import AsyncEphemeral
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import AsyncLock, Election, Holder, LockState, Revocation, Terms, revoke
 from dkv.client.pool_aio import Pool
+from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Event, Raise, Send
+from dkv.client.steps import Done, Raise, Send
 from dkv.client.sync import Client
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
@@ -43,8 +47,10 @@ T = TypeVar("T")
 
 
 class AsyncClient(Forkable):
-    """As ``sync.Client``; any number of tasks may share one, and of event loops, one after another or in threads: each
-    loop has its own connections, which end with it.
+    """The asynchronous client of a cluster. It takes the arguments of ``Client``.
+
+    Any number of tasks may share one client. So may several event loops, one after another or in threads: each loop has
+    its own connections, which are closed when the loop ends.
     """
 
     def __init__(
@@ -118,7 +124,7 @@ class AsyncClient(Forkable):
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
     ) -> AsyncScan[str]:
-        """As ``scan``, the keys alone: their values are not sent."""
+        """Iterate over keys as ``scan`` does, without fetching their values."""
         return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
 
     async def set(
@@ -179,7 +185,7 @@ class AsyncClient(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return AsyncWatch(watching, self._lock, self._clock, self._connected, self._session.tls)
+        return AsyncWatch(watching, self._lock, self._clock, self._connected, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -207,8 +213,19 @@ class AsyncClient(Forkable):
         """
         return AsyncLock(Terms.of(name, ttl, timeout, label), self._ask, self._blocking, on_lost)
 
+    def ephemeral(
+        self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
+    ) -> AsyncEphemeral:
+        """A key that lives while a block runs: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
+
+        Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
+        process dies, the key expires after ``ttl`` seconds. Once another program has written the key, it is left alone,
+        ``is_lost`` turns true, and ``on_lost`` is called in the event loop.
+        """
+        return AsyncEphemeral(key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost)
+
     async def lock_state(self, name: str, level: str | None = None) -> LockState:
-        """Who holds the lock, and how many wait for it."""
+        """Return the lock's holder and the number of its waiters."""
         return await self._run(self._session.lock_state(name, level))
 
     async def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
@@ -237,7 +254,7 @@ class AsyncClient(Forkable):
         return await self._run(calls.nodes())
 
     async def leader(self) -> dict[str, Any]:
-        """``/leader``: who leads, as one node sees it."""
+        """Return the leader as one node sees it (``/leader``)."""
         return await self._run(calls.leader())
 
     async def hashkv(self, node: str) -> dict[str, Any]:
@@ -310,7 +327,7 @@ class AsyncClient(Forkable):
 
     @property
     def process(self) -> int:
-        """Who acts, in the history. After an ``info`` Jepsen's rule is to go on as somebody new."""
+        """The process number in the history. After an ``info``, Jepsen's rule is to go on under a new number."""
         return self._session.process
 
     @process.setter
@@ -334,15 +351,15 @@ class AsyncClient(Forkable):
     ) -> None:
         await self.close()
 
-    async def _ask(self, call: Call[T], patience_s: float) -> T:
-        return await self._run(call, None, patience_s)
+    async def _ask(self, call: Call[T], timeout_s: float) -> T:
+        return await self._run(call, None, timeout_s)
 
     def _blocking(self) -> tuple[Callable[[Call[Any], float], Any], Callable[[], None]]:
         client = self._blocking_client()
         return client._ask, client.close
 
     def _blocking_client(self) -> Client:
-        """A client of the same cluster, for work in a thread."""
+        """Make a blocking client of the same cluster, for work in a thread."""
         session = self._session
         client = Client(session.nodes.known, token=session.token, ca=session.tls)
         client._session.nodes.cluster = session.nodes.cluster
@@ -375,30 +392,95 @@ class AsyncClient(Forkable):
 
     async def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:
         session = self._session
-        with session.recording(call) as recording:
+        recording = session.recording(call)
+        if recording is None:
+            return (await self._drive(session, call, only, timeout_s)).value
+        with recording:
             done = await self._drive(session, call, only, timeout_s)
-            if recording is not None:
-                recording.ok(done)
+            recording.ok(done)
             return done.value
 
     async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
-        with self._lock:
-            operation = session.operation(call, only, timeout_s)
-            step = operation.start(self._clock())
-        while True:
-            if isinstance(step, Done):
-                with self._lock:
-                    session.observe(step)
-                return step
-            if isinstance(step, Raise):
-                raise step.error
-            event: Event = None
-            if isinstance(step, Send):
-                event = await (await self._lease()).pool.exchange(step)
-            else:
-                await asyncio.sleep(step.seconds)
+        lease = self._leases.get(asyncio.get_running_loop())
+        if lease is None or lease.pool.is_closed:
+            lease = await self._lease()
+        pool, clock, timeout_s = lease.pool, self._clock, session.timeout_of(timeout_s)
+        began_at, queue = clock(), session.queue(lease.admission, call)
+        deadline, has_waited = began_at + timeout_s, False
+        if queue is not None and not queue.enter():
+            began_at, has_waited = await self._wait_for_turn(pool, queue, timeout_s), True
+        exchanges: list[Exchange] = []
+        operation = None
+        try:
             with self._lock:
-                step = operation.advance(event, self._clock())
+                operation = session.operation(call, only, deadline)
+                step = operation.start(began_at)
+            while not isinstance(step, Done):
+                if isinstance(step, Raise):
+                    raise step.error
+                if pool.is_closed and not exchanges:
+                    pool = (await self._lease()).pool
+                if session.probes.due:
+                    await self._send_probes(session)
+                if isinstance(step, Send):
+                    exchanges.append(pool.begin(step))
+                    ended = await pool.next_end(exchanges, step.wake_s)
+                else:
+                    ended = await pool.next_end(exchanges, min(step.seconds, step.wake_s))
+                with self._lock:
+                    step = operation.wake(clock()) if ended is None else operation.advance(ended[1], clock(), ended[0])
+                    if isinstance(step, Done):
+                        session.observe(step)
+            return step
+        finally:
+            if exchanges:
+                pool.abandon(exchanges)
+            if operation is not None and operation.unanswered:
+                with self._lock:
+                    operation.close()
+            if queue is not None:
+                if has_waited:
+                    queue.record(clock() - began_at)
+                queue.leave(clock())
+
+    async def _wait_for_turn(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
+        """Wait until the call is admitted, and return the time. Raises ``Timeout``."""
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        ticket = Ticket(self._clock(), timeout_s, partial(wake, turn))
+        queue.waiting.append(ticket)
+        sleepers = pool.wake_after(ticket.timeout_s, turn)
+        try:
+            await turn
+            if not ticket.is_admitted:
+                raise queue.refusal()
+        except BaseException:
+            queue.withdraw(ticket, self._clock())
+            raise
+        finally:
+            sleepers.discard(turn)
+        return self._clock()
+
+    async def _send_probes(self, session: Session) -> None:
+        lease = await self._lease()
+        with self._lock:
+            probes = session.probes.take()
+        for probe in probes:
+            task = asyncio.create_task(self._probe(lease.pool, probe))
+            lease.probes.add(task)
+            task.add_done_callback(lease.probes.discard)
+
+    async def _probe(self, pool: Pool, probe: Probe) -> None:
+        outcome = await pool.exchange(probe.send)
+        with self._lock:
+            probe.report(outcome, self._clock())
+
+    async def _learn_members(self) -> None:
+        """Probe for members when that is due. Watches call this, since their client may make no other call."""
+        session = self._session
+        if (now := self._clock()) >= session.probes.members_at:
+            with self._lock:
+                session.probes.want_members(now)
+            await self._send_probes(session)
 
     async def _connected(self) -> aiohttp.ClientSession:
         return (await self._lease()).streams()
@@ -413,9 +495,9 @@ class AsyncClient(Forkable):
                 await self._leases.pop(ended).end.aclose()
         return lease
 
-    def _disinherit(self) -> None:
+    def _reset_after_fork(self) -> None:
         for lease in self._leases.values():
-            lease.disinherit()
+            lease.reset_after_fork()
         self._leases = {}
 
 
@@ -425,7 +507,7 @@ def _end_scans(client: Client, ended: list[Paging[Any]]) -> None:
 
 
 class _Lease:
-    """One event loop's connections. ``end``: begun in the loop, it closes them when the loop ends."""
+    """The connections and queues of one event loop. The generator ``end`` closes them when the loop ends."""
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._sockets: WeakSet[socket.socket] = WeakSet()
@@ -433,16 +515,18 @@ class _Lease:
         self._streams: aiohttp.ClientSession | None = None
         self._is_ours = True
         self.pool = Pool(tls, self._make_socket)
+        self.admission = Admission()
+        self.probes: set[asyncio.Task[None]] = set()
         self.end = self._closing_with_the_loop()
 
     def streams(self) -> aiohttp.ClientSession:
-        """For watches."""
+        """Return the HTTP session for watches."""
         if self._streams is None:
             self._streams = http_session(self._tls, self._make_socket)
         return self._streams
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
-        """Whoever ends an event loop, as ``asyncio.run`` does, first closes the generators that were begun in it."""
+        """``asyncio.run`` closes the generators that were started in a loop before it closes the loop."""
         try:
             yield
         finally:
@@ -450,7 +534,11 @@ class _Lease:
                 await self._close()
 
     async def _close(self) -> None:
-        """Both close their sockets before they first wait, so a cancellation leaves none open."""
+        """Close the pool and the watches. Both close their sockets before they wait, so a cancellation leaves none
+        open."""
+        for task in self.probes:
+            if not task.get_loop().is_closed():
+                task.cancel()
         try:
             await self.pool.close()
         finally:
@@ -462,9 +550,11 @@ class _Lease:
         self._sockets.add(made)
         return made
 
-    def disinherit(self) -> None:
-        """In a forked child. The loop is there too, with the parent's selector: whoever runs it would read what the
-        parent is told, or take the parent's connections off the selector. So each descriptor gets another meaning here.
+    def reset_after_fork(self) -> None:
+        """Detach a forked child from its parent's sockets.
+
+        The child has the loop too, with the parent's selector. Running it would read the parent's replies, or
+        unregister the parent's connections. So each descriptor is pointed at a dummy socket.
         """
         nothing, end = socket.socketpair()
         with nothing, end:

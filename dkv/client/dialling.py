@@ -1,7 +1,8 @@
-"""How a client reaches a node: with TLS or without, and whom it believes."""
+"""Opens blocking connections to nodes, and decides whether they use TLS and which authorities they trust."""
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import ssl
@@ -11,6 +12,7 @@ from typing import Any
 
 from dkv.client import lookups
 from dkv.client.http1 import Target
+from dkv.client.steps import Failed, Failure
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
 from dkv.runtime.user_files import expand_home, pem_encoding_hint
@@ -20,8 +22,11 @@ Trust = str | os.PathLike[str] | ssl.SSLContext | None
 
 
 def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
-    """With ``ca``, or any address in ``https://``, all nodes are reached by TLS, also those that redirects name.
-    Without ``ca`` the system's authorities count. Raises ``BadArgument``."""
+    """Return the TLS context for all nodes, also those that redirects name; None for plain HTTP.
+
+    TLS is used with ``ca``, or if any address begins with ``https://``. Without ``ca`` the system's authorities are
+    trusted. Raises ``BadArgument``.
+    """
     if isinstance(ca, ssl.SSLContext):
         return ca
     if ca is None and not any("https://" in address.lower() for address in addresses):
@@ -59,6 +64,13 @@ def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
         sock.connect(address)
         undo.pop_all()
     return sock
+
+
+def not_connected(error: Exception) -> Failed:
+    """The outcome of a request for which no connection could be made."""
+    if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
+        return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
+    return Failed(Failure.NOT_SENT, "timed out" if isinstance(error, TimeoutError) else explain(error))
 
 
 def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:

@@ -1,21 +1,22 @@
-"""Which node to ask: the leader first where only it can serve, otherwise round robin; troubled nodes last.
+"""Parses addresses, and chooses the node for each request. Pure.
 
-Pure, shared by all operations of one client. A node that failed is *shunned* for a while: it is still asked
-when nobody else is left, so being wrong about a node costs time, never an operation. In a sharded cluster the
-leader is that of the key's slot, and the round leaves out nodes that have no replica of it.
+A request goes to the leader if only the leader serves it, and otherwise to the quick nodes in turn. A node that has
+failed is *shunned* for a while. It is still asked if no other is left, so a wrong judgement costs time and never a
+call. In a sharded cluster the leader is that of the key's slot, and nodes without a replica are left out.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dkv.client import arguments
+from dkv.client.latencies import Latencies
 from dkv.client.marks import Marks
 from dkv.client.routes import Routes
-from dkv.errors import LeaderHint
+from dkv.errors import LeaderHint, WrongCluster
 from dkv.protocol import cluster_header as lineage
 from dkv.slots import slot_of
 
@@ -23,12 +24,11 @@ if TYPE_CHECKING:
     import random
 
 SHUN_S = 1.0
-"""Longer than an election usually takes: nobody follows an old hint to a leader that just fell silent."""
+"""How long a failed node is avoided. An election usually takes less, so an old hint to a silent leader is not
+followed."""
 
 NODES_MAX = 64
-"""Given and learnt addresses; far above any sensible number of voters, so that hints cannot grow the list for
-ever.
-"""
+"""The limit of given and learnt addresses. It is far above any sensible number of voters, and bounds what hints add."""
 
 
 EXAMPLE = "write it as 127.0.0.1:30001"
@@ -38,15 +38,17 @@ _AROUND = "\ufeff\"'`“”‘’"
 
 _BETWEEN = re.compile(r"[,;\s]+")
 
+_CLUSTER = lineage.HEADER.lower()
+
 _PORTS = {"http": 80, "https": 443}
 _PREFIX = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9._~%@:+=-]+)*/?")
-"""A proxy's path. One that begins with ``/v1`` is a route of the node's own, which somebody has pasted along."""
+"""The path under which a proxy serves the nodes. A path that begins with ``/v1`` is a node's route, pasted by
+mistake."""
 
 
 def parse_addresses(text: str) -> list[str]:
-    """Several, as people keep them in ``DKV_NODES``: with commas or blanks between them, in any number, line ends and
-    quotes. ``ValueError`` as of ``parse_address``.
-    """
+    """Parse a list of addresses as in ``DKV_NODES``, with any commas, blanks, line ends and quotes. Raises
+    ``ValueError``."""
     parts = [part.strip(_AROUND) for part in _BETWEEN.split(text.strip(_AROUND))]
     addresses = [parse_address(part) for part in parts if part]
     if not addresses:
@@ -74,7 +76,7 @@ def parse_address(given: object) -> str:
 
 
 def _cause(text: str) -> str:
-    """What people get wrong most; "" for the rest."""
+    """Name the usual mistakes in an address; "" for others."""
     if text.count(":") > 1 and "[" not in text and "://" not in text:
         return " (an IPv6 address stands in brackets: [::1]:30001)"
     return "" if ":" in text else " (it has no port)"
@@ -84,15 +86,30 @@ def _has_space(text: str) -> bool:
     return any(character.isspace() for character in text)
 
 
+def _label(headers: Mapping[str, str]) -> str:
+    """The label of the cluster that has sent a reply; "" if the node belongs to none yet."""
+    is_member = headers.get("x-dkv-term", "0") != "0"
+    return headers.get(_CLUSTER, lineage.UNNAMED if is_member else "")
+
+
 class Nodes:
-    """The addresses (``host:port``) of a cluster as one client knows them, and what it lived through with
-    each.
-    """
+    """The addresses (``host:port``) of a cluster as one client knows them, with each node's failures and latency."""
 
     def __init__(self, addresses: Iterable[object], rng: random.Random) -> None:
         self._known = list(dict.fromkeys(parse_address(address) for address in addresses))
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
+        self._given = self._known.copy()
+        self._is_direct = False
+        """A node has advertised an address that this client uses, so no balancer stands between them."""
+        self._term = -1
+        """The highest term in which a node has named a leader; -1 until a member has answered."""
+        self._term_text = ""
+        self.elections = 0
+        """How often a reply has shown a new leader."""
+        self.avoided: str | None = None
+        """The node whose turn it was at the last ``choose``, if it was passed over as slow or suspect."""
+        self.latencies = Latencies()
         self._turn = rng.randrange(len(self._known))
         self._shunned_until: dict[tuple[str, int | None], float] = {}
         self.routes = Routes()
@@ -109,39 +126,73 @@ class Nodes:
         """All addresses, the given ones first."""
         return tuple(self._known)
 
+    @property
+    def has_met_member(self) -> bool:
+        """Whether a member of a cluster has answered. Until then there is no cluster to send probes to."""
+        return self._term >= 0
+
     def slot(self, key: str | None) -> int | None:
-        """What the other methods take as ``slot``. It is None unless the cluster is known to be sharded."""
+        """Return the slot of ``key`` for the other methods; None unless the cluster is known to be sharded."""
         return slot_of(key) if key is not None and self.routes.is_sharded else None
 
     def leader_of(self, slot: int | None) -> str | None:
-        """Where writes go. If the slot's own leader is not known, that of the home group relays them."""
+        """Return the node that takes writes. If the slot's leader is not known, the home group's leader relays them."""
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
-    def choose(self, now: float, *, at_leader: bool, slot: int | None = None) -> str:
-        """The node to ask next; if all are shunned, the one whose time is up first."""
-        if at_leader and (leader := self._admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
+    def choose(
+        self,
+        now: float,
+        *,
+        at_leader: bool,
+        slot: int | None = None,
+        avoid: Collection[str] = (),
+        any_speed: bool = False,
+    ) -> str:
+        """The node to ask next; if all are shunned, the one whose time is up first. A node in ``avoid`` is chosen only
+        if it leads or no other is left. With ``any_speed`` slow and suspect nodes get their turn too."""
+        self.avoided = None
+        if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
             return leader
         self._turn += 1
         nodes = self._known
+        if avoid:
+            nodes = [node for node in nodes if node not in avoid] or nodes
+        if self._shunned_until:
+            free = [node for node in nodes if not self.is_shunned(node, now, slot)]
+            if not free:
+                return self._first_free(nodes, now, slot)
+            nodes = free
         if slot is not None and (without := self.routes.without_replica.get(slot)):
-            nodes = [node for node in nodes if node not in without and not self.is_shunned(node, now, slot)] or nodes
+            nodes = [node for node in nodes if node not in without] or nodes
+        chosen = nodes[self._turn % len(nodes)]
+        if any_speed or len(nodes) == 1 or self.latencies.is_surely_quick(chosen, now):
+            return chosen
+        quick = self.latencies.quickest(nodes, now)
+        if chosen in quick:
+            return chosen
+        self.avoided = chosen
+        return quick[self._turn // len(nodes) % len(quick)]
+
+    def _first_free(self, nodes: list[str], now: float, slot: int | None) -> str:
         first = self._turn % len(nodes)
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
     def is_shunned(self, node: str, now: float, slot: int | None = None) -> bool:
         """Whether ``node`` had trouble a short while ago, as a whole or with this slot."""
-        return self._free_at(node, now, slot) > now
+        return bool(self._shunned_until) and self._free_at(node, now, slot) > now
 
     def _free_at(self, node: str, now: float, slot: int | None) -> float:
         return max(self._shunned_until.get((node, None), now), self._shunned_until.get((node, slot), now), now)
 
     def shun(self, node: str, now: float, seconds: float = SHUN_S, slot: int | None = None) -> None:
-        """``node`` failed, or asked to be left alone. With ``slot`` it is still asked for all other slots."""
+        """Avoid ``node`` for ``seconds``, since it failed or asked for that. With ``slot``, avoid it only for that
+        slot."""
         self._shunned_until[node, slot] = now + seconds
 
     def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
-        """``node`` served; if only the leader can serve such a request, it is the leader."""
+        """Record that ``node`` has served a request. If only the leader can serve that request, the node leads."""
         self._shunned_until.pop((node, None), None)
+        self.latencies.of_node(node).is_suspect = False
         if slot is not None:
             self._shunned_until.pop((node, slot), None)
             if at_leader:
@@ -150,40 +201,93 @@ class Nodes:
             self.leader = node
 
     def hold_on(self, headers: Mapping[str, str]) -> None:
-        """Stay with the cluster that sent these headers, in lower case. Raises ``WrongCluster`` if it is another one
-        that should not have answered: its node is too old to know that, or two first requests left at once."""
-        is_member = headers.get("x-dkv-term", "0") != "0"
-        met = headers.get(lineage.HEADER.lower(), lineage.UNNAMED if is_member else "")
+        """Bind the client to the cluster that sent these headers, whose names are in lower case.
+
+        Raises ``WrongCluster`` if it is bound to another one. Such a reply comes from a node that is too old to check
+        the request, or if two first requests left at once.
+        """
+        if headers.get(_CLUSTER) == self.cluster:
+            return
+        met = _label(headers)
         lineage.check(self.cluster, met)
         if met and met.isascii() and met.isprintable():
             if self.cluster and met != self.cluster:
-                self.routes = Routes()  # A recovered cluster counts its versions anew.
+                self.routes = Routes()  # A recovered cluster counts its versions and terms anew.
+                self._term, self._term_text = 0, ""
             self.cluster = met
 
+    def is_of_own_cluster(self, headers: Mapping[str, str]) -> bool:
+        try:
+            lineage.check(self.cluster, _label(headers))
+        except WrongCluster:
+            return False
+        return True
+
+    def hear_term(self, headers: Mapping[str, str]) -> bool:
+        """Take note of the term in any reply → whether its sender knows the newest leader that the client has heard of.
+        After an election the client forgets which node led."""
+        text = headers.get("x-dkv-term", "0")
+        if text == self._term_text:
+            return True
+        if text == "0" or not (text.isascii() and text.isdigit() and len(text) < 20):
+            return False
+        if "x-dkv-leader" not in headers or int(text) < self._term or not self.is_of_own_cluster(headers):
+            self._term = max(self._term, 0)
+            return False
+        if self._term >= 0:
+            self.elections += 1
+            self.leader = None
+        self._term, self._term_text = int(text), text
+        return True
+
+    def hear_leader(self, address: str, headers: Mapping[str, str]) -> None:
+        """A node has named the leader in the reply to a probe. Unlike a redirect, that does not say that the client can
+        reach the address."""
+        elections = self.elections
+        if self.hear_term(headers) and (self._is_direct or address in self._known):
+            self._is_direct, self.leader = True, self.admit(address)
+            if self.leader is not None and self.elections != elections:
+                self._shunned_until.pop((self.leader, None), None)
+
+    def hear_members(self, is_voter: Mapping[str, bool]) -> None:
+        """Learn the voters among the members at these addresses, and forget learnt addresses that are no member's.
+        A learner may still be without data. A client that uses none of the addresses stands behind a balancer."""
+        if not any(address in is_voter for address in self._known):
+            return
+        self._is_direct = True
+        for address in self._known:
+            if address not in is_voter and address not in self._given:
+                self.latencies.forget(address)
+        self._known = [address for address in self._known if address in is_voter or address in self._given]
+        for address, votes in is_voter.items():
+            if votes:
+                self.admit(address)
+
     def cluster_header(self) -> dict[str, str]:
-        """For each request, so that a node of another cluster does nothing."""
+        """Return the header that makes a node of another cluster refuse the request."""
         return {lineage.HEADER: self.cluster} if self.cluster else {}
 
     def disowned(self, node: str, slot: int | None = None) -> None:
-        """``node`` does not lead (any more), whatever was heard."""
+        """Forget that ``node`` leads."""
         if self.leader == node and slot not in self.routes.leaders:
             self.leader = None
         if slot is not None:
             self.routes.forget(slot, node)
 
     def learn(self, hint: LeaderHint, slot: int | None = None) -> str | None:
-        """Remember who leads. Returns its address, or None for a hint that names no address."""
-        leader = self._admit(hint.rest)
+        """Remember the leader that a hint names. Returns its address, or None if the hint has none."""
+        leader = self.admit(hint.rest)
         if leader is None:
             return None
+        self._is_direct = True
         if slot is None:
             self.leader = leader
         else:
             self.routes.leaders[slot] = leader
         return leader
 
-    def _admit(self, told: str | None) -> str | None:
-        """The address that a node told, which is known from now on; None if it is none, or one too many."""
+    def admit(self, told: str | None) -> str | None:
+        """Add an address that a node has named, and return it; None if it is invalid or there are too many."""
         if told is None or told in self._known:
             return told
         try:

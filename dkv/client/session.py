@@ -1,26 +1,27 @@
-"""What a client holds between its operations, whichever way it does its I/O: settings, nodes, the index it
-has seen.
+"""The state of a client between its calls: settings, nodes, and the highest index that it has seen.
 
-Pure but for the clock and the source of ids, which are given. Invariant: with ``read_your_writes``, an index once
-seen is asked of every later read.
+Both clients use it. It is pure but for the clock and the source of ids, which are given. Invariant: with
+``read_your_writes``, every read asks for the highest index seen before it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
 from dkv.client import arguments, calls, scans
+from dkv.client.admission import Admission, Queue
 from dkv.client.calls import Call, Command
 from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
 from dkv.client.history import History, Recording
-from dkv.client.locks import LockState, look
+from dkv.client.latencies import Latencies
+from dkv.client.locks import LockState, read_state
 from dkv.client.nodes import Nodes, parse_address, parse_addresses
+from dkv.client.probes import Probes
 from dkv.client.protocol import Answer, Value, find_rest
 from dkv.client.retry import Retry
 from dkv.client.scans import OpenScans, Page, Paging
@@ -28,6 +29,7 @@ from dkv.client.steps import Done
 from dkv.client.txn import Txn
 from dkv.client.watching import Watching
 from dkv.errors import DkvError, MembershipRefused
+from dkv.slots import HOME, slot_of
 
 if TYPE_CHECKING:
     import random
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PROCESSES_MAX = 1_000_000
-"""In the history of one process. A forked child's number is above that: its process id, then the one that it had."""
+"""The limit of process numbers in one history. A forked child's number is its pid times this, plus its old number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +70,7 @@ def address_of(nodes: Any, name: str) -> str:
 
 
 class Session:
-    """Makes operations and learns from their ends. Not thread-safe: its owner serialises the calls."""
+    """Builds a client's calls and operations. It is not thread-safe: the client holds a lock around it."""
 
     def __init__(
         self,
@@ -89,11 +91,12 @@ class Session:
         given = [addresses] if isinstance(addresses, str) else list(addresses)
         self._credentials = arguments.credentials(token)
         self.nodes = Nodes(parse_addresses(addresses) if isinstance(addresses, str) else given, rng)
+        self.probes = Probes(self.nodes, self._credentials)
         self.token, self.tls = token, tls_for(given, ca)
         self.process = process
         self.index = 0
         self.scans = OpenScans()
-        self._timeout_s = arguments.patience("timeout", timeout_s)
+        self.timeout_s = arguments.patience("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()
         self._read_your_writes = read_your_writes
@@ -102,9 +105,10 @@ class Session:
         self._clock = clock
         self._rng = rng
 
-    def disinherit(self, pid: int, rng: random.Random) -> None:
-        """In a forked child, the process ``pid``: other ids than the parent's, and another number in the history."""
+    def reset_after_fork(self, pid: int, rng: random.Random) -> None:
+        """Give the forked child ``pid`` other ids than its parent's, and another process number in the history."""
         self._rng, self.scans = rng, OpenScans()
+        self.nodes.latencies = Latencies()  # The requests of the parent's threads never end here.
         self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:
@@ -140,25 +144,34 @@ class Session:
         return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent), atomic=atomic))
 
     def lock_state(self, name: str, level: str | None) -> Call[LockState]:
-        """As ``locks.look``, at the session's level and, if asked for, not behind what it has seen."""
-        return self._up_to_date(look(name, level or self._level))
+        """As ``locks.read_state``, at the session's level and, if asked for, not behind what it has seen."""
+        return self._up_to_date(read_state(name, level or self._level))
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
         """As ``calls.txn``, under a fresh id."""
         return calls.txn(txn.compares, txn.on_success, txn.on_failure, self.fresh_id(idempotent))
 
-    def operation(self, call: Call[T], only: str | None, timeout_s: float | None) -> Operation[T]:
-        """``call`` with the session's patience, or its own. ``only``: the address of the one node to ask."""
-        patience_s = self._timeout_s if timeout_s is None else arguments.patience("timeout", timeout_s)
-        deadline = self._clock() + patience_s
+    def timeout_of(self, timeout_s: float | None) -> float:
+        """A call's own timeout, or else the session's. Raises ``BadArgument``."""
+        return self.timeout_s if timeout_s is None else arguments.patience("timeout", timeout_s)
+
+    def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
+        """The state machine for ``call``. ``only`` is the address of the one node to ask."""
         node = None if only is None else parse_address(only)
         if self._credentials:
             headers = {**call.request.headers, **self._credentials}
             call = replace(call, request=replace(call.request, headers=headers))
-        return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node)
+        return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node, probes=self.probes)
+
+    def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
+        """Where ``call`` waits its turn. Calls without a key do not wait: a lock must be renewed under any load."""
+        if call.routed_by is None:
+            return None
+        routes = self.nodes.routes
+        return admission.queue(routes.group_of(slot_of(call.routed_by)) if routes.is_sharded else HOME, call.queue)
 
     def watching(self, prefix: str, token: str | None) -> Watching:
-        """A watch that a node takes within the session's patience."""
+        """Return the state machine of a watch, which a node must accept within the session's timeout."""
         now = self._clock()
         return Watching(
             prefix,
@@ -167,20 +180,20 @@ class Session:
             self._retry,
             self._rng,
             now=now,
-            first_s=self._timeout_s,
+            first_s=self.timeout_s,
             headers=self._credentials,
         )
 
-    def recording(self, call: Call[Any]) -> AbstractContextManager[Recording | None]:
-        """The context that tells the history about ``call``, if there is a history and the call belongs into
-        it.
-        """
+    def recording(self, call: Call[Any]) -> Recording | None:
+        """The context that tells the history about ``call``, if there is a history and the call belongs in it."""
         if self._history is None or not call.f:
-            return nullcontext()
+            return None
         return Recording(self._history, self._clock, self.process, call)
 
     def observe(self, done: Done[Any]) -> None:
-        """Remember how far the cluster has been seen to be."""
+        """Remember the highest index that the client has seen, for its later reads."""
+        if not self._read_your_writes:
+            return
         self.catch_up(done.index)
         # A revision is an index of the log only where there is one log. Sharded nodes honour any index by a
         # linearizable read.
@@ -188,7 +201,8 @@ class Session:
             self.catch_up(done.value.revision)
 
     def catch_up(self, index: int) -> None:
-        """Not by ``max``: a signal handler can run when a call returns, and its index would then be overwritten."""
+        """Raise ``index``. ``max`` would not do: a signal handler can run when it returns, and its index would be
+        lost."""
         if index > self.index:
             self.index = index
 

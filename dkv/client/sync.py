@@ -1,11 +1,12 @@
-"""The blocking client: threads (or greenlets) may share one.
+"""The blocking client, which threads and greenlets may share.
 
-A thin shell: ``core.Operation`` decides, this file sends, waits and asks again.
+``core.Operation`` makes the decisions; this module sends the requests and waits.
 """
 
 from __future__ import annotations
 
 import random
+import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -13,17 +14,20 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from dkv.client import calls, cleanup, tokens
+from dkv.client.admission import Admission, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
+from dkv.client.ephemeral import Ephemeral
 from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.locks import Election, Holder, Lock, LockState, Revocation, Terms, revoke
-from dkv.client.pool_sync import Pool
+from dkv.client.pool_sync import Exchange, Pool
+from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Event, Raise, Send
+from dkv.client.steps import Done, Raise, Send
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Txn, TxnResult
 from dkv.client.watch_sync import Watch
@@ -68,7 +72,7 @@ class Client(Forkable):
         ca: Trust = None,
     ) -> None:
         self._clock = clock
-        self._pool = Pool()
+        self._pool, self._admission = Pool(), Admission()
         super().__init__(
             Session(
                 nodes,
@@ -123,7 +127,7 @@ class Client(Forkable):
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
     ) -> Scan[str]:
-        """As ``scan``, the keys alone: their values are not sent."""
+        """Iterate over keys as ``scan`` does, without fetching their values."""
         return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
 
     def set(
@@ -183,7 +187,7 @@ class Client(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return Watch(watching, self._lock, self._clock, session.tls)
+        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -211,8 +215,19 @@ class Client(Forkable):
         """
         return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost)
 
+    def ephemeral(
+        self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
+    ) -> Ephemeral:
+        """A key that lives while a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
+
+        Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
+        process dies, the key expires after ``ttl`` seconds. Once another program has written the key, it is left alone,
+        ``is_lost`` turns true, and ``on_lost`` is called from another thread.
+        """
+        return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost)
+
     def lock_state(self, name: str, level: str | None = None) -> LockState:
-        """Who holds the lock, and how many wait for it."""
+        """Return the lock's holder and the number of its waiters."""
         return self._run(self._session.lock_state(name, level))
 
     def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
@@ -237,7 +252,7 @@ class Client(Forkable):
         return self._run(calls.nodes())
 
     def leader(self) -> dict[str, Any]:
-        """``/leader``: who leads, as one node sees it."""
+        """Return the leader as one node sees it (``/leader``)."""
         return self._run(calls.leader())
 
     def hashkv(self, node: str) -> dict[str, Any]:
@@ -308,7 +323,7 @@ class Client(Forkable):
 
     @property
     def process(self) -> int:
-        """Who acts, in the history. After an ``info`` Jepsen's rule is to go on as somebody new."""
+        """The process number in the history. After an ``info``, Jepsen's rule is to go on under a new number."""
         return self._session.process
 
     @process.setter
@@ -330,11 +345,12 @@ class Client(Forkable):
     ) -> None:
         self.close()
 
-    def _disinherit(self) -> None:
-        self._pool.disinherit()
+    def _reset_after_fork(self) -> None:
+        self._pool.reset_after_fork()
+        self._admission = Admission()
 
-    def _ask(self, call: Call[T], patience_s: float) -> T:
-        return self._run(call, None, patience_s)
+    def _ask(self, call: Call[T], timeout_s: float) -> T:
+        return self._run(call, None, timeout_s)
 
     def _scan(self, paging: Paging[T]) -> Scan[T]:
         scan, session = Scan(paging, self._page), self._session
@@ -367,27 +383,81 @@ class Client(Forkable):
 
     def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:
         session = self._session
-        with session.recording(call) as recording:
+        recording = session.recording(call)
+        if recording is None:
+            return (self._drive(session, call, only, timeout_s)).value
+        with recording:
             done = self._drive(session, call, only, timeout_s)
-            if recording is not None:
-                recording.ok(done)
+            recording.ok(done)
             return done.value
 
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
+        pool, clock, timeout_s, ticket = self._pool, self._clock, session.timeout_of(timeout_s), None
+        exchanges: list[Exchange] = []
         with self._lock:
-            operation = session.operation(call, only, timeout_s)
-            step = operation.start(self._clock())
-        while True:
-            if isinstance(step, Done):
-                with self._lock:
-                    session.observe(step)
-                return step
-            if isinstance(step, Raise):
-                raise step.error
-            event: Event = None
-            if isinstance(step, Send):
-                event = self._pool.exchange(step)
-            else:
-                time.sleep(step.seconds)
+            began_at, queue = clock(), session.queue(self._admission, call)
+            operation = session.operation(call, only, began_at + timeout_s)
+            if queue is not None and not queue.enter():
+                turn = threading.Lock()
+                turn.acquire()
+                queue.waiting.append(ticket := Ticket(began_at, timeout_s, turn.release))
+        if queue is not None and ticket is not None:
+            began_at = self._wait_for_turn(queue, ticket, turn)
+        try:
             with self._lock:
-                step = operation.advance(event, self._clock())
+                step = operation.start(began_at)
+            while not isinstance(step, Done):
+                if isinstance(step, Raise):
+                    raise step.error
+                if session.probes.due:
+                    self._send_probes(session)
+                if isinstance(step, Send):
+                    pool.begin(step, exchanges)
+                    ended = pool.next_end(exchanges, step.wake_s)
+                else:
+                    ended = pool.next_end(exchanges, min(step.seconds, step.wake_s))
+                with self._lock:
+                    step = operation.wake(clock()) if ended is None else operation.advance(ended[1], clock(), ended[0])
+                    if isinstance(step, Done):
+                        session.observe(step)
+            return step
+        finally:
+            with self._lock:
+                operation.close()
+                if queue is not None:
+                    if ticket is not None:
+                        queue.record(clock() - began_at)
+                    queue.leave(clock())
+            if exchanges:
+                pool.abandon(exchanges)
+
+    def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
+        """Wait until the call is admitted, and return the time. Raises ``Timeout``."""
+        try:
+            if not (turn.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
+                raise queue.refusal()
+        except BaseException:
+            with self._lock:
+                queue.withdraw(ticket, self._clock())
+            raise
+        return self._clock()
+
+    def _learn_members(self) -> None:
+        """Probe for members when that is due. Watches call this, since their client may make no other call."""
+        session = self._session
+        with self._lock:
+            if (now := self._clock()) >= session.probes.members_at:
+                session.probes.want_members(now)
+        self._send_probes(session)
+
+    def _send_probes(self, session: Session) -> None:
+        with self._lock:
+            probes = session.probes.take()
+        for probe in probes:
+            with suppress(RuntimeError):  # The interpreter is ending, or the system has no thread left.
+                threading.Thread(target=self._probe, args=(probe,), name="dkv-probe", daemon=True).start()
+
+    def _probe(self, probe: Probe) -> None:
+        outcome = self._pool.exchange(probe.send)
+        with self._lock:
+            probe.report(outcome, self._clock())

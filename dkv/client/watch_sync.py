@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -22,19 +23,28 @@ from dkv.runtime.certificates import explain
 
 READ_BYTES = 64 * 1024
 
+READ_S_MIN = 0.005
+"""A reader that comes back late still takes what has arrived meanwhile."""
+
 
 class Watch:
-    """Changes, one after the other, until ``close``, which any thread or signal handler may call. For one reader.
+    """A blocking iterator over changes, for one reader. Any thread or signal handler may ``close`` it.
 
-    Whatever breaks, it goes on by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
-    ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if nobody has served
-    it for minutes; after that a new watch may begin with ``token``.
+    After a failure it resumes by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
+    ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if no node has
+    served it for minutes. After that a new watch may begin at ``token``.
     """
 
     def __init__(
-        self, watching: Watching, lock: threading.RLock, clock: Callable[[], float], tls: ssl.SSLContext | None = None
+        self,
+        watching: Watching,
+        lock: threading.RLock,
+        clock: Callable[[], float],
+        tls: ssl.SSLContext | None = None,
+        on_data: Callable[[], None] = lambda: None,
     ) -> None:
-        """Connects, so that a write which follows is seen."""
+        """Connects, so that a write which follows is seen. ``on_data`` is called when the stream has brought some."""
+        self._on_data, self._heard_at = on_data, 0.0
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
         self._pause = threading.Lock()
@@ -45,7 +55,7 @@ class Watch:
         self._pid = os.getpid()
         self._response: HTTPResponse | None = None
         self._reader = StreamReader()
-        self._told: deque[tuple[str, WatchEvent | None]] = deque()
+        self._received: deque[tuple[str, WatchEvent | None]] = deque()
         try:
             self._connect()
         except BaseException:  # The caller gets no object to close.
@@ -72,7 +82,7 @@ class Watch:
                 event = self._next()
         finally:
             if self._is_closed:
-                self._let_go()
+                self._drop_unless_reading()
         if event is None:
             raise StopIteration
         return event
@@ -81,10 +91,10 @@ class Watch:
         while not self._is_closed:
             if self._pid != os.getpid():  # a forked child must not read what its parent is told
                 self._pid = os.getpid()
-                self._told.clear()
+                self._received.clear()
                 self._drop()
-            while self._told:
-                self._watching.token, event = self._told.popleft()
+            while self._received:
+                self._watching.token, event = self._received.popleft()
                 if event is not None:
                     return event
             if self._response is None:
@@ -102,10 +112,10 @@ class Watch:
         if sock is not None:
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
-        self._let_go()
+        self._drop_unless_reading()
 
-    def _let_go(self) -> None:
-        """Of the connection, unless somebody reads: that thread does it then."""
+    def _drop_unless_reading(self) -> None:
+        """Close the connection, unless a thread is reading; that thread closes it then."""
         if self._reading.acquire(blocking=False):
             try:
                 self._drop()
@@ -121,7 +131,7 @@ class Watch:
         self.close()
 
     def _connect(self) -> None:
-        """Until a node streams, or ``close``."""
+        """Try nodes until one streams, or the watch is closed."""
         while self._response is None and not self._is_closed:
             with self._lock:
                 step = self._watching.next_step(self._clock())
@@ -132,12 +142,13 @@ class Watch:
             else:
                 self._ask(step)
             # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
-            while self._response is not None and not self.token and not self._told:
+            while self._response is not None and not self.token and not self._received:
                 self._read(self._response)
-        if self._told and self._told[0][1] is None:
-            self._watching.token = self._told.popleft()[0]
+        if self._received and self._received[0][1] is None:
+            self._watching.token = self._received.popleft()[0]
 
     def _ask(self, connect: Connect) -> None:
+        self._drop()  # An earlier attempt may have been interrupted.
         try:
             sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls, connect.timeout_s)
             self._sock = sock
@@ -154,7 +165,7 @@ class Watch:
                     self._response, self._reader = response, StreamReader()
                     with self._lock:
                         self._watching.opened(self._clock(), headers)
-                    sock.settimeout(self._watching.silence_s)
+                    self._heard_at = time.monotonic()
                     return
                 reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
         except (OSError, HTTPException, ValueError, WrongCluster) as error:
@@ -169,10 +180,15 @@ class Watch:
             raise refusal
 
     def _read(self, response: HTTPResponse) -> None:
+        """Silence counts from the last data, since a reader may interrupt its wait again and again."""
         try:
+            if (sock := self._sock) is not None:
+                sock.settimeout(max(self._heard_at + self._watching.silence_s - time.monotonic(), READ_S_MIN))
             data = response.read1(READ_BYTES)
             if data:
-                self._told += self._reader.feed(data)
+                self._heard_at = time.monotonic()
+                self._received += self._reader.feed(data)
+                self._on_data()
             else:
                 self._break(None)
         except (OSError, HTTPException, ValueError, BrokenStream) as error:
