@@ -1,7 +1,7 @@
 """Checks and corrects the messages that go into pysyncobj and the replies that come out. Pure; one method per rule.
 
 pysyncobj 0.3.17 cuts matching log tails, believes commit indexes that it did not check, sends replies without a term,
-and counts votes instead of voters. Any of these loses acknowledged writes. ``docs/raft.md`` lists each fault with the
+and counts votes instead of voters. Any of these loses acknowledged writes. ``docs/contributing.md`` has each with the
 rule here that prevents it. The library still decides, but is never shown a message that it would handle wrongly.
 """
 
