@@ -1,4 +1,4 @@
-"""A cluster of real processes, made from an adapter."""
+"""``AdaptedSystem`` runs a cluster of real processes as an ``Adapter`` describes it."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
 
 SERVE_S = 90.0
-"""For a new cluster to serve. Five Java machines that start on a busy computer take a third of it."""
+"""How long a new cluster may take to serve. Five JVMs that start on a busy machine take a third of it."""
 WRITE_S = 2.0
 SETUP_S = 1.0
-"""For one attempt. A request that comes before the first election may never be answered."""
+"""The timeout of one attempt at the setup. A request sent before the first election may never be answered."""
 DIGEST_S = 10.0
-"""A digest may read all of a node's data."""
+"""The timeout of a digest, which may read all of a node's data."""
 POLL_S = 0.1
 SAY_EVERY_S = 5.0
-"""While a start waits. Most systems serve before the first time."""
+"""The interval between progress messages during a start. Most systems serve before the first one."""
 LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
-"""It has no slash, so that it can stand in a URL or be a file's name."""
+"""The key of the first write. It has no slash, so that it can be part of a URL or a file's name."""
 UNDER_FAKETIME = (
     "the nodes ran under libfaketime, which some programs do not bear: try without the family clock, and name the "
     "clocks that work in the adapter's `clocks`"
@@ -50,7 +50,7 @@ CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 def lay_out(
     name: str, adapter: Adapter, run_dir: RunDir, count: int, port_offset: int, places: Places = lambda _: HERE
 ) -> tuple[tuple[Node, ...], Roster, ports.Held]:
-    """Take ports, write the nodes' files, and make the roster that a supervisor starts them by."""
+    """Reserve ports, write the nodes' files, and build the roster from which a supervisor starts the nodes."""
     registry.check_count(name, type(adapter), count)
     held = ports.take(range(1, count + 1), port_offset)
     try:
@@ -73,12 +73,15 @@ def lay_out(
 
 
 def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
-    """Only the kernel's network can cut a foreign system's links."""
+    """Return the adapter's abilities, without CUT if the kernel's network is missing: nothing else cuts its links."""
     return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
 
 
 def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
-    """What a machine with all means can do to it from outside. Disk faults end nodes, so it must bear a kill."""
+    """Return the further abilities that work from outside the system, on a machine that has the tools for them.
+
+    Disk faults end nodes, so they need a system that may be killed.
+    """
     disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
     links = {Ability.SHAPE, Ability.CLIENTS, Ability.RESET} if Ability.CUT in adapter.abilities else set()
     clocks = {ability for which, ability in CLOCKS.items() if adapter.clocks is None or which in adapter.clocks}
@@ -86,7 +89,10 @@ def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
 
 
 class AdaptedSystem(Supervised):
-    """See ``system.System``. Raises Refused if the system is not installed. ``clock``: the one that faults will set."""
+    """A ``system.System`` made from an adapter. Raises Refused if the system is not installed.
+
+    ``clock`` names the clock that faults will set, "wall" or "monotonic".
+    """
 
     checks_files = False
 
@@ -113,15 +119,15 @@ class AdaptedSystem(Supervised):
         self.clocks = FakeClocks(clock) if clock else None
         self.layout: tuple[Node, ...] = ()
         self.say: Callable[[str], None] = lambda _: None
-        """Is told now and then what a start still waits for."""
+        """Called now and then during a start, with a message about what it still waits for."""
         self._awaited = ""
         self._count, self._port_offset, self._kernel = count, port_offset, kernel
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
-        """The data directories of damaged nodes as they were before, for as long as these have not answered again."""
+        """Copies of damaged nodes' data directories from before the damage, kept until the node answers again."""
 
     async def start(self, stopwatch: Callable[[float], Awaitable[None]] | None = None) -> None:
-        """Returns when every node has a role and a write was acknowledged. Raises HarnessError.
+        """Start the cluster, and return when every node has a role and a write was acknowledged. Raises HarnessError.
 
         ``stopwatch`` gets the ``time.monotonic()`` of the launch, and is awaited right after the adapter's setup.
         """
@@ -159,32 +165,34 @@ class AdaptedSystem(Supervised):
         return Place(place.host, (*place.entry, *clock))
 
     async def wait_serving(self, deadline: AwakeDeadline, *, is_new: bool) -> None:
-        """The waits of ``start``, for nodes that another supervisor than this object's has launched by ``layout``."""
+        """Wait as ``start`` does, for the nodes in ``layout``, which another supervisor has launched."""
         if is_new:
             await self._wait_complete(self._lacking_setup, deadline)
         await self._wait_complete(self._lacking, deadline)
 
     def client(self, timeout_s: float) -> AdaptedClient:
-        """One that talks to all nodes, in an order of its own."""
+        """Return a client that talks to all nodes, in a random order."""
         return AdaptedClient(self.adapter, self.layout, self._rng.sample(self.layout, self._count), timeout_s)
 
     def client_at(self, name: str, timeout_s: float) -> AdaptedClient:
-        """One that talks to this node alone."""
+        """Return a client that talks only to this node."""
         return AdaptedClient(self.adapter, self.layout, [node for node in self.layout if node.name == name], timeout_s)
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Every node now. An adapter's digests belong to no index, so they are compared only at rest."""
+        """Sample every node. ``digests`` is ignored: an adapter's have no log index, so they are compared only at
+        rest.
+        """
         copies = dict(self._copies)
         processes = {name: process for name, (_, process) in (await self._processes()).items()}
         running = [node for node in self.layout if processes.get(node.name) == "running"]
         answers = await asyncio.gather(*(status_of(self.adapter, node, self.layout) for node in running))
         told = {node.name: status for node, status in zip(running, answers, strict=True) if status}
         for name in told.keys() & copies.keys():
-            self._copies.pop(name, None)  # It may have promised something since, which the copy lacks.
+            self._copies.pop(name, None)  # The node may have made promises since, which the copy lacks.
         return [_sample(name, process, told) for name, process in processes.items()]
 
     async def digests(self) -> Mapping[str, str | None]:
-        """Of each node's own copy; None for a node that does not tell."""
+        """Return a digest of each node's own copy of the data, or None for a node that gives none."""
         nodes = [node for node in self.layout if node.name in self.nodes]
         answers = await asyncio.gather(*(answer_of(self.adapter.digest(node), DIGEST_S) for node in nodes))
         return {node.name: plain(answer) for node, answer in zip(nodes, answers, strict=True)}
@@ -200,7 +208,7 @@ class AdaptedSystem(Supervised):
     # ---- faults.world.DataFiles
 
     async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
-        """The files that the adapter wrote are configuration, and are spared."""
+        """Damage a stopped node's data files, but not the configuration files that the adapter wrote."""
         (node,), data = (node for node in self.layout if node.name == name), self.run_dir.data(name)
         async with self._on_files:
             await self._require_stopped(name)
@@ -211,7 +219,11 @@ class AdaptedSystem(Supervised):
             return damage.sentence
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """No adapter tells how to replace a node. One that never answered gets its files back; another one is lost."""
+        """Deal with a node that has exited because of damaged files. Returns whether it had.
+
+        Adapters cannot replace a node. So a node that has not answered since the damage gets its old files back, and
+        any other is written off.
+        """
         async with self._on_files:
             if not await self._has_refused(name):
                 return False
@@ -224,7 +236,7 @@ class AdaptedSystem(Supervised):
             return True
 
     async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], deadline: AwakeDeadline) -> None:
-        """Until nothing is lacking. Raises Undecided, NodeDied, Refused."""
+        """Poll until ``lacking`` returns "". Raises Undecided, NodeDied or Refused."""
         telling = asyncio.create_task(self._tell_awaited(deadline))
         try:
             while what := await lacking():
@@ -240,7 +252,11 @@ class AdaptedSystem(Supervised):
             telling.cancel()
 
     async def _tell_awaited(self, deadline: AwakeDeadline) -> None:
-        """It also looks at the deadline often, which would take an attempt of seconds for a sleep of the machine."""
+        """Report now and then what the start waits for.
+
+        This also polls the deadline often, which would otherwise mistake an attempt of several seconds for a suspend of
+        the machine.
+        """
         due_s = time.monotonic() + SAY_EVERY_S
         while not deadline.is_over:
             if self._awaited and time.monotonic() >= due_s:
@@ -249,7 +265,7 @@ class AdaptedSystem(Supervised):
             await asyncio.sleep(POLL_S)
 
     async def _lacking_setup(self) -> str:
-        """Why the adapter's setup failed, or ""."""
+        """Run the adapter's setup once. Returns why it failed, or ""."""
         try:
             async with asyncio.timeout(SETUP_S):
                 await self.adapter.setup(self.layout)
@@ -258,7 +274,7 @@ class AdaptedSystem(Supervised):
         return ""
 
     async def _lacking(self) -> str:
-        """Why the cluster does not serve yet, or ""."""
+        """Return why the cluster does not serve yet, or "" if it does."""
         for node, sample in zip(self.layout, await self.observe(), strict=True):
             if not sample.role:
                 why = await why_silent(self.adapter, node, self.layout)
@@ -275,7 +291,7 @@ class AdaptedSystem(Supervised):
 
 
 async def _first_write(client: AdaptedClient) -> NotApplied | Unknown | None:
-    """The client's error, whose cause is the adapter's own; None if the write was acknowledged."""
+    """Try one write. Returns None if it was acknowledged, or else the client's error, caused by the adapter's."""
     try:
         await client.write(PROBE_KEY, "serving")
     except (NotApplied, Unknown) as error:
@@ -286,7 +302,7 @@ async def _first_write(client: AdaptedClient) -> NotApplied | Unknown | None:
 
 
 def _copied(source: Path, target: Path) -> Path:
-    """The target is emptied and not removed, because a disk may be mounted on it."""
+    """Copy a directory over ``target``, which is emptied and not removed because a disk may be mounted on it."""
     with in_words():
         for path in target.iterdir() if target.exists() else ():
             shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()

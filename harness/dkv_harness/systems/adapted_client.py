@@ -1,4 +1,4 @@
-"""A client of any adapter: it chooses nodes, keeps the time, and decides what an error says about the outcome."""
+"""The client for any adapter. It chooses nodes, enforces timeouts, and classifies errors by their outcome."""
 
 from __future__ import annotations
 
@@ -14,23 +14,25 @@ from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Sta
 T = TypeVar("T")
 
 FAILURES = (NotApplied, Unknown, OSError, EOFError)
-"""All that an adapter may raise because of the system. A TimeoutError is an OSError."""
+"""The exceptions that an adapter may raise when the system fails. A TimeoutError is an OSError."""
 ROUND_PAUSE_S = 0.05
 """The pause after every node has refused, as they do during an election."""
 ATTEMPT_S = 1.0
-"""What is safe to repeat waits so long for one node, or half of the time left if that is more."""
+"""An attempt that is safe to repeat waits this long for one node, or half of the time left if that is more."""
 STAY_OPERATIONS = 32
-"""A client moves on after so many. If it moved after each, all clients would soon wait at the one node that hangs."""
+"""A client moves to the next node after this many operations. If it moved after each, all clients would soon be waiting
+at the one node that hangs.
+"""
 STATUS_S = 1.0
 UNREACHABLE = "UNREACHABLE"
 NODE_IS_AWAY = (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.ENETUNREACH)
-"""What faults make of an attempt to connect, beside a time-out."""
+"""The errors, besides a timeout, that faults cause in an attempt to connect."""
 
 
 class AdaptedClient:
-    """See ``system.Client``. It talks to ``targets``, beginning with the first, of a cluster of ``nodes``.
+    """A ``system.Client`` for a cluster of ``nodes``. It talks to ``targets``, beginning with the first.
 
-    Reads, and writes that certainly did not happen, go to the next node until the time is up. A write of unknown
+    Reads, and writes that certainly did not happen, are retried at the next node until the timeout. A write of unknown
     outcome is never sent again.
     """
 
@@ -54,7 +56,7 @@ class AdaptedClient:
         return None if was_there is None else bool(was_there)
 
     async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
-        """See ``adapter.Transactor``. Only the commit can leave the outcome open."""
+        """Run ``body`` and commit (``adapter.Transactor``). Only a failed commit can have an unknown outcome."""
         is_committing = False
 
         async def act(connection: Connection) -> T:
@@ -74,7 +76,7 @@ class AdaptedClient:
             raise NotApplied(error.code, error.node) from error
 
     async def lock(self, name: str, ttl_s: int) -> tuple[Any, float]:
-        """Returns the grant, and the loop's time just before the attempt that got it."""
+        """Acquire a lock. Returns the grant, and the loop's time just before the attempt that got it."""
 
         async def act(connection: Connection) -> tuple[Any, float]:
             asked_s = asyncio.get_running_loop().time()
@@ -83,7 +85,7 @@ class AdaptedClient:
         return await self._do(act)
 
     async def unlock(self, held: Any) -> None:
-        """It is safe to repeat, as a read is."""
+        """Release a lock. Like a read, this is safe to repeat."""
         await self._do(lambda connection: connection.unlock(held), mutates=False)
 
     async def close(self) -> None:
@@ -103,7 +105,7 @@ class AdaptedClient:
                 return await self._attempt(act, soon_s, deadline_s if mutates else soon_s)
             except Mismatch:
                 raise Mismatch(node=self.node) from None
-            except Conflict as conflict:  # It is not tried again, so that a read of what it wrote would show.
+            except Conflict as conflict:  # Not retried, so that the checker notices a read of what it wrote.
                 raise Conflict(plain(conflict.code), self.node) from None
             except (NotApplied, Unknown) as error:
                 self._turn, failures = self._turn + 1, failures + 1
@@ -148,14 +150,19 @@ class AdaptedClient:
 
 
 def _checked(result: T, kind: type[object], method: str) -> T:
-    """Raises AdapterBug now, since the error that a wrong result causes later would look like the testbed's."""
+    """Return ``result`` if it is a ``kind``. Raises AdapterBug otherwise: a later error would look like the
+    testbed's.
+    """
     if not isinstance(result, kind):
         raise AdapterBug(f"its {method} returned {result!r:.60}, and must return a {kind.__name__}")
     return result
 
 
 def plain(value: Any) -> Any:
-    """The built-in number or text for one of a subclass, as client libraries give them. JSON encoders refuse those."""
+    """Convert a subclass of str, int or float to the built-in type.
+
+    Client libraries return such subclasses, and JSON encoders refuse them.
+    """
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, float):
@@ -164,12 +171,12 @@ def plain(value: Any) -> Any:
 
 
 def _version(result: Version, method: str) -> Version:
-    """The token stays as it is, since the adapter gets it back in a cas."""
+    """Check an adapter's version and make its value plain. The token is kept, since a cas passes it back."""
     return Version(plain(_checked(result, Version, method).value), result.token)
 
 
 async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
-    """None if the node fails or takes longer."""
+    """Await ``question``. Returns None if the node fails or the timeout passes."""
     try:
         async with asyncio.timeout(timeout_s):
             return await question
@@ -178,7 +185,7 @@ async def answer_of(question: Awaitable[T], timeout_s: float) -> T | None:
 
 
 async def status_of(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> Status | None:
-    """None if the node does not answer."""
+    """Ask a node for its status. Returns None if it does not answer."""
     status = await answer_of(adapter.status(node, nodes), STATUS_S)
     if status is None:
         return None
@@ -187,7 +194,7 @@ async def status_of(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> Stat
 
 
 async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str:
-    """Ask a node once more for its status, and say how that ends."""
+    """Ask a node once more for its status, and describe the result for an error message."""
     try:
         async with asyncio.timeout(STATUS_S):
             return f"the adapter's status returned {await adapter.status(node, nodes)!r}"

@@ -1,7 +1,7 @@
-"""``AdaptedCluster`` is the ``Cluster`` of ``dkv-harness up --system``, on which the other verbs work as on dkv's.
+"""``AdaptedCluster`` is the ``Cluster`` that ``dkv-harness up --system`` starts. The other commands work on it too.
 
-It asks each node through the adapter, which the run directory's roster names. The nodes have their system's usual
-settings, and live on loopback, where nothing can cut their links.
+It queries each node through the adapter that the run directory's roster names. The nodes have their system's default
+settings, and run on loopback, where their links cannot be cut.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from dkv_harness.systems.adapter import Node, Role
 
 
 def prepare(run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int) -> startup.Plan:
-    """What ``up`` is to start: the stopped cluster of the run directory, or a new one. Raises HarnessError.
+    """Plan what ``up`` starts: the run directory's stopped cluster, or a new one. Raises HarnessError.
 
-    A cluster that never served is made anew, since its adapter or its command may have been mended meanwhile.
+    A cluster that never served is created again, since its adapter or its command may have been fixed meanwhile.
     """
     if (known := run_dir.load()) is not None and not known.founded and run_dir.supervisor_pid() is None:
         count = count or len(known.nodes)
@@ -50,7 +50,7 @@ def prepare(run_dir: RunDir, system: str, count: int | None, node_command: str |
 
 
 class AdaptedCluster(Cluster):
-    """Raises UsageError if the roster's adapter cannot be loaded."""
+    """A ``Cluster`` whose nodes are queried through an adapter. Raises UsageError if that cannot be loaded."""
 
     def __init__(self, run_dir: RunDir, roster: Roster, rng: random.Random, say: Say) -> None:
         super().__init__(run_dir, rng, say)
@@ -61,7 +61,7 @@ class AdaptedCluster(Cluster):
             self._nodes[name] = Node(number, ports.HOST, its.rest, its.raft, its.fault, home)
 
     def status(self, name: str) -> NodeStatus | None:
-        """What one node says of itself; None if it does not answer. It blocks for a second at most."""
+        """Return one node's own status, or None if it does not answer. Blocks for a second at most."""
         return asyncio.run(self._statuses([name]))[name]
 
     def survey(self, *, detailed: bool = False) -> Survey:
@@ -76,7 +76,7 @@ class AdaptedCluster(Cluster):
         return Survey(tuple(replace(member, scheme="tcp") for member in members))
 
     def start_named(self, names: Sequence[str]) -> list[str]:
-        """Start, and wait until they answer and follow somebody. Undecided if too few nodes run for that."""
+        """Start these nodes, and wait until each answers and is no candidate. Raises Undecided if no quorum runs."""
 
         def is_ready(survey: Survey) -> bool:
             statuses = (survey.member(name).status for name in names)

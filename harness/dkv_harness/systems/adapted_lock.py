@@ -1,7 +1,7 @@
-"""``LockedRegisters`` is the client of the lock workload for an adapter: ``dkv_lock`` says what that workload shows.
+"""``LockedRegisters`` is the lock workload's client for an adapter. ``dkv_lock`` explains the workload.
 
-A lease that was asked for at some moment cannot end earlier than its time to live after that. A change is made only
-within that time, so a holder that is merely slow causes no violation, and a system that grants a lock twice does.
+A lease cannot expire earlier than its TTL after it was requested, and a change is made only within that time. So a slow
+holder causes no violation, but a system that grants a lock twice does.
 """
 
 from __future__ import annotations
@@ -14,15 +14,17 @@ from dkv_harness.systems.adapted_client import AdaptedClient
 from dkv_harness.systems.dkv_lock import FencedRegisters
 
 WORK_S = 0.02
-"""Between a look and the change: long enough for two holders to overlap at some tens of operations a second."""
+"""The pause between reading a register and changing it. It lets two holders overlap at some tens of operations a
+second.
+"""
 TTL_S = 2
-"""The shortest that etcd grants. A lock whose release was lost keeps its register from the others for so long."""
+"""The shortest TTL that etcd grants. If a release is lost, other clients wait this long for the register."""
 TRUSTED_S = 0.9 * TTL_S
-"""It leaves room for a system that rounds times, or whose clock is a little fast."""
+"""How long a holder relies on its lease. The margin is for a system that rounds times or has a slightly fast clock."""
 
 
 class LockedRegisters:
-    """See ``system.Client``."""
+    """A ``system.Client`` that changes in-memory registers while it holds the system's lock of the same name."""
 
     def __init__(self, registers: FencedRegisters, client: Client) -> None:
         assert isinstance(client, AdaptedClient), "dkv has a client of its own for this workload"
@@ -46,7 +48,10 @@ class LockedRegisters:
         await self._client.close()
 
     async def _change(self, key: str, value: str | None, expected: Version | None) -> tuple[Version, Version]:
-        """Returns what was there, and what is. The outcome is always known, whatever becomes of the lock."""
+        """Change a register under its lock, and return the old and the new version.
+
+        The outcome is always known, whatever happens to the lock.
+        """
         try:
             held, asked_s = await self._client.lock(key, TTL_S)
         except Unknown as error:

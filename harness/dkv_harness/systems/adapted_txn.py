@@ -1,4 +1,4 @@
-"""``TxnRegisters`` is the client of the txn workload for an adapter: ``dkv_txn`` says what that workload shows."""
+"""``TxnRegisters`` is the txn workload's client for an adapter. ``dkv_txn`` explains the workload."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dkv_harness.systems.dkv_txn import parts_of, whole
 
 
 class TxnRegisters:
-    """See ``system.Client``. Each register is three keys, and each operation one transaction on all of them."""
+    """A ``system.Client`` for which a register is three keys, and an operation is one transaction on them."""
 
     def __init__(self, client: Client) -> None:
         assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
@@ -39,7 +39,7 @@ class TxnRegisters:
     async def _change(self, key: str, expected: Version | None, value: str) -> Version:
         async def body(transaction: Transaction) -> bool:
             if expected is not None and await transaction.read(parts_of(key)[0]) != expected.value:
-                return False  # It is committed all the same, since only then its read counts.
+                return False  # The transaction is still committed, since only then is its read valid.
             for part in parts_of(key):
                 await transaction.write(part, value)
             return True

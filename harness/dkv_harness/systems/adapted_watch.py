@@ -1,7 +1,7 @@
-"""``AdaptedWatches`` gives the watch workload the changes of an adapter's system, through all faults of its nodes.
+"""``AdaptedWatches`` streams the changes of an adapter's system to the watch workload, across failures of nodes.
 
-Each watcher begins at a node of its own. When its watch ends or falls silent, it resumes at the next node after the
-last revision that it heard. Nothing is filtered here, so the checker sees a change that a system repeats or skips.
+The watchers begin at different nodes, in turn. When a watch ends or falls silent, it resumes at the next node after the
+last revision received. Nothing is filtered here, so the checker sees a change that a system repeats or skips.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from dkv_harness.systems.adapted_client import FAILURES, ROUND_PAUSE_S, plain
 from dkv_harness.systems.adapter import Adapter, Node
 
 SILENCE_S = 2.0
-"""Keys change many times a second, so a node that says nothing for so long is cut off, or the cluster is down."""
+"""Keys change many times a second, so a node that is silent for this long is cut off, or the cluster is down."""
 
 
 class AdaptedWatches:
-    """See ``workloads.watchers.Watch``."""
+    """A ``workloads.watchers.Watch`` that opens watches through an adapter."""
 
     def __init__(self, adapter: Adapter, nodes: Sequence[Node]) -> None:
         self._adapter, self._nodes, self._watchers = adapter, nodes, itertools.count()
@@ -31,7 +31,7 @@ class AdaptedWatches:
             yield changes
 
     async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change, None]:
-        """It ends when its watcher is stopped, which the final phase does within its bound."""
+        """Yield changes until the watcher is stopped, which the run's final phase does within its time limit."""
         after = 0
         for turn in itertools.count(first):
             with suppress(*FAILURES, StopAsyncIteration):

@@ -1,7 +1,8 @@
-"""The one description of a foreign store that chaos, bench, Locust and the pytest fixture all use.
+"""The adapter interface: one description of a third-party store, for chaos, bench, Locust and the pytest fixture.
 
-An adapter says what starts a node and how to talk to one. Ports, processes, faults, timeouts, retries and verdicts are
-the testbed's. Adapters keep no state about a cluster, because load generators make their own in other processes.
+An adapter says how to start a node and how to talk to one. The testbed handles ports, processes, faults, timeouts,
+retries and verdicts. Adapters keep no state about a cluster, because load generators create their own instances in
+other processes.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ VERSION_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node must listen on ``host``. Its three ports and its directory stay the same across restarts."""
+    """A node's address and data directory. It must listen on ``host``. Ports and directory survive restarts."""
 
     number: int
     host: str
@@ -39,7 +40,7 @@ class Node:
 
     @property
     def name(self) -> str:
-        """n1, n2, …, as faults and verdicts call it."""
+        """The name used in faults and verdicts: n1, n2, …"""
         return f"n{self.number}"
 
     @property
@@ -58,7 +59,10 @@ class Node:
 
 
 class Role(StrEnum):
-    """A candidate runs but follows nobody. A member belongs to a system that has no leader, or does not tell."""
+    """A node's role in its cluster.
+
+    A CANDIDATE runs but has no leader. MEMBER is for systems that have no leader, or do not report roles.
+    """
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -68,7 +72,7 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """What a node says of itself. ``term`` counts elections. ``commit`` and ``applied`` are indexes of a log."""
+    """A node's own report of its state. ``term`` counts elections; ``commit`` and ``applied`` are log indexes."""
 
     role: Role
     term: int = 0
@@ -84,18 +88,18 @@ class Conflict(NotApplied):
 
 
 class Unsupported(NotApplied):
-    """The system lacks this operation, and waiting cannot change that. A start ends when every node says so."""
+    """The system lacks this operation, so retrying cannot help. A start fails if every node refuses a write with it."""
 
 
 class Transaction(ABC, AdapterCode):
-    """Comes from ``Connection.begin``. Its methods raise what a connection's do, or Conflict.
+    """A transaction, as ``Connection.begin`` returns it. Its methods raise what a connection's do, or Conflict.
 
-    Nothing of it may take effect unless ``commit`` is called. To give one up, the testbed closes its connection.
+    It must have no effect unless ``commit`` is called. To abandon one, the testbed closes its connection.
     """
 
     @abstractmethod
     async def read(self, key: str) -> str | None:
-        """Sees the transaction's own writes. An absent key is None."""
+        """Return a key's value, or None if it is absent. The transaction's own writes are visible."""
 
     @abstractmethod
     async def write(self, key: str, value: str) -> None:
@@ -107,12 +111,12 @@ class Transaction(ABC, AdapterCode):
 
     @abstractmethod
     async def commit(self) -> None:
-        """Returns when the system has acknowledged it. It is also called if nothing was written."""
+        """Commit, and return when the system has acknowledged that. Also called if nothing was written."""
 
 
 @runtime_checkable
 class Transactor(Protocol):
-    """A client of the testbed's that has transactions: dkv's, or that of any adapter."""
+    """A testbed client that supports transactions: dkv's, or that of any adapter."""
 
     async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
         """Run ``body`` and commit. It may be run again after an attempt that certainly had no effect."""
@@ -120,10 +124,11 @@ class Transactor(Protocol):
 
 
 class Connection(ABC, AdapterCode):
-    """Talks to one node, one operation at a time, without timeouts and without sending a write twice.
+    """A connection to one node. It runs one operation at a time, has no timeouts, and never sends a write twice.
 
     Raise NotApplied only if the operation certainly had no effect: it is then sent again. Unknown, OSError and EOFError
-    leave the outcome open. After any of these the connection is closed. Any other exception is a bug, and ends the run.
+    mean that the outcome is unknown. After any of these the connection is closed. Any other exception is a bug, and
+    ends the run.
     """
 
     answering: Node | None = None
@@ -131,23 +136,23 @@ class Connection(ABC, AdapterCode):
 
     @property
     def is_open(self) -> bool:
-        """False once the other side is known to have hung up, which spares the next write an unknown outcome."""
+        """False once the node is known to have closed the connection. That saves the next write an unknown outcome."""
         return True
 
     @abstractmethod
     async def read(self, key: str) -> Version:
-        """The strongest read that the system has. An absent key is ``Version(None)``."""
+        """Read a key with the strongest consistency that the system has. An absent key is ``Version(None)``."""
 
     @abstractmethod
     async def write(self, key: str, value: str) -> Version:
-        """Returns the new version when the system has acknowledged it."""
+        """Set a key, and return the new version when the system has acknowledged it."""
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
         """Write if the key is as ``expected``, by value or by token. Raises Mismatch otherwise."""
         raise NotImplementedError(f"{type(self).__name__} has no cas: take it out of the adapter's `operations`")
 
     async def delete(self, key: str) -> bool | None:
-        """Returns whether the key was there, or None if the system does not tell."""
+        """Delete a key. Returns whether it existed, or None if the system does not report that."""
         raise NotImplementedError(f"{type(self).__name__} has no delete: take it out of the adapter's `operations`")
 
     async def begin(self) -> Transaction:
@@ -166,30 +171,33 @@ class Connection(ABC, AdapterCode):
         raise NotImplementedError(f"{type(self).__name__} has no lock: take it out of the adapter's `operations`")
 
     async def unlock(self, held: Any) -> None:
-        """Release that grant and no later one. It may be called again, and on a connection to another node."""
+        """Release the grant ``held``, and never a later one. May be called repeatedly, also at another node."""
         raise NotImplementedError(f"{type(self).__name__} has no unlock: take lock out of the adapter's `operations`")
 
     @abstractmethod
     def close(self) -> None:
-        """Hang up at once, also in the middle of an operation."""
+        """Close the connection at once, even in the middle of an operation."""
 
 
 class Adapter(ABC, AdapterCode):
-    """Subclass this, with ``command`` and ``connect`` at least."""
+    """Describes how to start a system's nodes and connect to them. Subclasses define at least ``command`` and
+    ``connect``.
+    """
 
     program: Sequence[str] = ()
-    """What starts a node, before its flags. The user's node command replaces it."""
+    """The command that starts a node, without its flags. The user's ``--node-command`` replaces it."""
     install_hint: ClassVar[str] = "install it"
     """Shown if the program is missing."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
-    """Add "cas", "delete", "transaction", "watch" and "lock" if the connections have them."""
+    """The supported operations. Add "cas", "delete", "transaction", "watch" and "lock" if connections have them."""
     nodes_max: ClassVar[int | None] = None
-    """The most nodes that it can have, if there is a limit."""
+    """The most nodes that a cluster can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
-    """What may be done to it. These two need no help from the system."""
+    """The kinds of fault that may be injected. These two need no support from the system."""
     clocks: ClassVar[Sequence[str] | None] = None
-    """Which of "wall" and "monotonic" libfaketime can set without hanging the program. None if nobody has tried: faults
-    of clocks then come only if they are named."""
+    """Which of "wall" and "monotonic" libfaketime can set without hanging the program. None means untested: clock
+    faults are then injected only if the user names them.
+    """
     cas_creates: ClassVar[bool] = True
     """False if a cas cannot expect an absent key. The workloads then write such a key."""
     survives_restarts: ClassVar[bool] = True
@@ -197,37 +205,37 @@ class Adapter(ABC, AdapterCode):
     reads_at_followers: ClassVar[bool] = True
     """False if only the primary serves reads. Then no node is blamed for refusing one."""
     ordered_tokens: ClassVar[bool] = False
-    """Whether a later write of any key always gets a higher token. That is then checked."""
+    """Whether a later write of any key always gets a higher token. If so, the testbed checks that."""
     log_indexes: ClassVar[bool] = False
-    """Whether ``status`` tells commit indexes that must never fall or be lost. That is then checked."""
+    """Whether ``status`` reports commit indexes that must never fall or be lost. If so, the testbed checks that."""
     fault_settings: ClassVar[Mapping[str, int | str]] = {}
     """Default settings under faults, such as timeouts short enough for a failover within a fault of two seconds."""
     recovery_s: ClassVar[float] = 20.0
-    """How long it may take, after the last fault, until all nodes serve."""
+    """How long the system may take, after the last fault, until all nodes serve."""
     stop_exit_codes: ClassVar[Sequence[int]] = ()
-    """Further exit codes that are no crash after SIGTERM."""
+    """Further exit codes that do not count as a crash after SIGTERM."""
     usual_exit_codes: ClassVar[Sequence[int]] = ()
-    """Exit codes with which a node may end by itself. Any other one is a crash, 0 too."""
+    """Exit codes with which a node may end by itself. Any other, including 0, counts as a crash."""
     writeback_s: ClassVar[float | None] = None
     """Set this if the system leaves a file to the kernel's writeback. Unflushed changes of this age, and those from
     before the load, then survive a power loss."""
     durability: ClassVar[str] = "not stated"
-    """What an acknowledged write survives. Benchmarks keep it beside their figures."""
+    """What an acknowledged write survives, in words. Benchmarks record it with their figures."""
     linearizable_reads: ClassVar[bool] = True
-    """Whether the system claims them. Benchmarks compare its reads only with those of the same level."""
+    """Whether the system claims linearizable reads. Benchmarks compare only reads of the same level."""
 
     def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int | str] | None = None) -> None:
         self.program = tuple(program or self.program)
         self.settings: dict[str, Any] = dict(settings or {})
-        """A value that was typed as a whole number is an int, and any other one a str."""
+        """The settings by name. A value that was typed as a whole number is an int, and any other is a str."""
 
     @abstractmethod
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[str]:
-        """The command line of a node, which must stay in the foreground. Every restart uses the same one."""
+        """Return a node's command line. The process must stay in the foreground. Restarts use the same command."""
 
     @abstractmethod
     async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
-        """Raises OSError or NotApplied if the node does not serve."""
+        """Open a connection to ``node``. Raises OSError or NotApplied if the node does not serve."""
 
     def files(self, node: Node, nodes: Sequence[Node]) -> Mapping[str, str]:
         """Names and texts of files to write into the data directory before the node's first start."""
@@ -238,20 +246,22 @@ class Adapter(ABC, AdapterCode):
         return ()
 
     async def setup(self, nodes: Sequence[Node]) -> None:
-        """Make what a new cluster needs before its first write, such as a table or a stream.
+        """Create what a new cluster needs before its first write, such as a table or a stream.
 
-        It is called when the nodes were launched, and again for as long as it raises what a connection may raise or
-        takes more than a second. So it must be safe to repeat. Restarts do not call it.
+        It is called after the nodes were launched, and again whenever it raises what a connection may raise or takes
+        more than a second. So it must be safe to repeat. Restarts do not call it.
         """
         return
 
     async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
-        """Asked four times a second. Tell roles here, and faults can aim at the leader."""
+        """Return a node's status; called four times a second. Report roles here so that faults can target the
+        leader.
+        """
         with closing(await self.connect(node, nodes)):
             return Status(Role.MEMBER)
 
     async def digest(self, node: Node) -> str | None:
-        """A short text about the node's own copy of the data, which must become equal on all nodes at rest."""
+        """Return a short digest of the node's own copy of the data. At rest it must become equal on all nodes."""
         return None
 
     def crash(self, line: str) -> str | None:
@@ -259,11 +269,11 @@ class Adapter(ABC, AdapterCode):
         return None
 
     def isolation(self) -> str:
-        """What its transactions promise: linearizable, serializable, snapshot-isolation or read-committed."""
+        """Return the isolation level: linearizable, serializable, snapshot-isolation or read-committed."""
         return "linearizable"
 
     def setting_names(self) -> Collection[str] | None:
-        """The names that ``--setting`` may have. None leaves it to the nodes to refuse a wrong one."""
+        """Return the names that ``--setting`` accepts, or None to let the nodes reject a wrong one."""
         return None
 
     def version(self) -> str:
@@ -271,7 +281,7 @@ class Adapter(ABC, AdapterCode):
         return type(self).__name__
 
     def require(self) -> None:
-        """Raises Refused if this machine cannot run the system."""
+        """Check that this machine can run the system. Raises Refused otherwise."""
         if self.program:
             path = shutil.which(self.program[0])
             if path is None:
@@ -279,6 +289,6 @@ class Adapter(ABC, AdapterCode):
             self.program = (os.path.abspath(path), *self.program[1:])
 
     def output_of(self, *flags: str) -> str:
-        """What the program prints with these flags."""
+        """Run the program with these flags and return its standard output."""
         command = [*self.program, *flags]
         return subprocess.run(command, capture_output=True, text=True, timeout=VERSION_S, check=False).stdout

@@ -20,14 +20,14 @@ REPLY_BYTES_MAX = 128 << 20
 
 
 class TcpConnection(Connection):
-    """Has asyncio's ``reader`` and ``writer``. As a context manager it closes itself."""
+    """A connection over asyncio streams, ``reader`` and ``writer``. As a context manager it closes itself."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str) -> None:
         self.reader, self.writer, self.address = reader, writer, address
 
     @classmethod
     async def open(cls, host: str, port: int) -> Self:
-        """Raises OSError."""
+        """Connect to ``host:port``. Raises OSError."""
         return cls(*await asyncio.open_connection(host, port), f"{host}:{port}")
 
     @property
@@ -35,7 +35,9 @@ class TcpConnection(Connection):
         return not (self.reader.at_eof() or self.writer.is_closing())
 
     def send(self, data: bytes) -> None:
-        """Queue the bytes; it is not awaited. A closed connection raises OSError, and not uvloop's RuntimeError."""
+        """Queue bytes for sending, without waiting. On a closed connection, raises OSError, not uvloop's
+        RuntimeError.
+        """
         if self.writer.is_closing():
             raise ConnectionResetError("the connection is closed")
         self.writer.write(data)
@@ -51,12 +53,12 @@ class TcpConnection(Connection):
 
 
 class HttpConnection(TcpConnection):
-    """Keeps the connection open between requests if the server does. Redirects are not followed."""
+    """An HTTP/1.1 connection. It stays open between requests if the server allows, and follows no redirects."""
 
     async def request(
         self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None
     ) -> tuple[int, bytes]:
-        """Returns the status and the body. Raises OSError unless a whole reply came."""
+        """Send a request, and return the reply's status and body. Raises OSError unless a whole reply came."""
         lines = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
         head = f"{method} {path} HTTP/1.1\r\nHost: {self.address}\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
         self.send(head.encode() + body)
@@ -68,9 +70,10 @@ class HttpConnection(TcpConnection):
         return reply.status, reply.body
 
     async def json_lines(self, method: str, path: str, document: Any = None) -> AsyncGenerator[Any, None]:
-        """Yield the documents of a reply that goes on, one for each line. The connection takes no request after it.
+        """Send a request, and yield one JSON document for each line of the streamed reply.
 
-        It asks by HTTP/1.0, to which a server answers without chunks. Raises OSError unless the status is 200.
+        The request uses HTTP/1.0, so that the reply is not chunked. The connection cannot be used afterwards. Raises
+        OSError unless the status is 200.
         """
         body = b"" if document is None else msgspec.json.encode(document)
         head = f"{method} {path} HTTP/1.0\r\nHost: {self.address}\r\nContent-Type: application/json\r\n"
@@ -90,7 +93,7 @@ class HttpConnection(TcpConnection):
             raise ConnectionError(f"the reply is no HTTP with lines of JSON: {error}") from error
 
     async def json(self, method: str, path: str, document: Any = None) -> tuple[int, Any]:
-        """The same with JSON both ways. An empty body is None."""
+        """Like ``request``, with JSON bodies in both directions. An empty body is None."""
         body = b"" if document is None else msgspec.json.encode(document)
         status, reply = await self.request(method, path, body, {"Content-Type": "application/json"})
         try:

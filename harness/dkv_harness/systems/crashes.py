@@ -1,8 +1,9 @@
-"""Which nodes ended by themselves, and what their logs say that no healthy node's would.
+"""Finds crashes: nodes that exited by themselves, and log lines that a healthy node never writes.
 
-Pure: the supervisor's log and the nodes' logs in, sentences out. A *life* is one process of a node, from start to end.
-An end that a fault brought about (a kill point, a failing disk) is no crash, if the node was *armed* in that life; a
-broken assertion always is one. A node that cannot mend itself is armed in all lives from a damage to its replacement.
+The functions are pure: they take the supervisor's and the nodes' logs, and return sentences for the report. A *life* is
+one process of a node, from start to exit. A node is *armed* when it gets a fault that may end it, such as a kill point
+or a failing disk. Such an exit in that life is not a crash, but a failed assertion always is. A node that cannot repair
+its files is armed in all lives from the damage until its replacement.
 """
 
 from __future__ import annotations
@@ -17,22 +18,24 @@ from dkv.errors import NodeExit
 from dkv_harness.errors import describe_exit
 
 STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL, 128 + signal.SIGTERM})
-"""Exit codes of a node that was asked to stop: in order, before it knew that signal, after its grace, as Java."""
+"""The exit codes of a node that was asked to stop: a clean exit, SIGTERM before its handler was installed, SIGKILL
+after the grace period, and Java's code for SIGTERM.
+"""
 ASSERTION = "AssertionError"
 DAMAGE, REPLACED = "damage", "replaced"
 DISK_ERRORS = "disk errors"
-"""Arms a node of which nobody knows how it ends when its disk fails or is full."""
+"""Arms a node whose way of exiting on a failed or full disk is unknown, so that any exit is accepted."""
 LEAVING = "leaving"
 """Arms a node that was asked to leave or is being removed, in this life and all later ones."""
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
-"""A line of a log → what is wrong with it, None if it is a normal one."""
+"""Takes a log line, and returns the problem that it shows, or None for a normal line."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exits:
-    """Which ends of a system's nodes are no crash."""
+    """Describes which exits of a system's nodes are not crashes."""
 
     stopped: frozenset[int] = STOPPED
     """The exit codes of a node that was asked to stop."""
@@ -41,9 +44,9 @@ class Exits:
     farewell: bytes | None = None
     """What a node logs before it ends with code 0 because it was signalled, has left or was removed."""
     advice: str = ""
-    """Follows the report of an exit with code 0."""
+    """Appended to the report of an exit with code 0."""
     stop_advice: str = ""
-    """Follows the report of a wrong exit code after SIGTERM."""
+    """Appended to the report of a wrong exit code after SIGTERM."""
 
 
 DKV_EXITS = Exits(farewell=b"stopping: ")
@@ -51,7 +54,11 @@ DKV_EXITS = Exits(farewell=b"stopping: ")
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """``start`` to ``end``: its bytes of the log, no end while it runs. ``asked``: what was last done to it."""
+    """One process of a node, from its start to its exit.
+
+    ``start`` and ``end`` are offsets in the node's log; ``end`` is None while it runs. ``asked`` is the last action
+    requested for the process.
+    """
 
     node: str
     start: int
@@ -62,8 +69,10 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """From byte ``at`` of its log on, this node may end by itself. ``by``: points, disk, full, DISK_ERRORS, LEAVING
-    or DAMAGE, which REPLACED takes back."""
+    """Records that a node may exit by itself from offset ``at`` of its log on.
+
+    ``by`` is the cause: "points", "disk", "full", DISK_ERRORS, LEAVING or DAMAGE. REPLACED cancels DAMAGE.
+    """
 
     node: str
     at: int
@@ -71,7 +80,7 @@ class Armed:
 
 
 def lives(supervisor_log: str) -> list[Life]:
-    """Every life that is over, in the order of their ends."""
+    """Return the finished lives in the supervisor's log, in the order in which they ended."""
     found = []
     for line in supervisor_log.splitlines():
         event = _document(line)
@@ -83,13 +92,13 @@ def lives(supervisor_log: str) -> list[Life]:
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
-    """And one life for each node that goes on after its last end."""
+    """Return the finished lives, plus an open one for each node that covers its log after its last exit."""
     ends = {life.node: life.end or 0 for life in over}
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
 
 def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits: Exits = DKV_EXITS) -> Iterator[str]:
-    """What went wrong in this life: how it ended, and the first bad line of its log."""
+    """Yield what went wrong in this life: an unexpected exit, and the first bad line of its log."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     may_end = DISK_ERRORS in by or is_damaged(life, armed)
@@ -107,7 +116,7 @@ def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits:
 
 
 def is_damaged(life: Life, armed: Iterable[Armed]) -> bool:
-    """Whether this life began on damaged files, over which it may end."""
+    """Whether this life began on damaged files, which may make the node exit."""
     marks = [arm.by for arm in armed if arm.node == life.node and arm.by in (DAMAGE, REPLACED) and arm.at <= life.start]
     return marks[-1:] == [DAMAGE]
 
@@ -129,7 +138,7 @@ def _ending(life: Life, by: set[str], exits: Exits) -> str | None:
 
 
 def dkv_sign(line: str) -> str | None:
-    """A traceback, a critical line, the last words of a node that broke; dkv logs JSON, and only these are bad."""
+    """The ``Sign`` for dkv's JSON log. It reports only tracebacks, critical lines and a broken node's last message."""
     fields = _document(line)
     if fields is None:
         return line.strip() if any(mark in line for mark in _MARKS) else None
@@ -139,7 +148,7 @@ def dkv_sign(line: str) -> str | None:
 
 
 def etcd_sign(line: str) -> str | None:
-    """A panic, a fatal line, Go's own last words."""
+    """The ``Sign`` for etcd's log. It reports panics and fatal errors, of etcd and of Go's runtime."""
     fields = _document(line)
     if fields is None:
         return line.strip() if line.startswith(("panic:", "fatal error:")) else None

@@ -1,6 +1,6 @@
 """``DkvSystem`` is dkv as a system under test, for every experiment and for ``doctor``.
 
-It drives the nodes with the testbed's own verbs (``dkv_harness.cluster``), and its clients are those that users have.
+It controls the nodes through ``dkv_harness.cluster``, and its clients are dkv's public ones.
 """
 
 from __future__ import annotations
@@ -47,16 +47,17 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.split_network import SplitNetwork
 from dkv_harness.systems.supervised import Supervised
 
-# The network as the nodes themselves break it: by the hook in each node's transport, told over its fault port.
-#
-# Works on any machine, and shapes what the kernel here cannot. It drops or holds *messages*: nothing is left
-# half-sent, and a one-way cut is exactly one way. A node that was restarted knows of nothing until the whole is told
-# again (``cut`` and ``shape`` always tell everybody everything); meanwhile the other ends still keep what is cut
-# silent.
-
 
 class HookNetwork:
-    """See ``system.Network``. ``nodes``: who is a member now. ``untold``: who did not take the last word, and why."""
+    """A ``system.Network`` that uses the fault hook in each node's transport, set through the node's fault port.
+
+    It works on any machine, and can shape links in ways that the kernel's network cannot. It drops or delays whole
+    *messages*: nothing is left half-sent, and a one-way cut is exactly one way. A restarted node has no link faults
+    until the next ``cut`` or ``shape``, which send the whole state to every node. Meanwhile its peers still enforce the
+    cuts at their ends.
+
+    ``nodes`` returns the current members. ``untold`` maps each node that missed the last update to the reason.
+    """
 
     name = "hook"
 
@@ -68,22 +69,22 @@ class HookNetwork:
         self.untold: Mapping[str, str] = {}
 
     async def cut(self, links: Sequence[Link]) -> None:
-        """See ``system.Network``. Nodes that do not run are passed over: a new process is told by the next call."""
+        """Cut exactly these links. Nodes that do not run are skipped, and get the state with the next call."""
         self._cuts = frozenset(links)
         await self._tell()
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """See ``system.Network``; passes over nodes as ``cut`` does."""
+        """Shape exactly these links. Nodes that do not run are skipped, as in ``cut``."""
         self._shapes = dict(shapes)
         await self._tell()
 
     async def heal(self) -> None:
-        """See ``system.Network``."""
+        """Remove all cuts and shapes."""
         self._cuts, self._shapes = frozenset(), {}
         await self._tell()
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        """As the two ends tell it; None where neither answers."""
+        """Return whether each link is open according to its two ends, or None if neither answers."""
         states = await self._ports.states({name for link in links for name in link})
 
         def is_cut(node: str, direction: str, peer: str) -> bool:
@@ -96,24 +97,25 @@ class HookNetwork:
         }
 
     async def _tell(self) -> None:
-        async with self._lock:  # a later word must not overtake an earlier one
+        async with self._lock:  # a later update must not overtake an earlier one
             nodes = tuple(self._nodes())
             self.untold = await self._ports.each(nodes, documents(nodes, self._cuts, self._shapes))
 
 
 CHANGE_S = 15.0
-"""For a change of members in the midst of other faults: a chaos run has no half minute to wait for one."""
+"""The timeout of a membership change among other faults. A chaos run cannot wait half a minute for one."""
 
 MOVE_S = 5.0
-"""A move that other faults hold up for longer goes on with nobody waiting for it."""
+"""The timeout of a request to move shards. A move that other faults delay for longer continues unobserved."""
 ASKED_S = 2.0
-"""For a node that was asked alone: it has done what it can long before."""
+"""The timeout of a request to one particular node, which has done what it can long before."""
 
 
 class DkvSystem(Supervised):
-    """See ``system.System``, ``Members`` and ``Gossip``. ``kernel``: the nodes live in it; without one their hook cuts.
+    """A dkv cluster as a ``system.System``, with ``Members`` and ``Gossip``.
 
-    ``ports``: the nodes' fault ports, by name. ``network``: cuts and shapes.
+    With ``kernel`` the nodes run in the kernel's network; without it, their own hook cuts links. ``ports`` reaches the
+    nodes' fault ports by name, and ``network`` cuts and shapes links.
     """
 
     name = "dkv"
@@ -138,24 +140,24 @@ class DkvSystem(Supervised):
         self._count, self._node_command, self.port_offset = count, node_command, port_offset
         self.kernel, self._has_fault_ports = kernel, fault_ports
         self.first_write_s = 0.0
-        """From the call of ``start`` to the first acknowledged write."""
+        """The time from the call of ``start`` to the first acknowledged write."""
         self.tls, self.tokens, self.layout = tls, tokens, layout
         self._kept = KeptConnections() if tls else None
         self.user = ANONYMOUS
-        """The credentials of clients. Only the testbed's own looks and changes use the root token."""
-        # Who asks for a change in the middle of an election asks again: what came late would hit a later moment.
+        """The clients' credentials. Only the testbed's own queries and changes use the root token."""
+        # A change does not wait out an election: the caller asks again, since a late change would hit a later moment.
         self.cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
         self.make_client: MakeClient = DkvClient
         self._addresses: dict[str, str] = {}
         self._refusing: set[str] = set()
-        """Nodes that last said that they do not mend damage themselves: by ``--on-damage stop``, or by their age."""
-        self._adding = asyncio.Lock()  # two at once would both prepare the place of the next number
+        """Nodes whose last status said that they do not repair damage: with ``--on-damage stop``, or old versions."""
+        self._adding = asyncio.Lock()  # two concurrent adds would prepare the place of the same node number
         self.ports = FaultPorts(self._fault_address, self._within, self.arm)
         self.hook = HookNetwork(self.ports, lambda: self.nodes)
         self.network: Network = self.hook if kernel is None else SplitNetwork(kernel, self.hook)
 
     async def start(self) -> None:
-        """From nothing to an acknowledged write and every node a voter. Raises HarnessError."""
+        """Start a new cluster, and wait until a write is acknowledged and every node votes. Raises HarnessError."""
         self._fresh()
         began = time.time()
         plan = startup.prepare(
@@ -185,20 +187,20 @@ class DkvSystem(Supervised):
         await self._serving(wait)
 
     async def stop(self) -> None:
-        """See ``Supervised``."""
+        """End all processes, and close the kept connections."""
         await super().stop()
         if self._kept is not None:
             self._kept.close()
 
     @property
     def roster(self) -> Roster:
-        """Its nodes and their addresses."""
+        """The cluster's nodes and their addresses."""
         roster = self.run_dir.load()
         assert roster is not None, "the system was started"
         return roster
 
     def client(self, timeout_s: float, make: MakeClient | None = None) -> DkvClient:
-        """One that talks to all nodes, in an order of its own. ``make`` is for one that is not of the workload."""
+        """Return a client of all nodes, in an order of its own. ``make`` overrides the workload's kind of client."""
         return (make or self.make_client)(self._rest_addresses(), timeout_s, self._name_at, self.user)
 
     def default_clients(self) -> DefaultClients:
@@ -210,13 +212,13 @@ class DkvSystem(Supervised):
         return [*names]
 
     def _name_at(self, address: str) -> str:
-        """A client may have learnt of a member that joined after it was made."""
+        """Return the name of the node at an address. It may be a member that joined after the client was made."""
         if address not in self._addresses:
             self._addresses.update({facts["rest"]: name for name, facts in self._facts.items()})
         return self._addresses.get(address, address)
 
     def session(self, names: Sequence[str], timeout_s: float = 5.0, *, as_admin: bool = False) -> AsyncClient:
-        """A user's own client of these nodes, or an operator's."""
+        """Return an ``AsyncClient`` of these nodes, with a user's credentials or, ``as_admin``, an operator's."""
         addresses = [self._facts[name]["rest"] for name in names]
         credentials = self.cluster.credentials if as_admin else self.user
         return AsyncClient(addresses, timeout_s, token=credentials.token, ca=credentials.ca)
@@ -232,7 +234,7 @@ class DkvSystem(Supervised):
         return found
 
     async def statuses(self, names: Sequence[str]) -> dict[str, NodeStatus]:
-        """The status of each of these nodes; it is empty for one that does not answer."""
+        """Return the status of each of these nodes. It is empty for a node that does not answer."""
         replies = await self._get_all((self.roster.node(name).rest, "/status") for name in names)
         return {name: status_of(reply, id=name) or NodeStatus() for name, reply in zip(names, replies, strict=True)}
 
@@ -241,13 +243,13 @@ class DkvSystem(Supervised):
         return await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept)
 
     async def transact_at(self, names: Sequence[str], body: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-        """Send one transaction to these nodes at once, as a client that hedges. Returns the answers that came."""
+        """Send one transaction to all these nodes at once, as a hedging client does. Returns the answers received."""
         requests = [(self._facts[name]["rest"], "POST", "/v1/txn", body) for name in names]
         replies = await asyncio.to_thread(exchange_all, requests, ASKED_S, self.user)
         return [told for reply in replies if (told := body_of(reply))]
 
     async def install(self, command: Sequence[str]) -> None:
-        """Nodes that start from now on are started by this command."""
+        """Use this command for all later starts of nodes."""
         await self._ask("install", command=list(command))
 
     # ---- system.Certificates
@@ -261,7 +263,9 @@ class DkvSystem(Supervised):
 
     @asynccontextmanager
     async def watches(self) -> AsyncIterator[Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]]:
-        """A user's client, as prefix → changes from now on. It takes the nodes in turn for its watches."""
+        """Yield a function that watches a prefix from now on. The watches share a client, which rotates over the
+        nodes.
+        """
 
         async def told(events: AsyncWatch) -> AsyncIterator[Change]:
             try:
@@ -287,7 +291,7 @@ class DkvSystem(Supervised):
             yield DkvPipeliner(client, lambda: {node.name: node.rest for node in self.roster.nodes}, self.user)
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Every node now, by ``/status``; ``digests``: by ``/hashkv`` as well."""
+        """Sample every node through ``/status``, and with ``digests`` through ``/hashkv`` as well."""
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         paths = ("/status", "/hashkv") if digests else ("/status",)
@@ -303,7 +307,9 @@ class DkvSystem(Supervised):
         return samples
 
     def crashes(self) -> Sequence[str]:
-        """As of ``Supervised``, and every report of damage that the testbed did not do: a crash is no damage."""
+        """Return the crashes, and every report of damage that the testbed did not cause: a crash must not damage
+        files.
+        """
         outs = sorted(self.run_dir.path.glob("nodes/*"))
         uncaused = {home.name: damage_log.read(self.run_dir.out(home.name)).uncaused for home in outs}
         told = "{} reported damage, although the testbed had not damaged these files: {}"
@@ -320,7 +326,11 @@ class DkvSystem(Supervised):
             return damage.sentence
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """As dkv's manual says: its files are moved away, and it joins anew. A disk may be mounted on their folder."""
+        """Replace a node that has exited because of damaged files. Returns whether it had.
+
+        As dkv's manual says, its files are moved away and it joins again. The data directory itself stays, since a disk
+        may be mounted on it.
+        """
         async with self._on_files:
             if not await self._has_refused(name):
                 return False
@@ -338,7 +348,7 @@ class DkvSystem(Supervised):
     # ---- faults.world.Sharding
 
     async def table(self, at: str) -> shards.Table | None:
-        """This node's copy; None if it does not answer."""
+        """Return this node's copy of the shard table, or None if it does not answer."""
         replies = await self._get_all([(self._facts[at]["rest"], shards.PATH)] if at in self._facts else [])
         return shards.table_of(body_of(replies[0], node=at)) if replies else None
 
@@ -355,7 +365,7 @@ class DkvSystem(Supervised):
     # ---- system.Gossip
 
     async def views(self) -> Mapping[str, Mapping[str, str]]:
-        """By ``/nodes``; a reply counts if it is of the node that was asked."""
+        """Return each running node's view of the members, from ``/nodes``. A reply from another node is ignored."""
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         replies = await self._get_all((processes[name][0]["rest"], "/nodes") for name in asked)
@@ -365,7 +375,7 @@ class DkvSystem(Supervised):
     # ---- system.Members
 
     async def add(self) -> str:
-        """A new node, until it votes. Returns its name."""
+        """Add a node and wait until it votes. Returns its name."""
         async with self._adding:
             roster = self.roster
             place = await asyncio.to_thread(self._place, roster.next_number)
@@ -373,17 +383,17 @@ class DkvSystem(Supervised):
             return f"n{roster.next_number}"
 
     async def leave(self, name: str) -> None:
-        """It goes by itself, and its process ends."""
+        """Have a node leave the cluster, after which its process exits."""
         self.arm(name, crashes.LEAVING)
         await self._change(membership.leave, name)
 
     async def remove(self, name: str) -> None:
-        """Dead or alive; its process is stopped."""
+        """Remove a node, running or not, and stop its process."""
         self.arm(name, crashes.LEAVING)
         await self._change(membership.remove, name)
 
     async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
-        """By a request to the node that is asked, who may be cut off from all others."""
+        """Ask the node ``at``, which may be cut off from all others, to remove ``name``. The reply is ignored."""
         self.arm(name, crashes.LEAVING)
         headers = {} if within_s is None else {"X-DKV-Timeout": f"{within_s:.3f}"}
         ask = partial(exchange, self._facts[at]["rest"], "DELETE", f"/nodes/{name}", headers=headers, timeout_s=ASKED_S)
@@ -391,7 +401,7 @@ class DkvSystem(Supervised):
             await asyncio.to_thread(ask, credentials=self.cluster.credentials)
 
     async def transfer(self, name: str | None) -> None:
-        """The leadership, to this node or to the follower that is furthest."""
+        """Transfer leadership to this node, or with None to the most up-to-date follower."""
         await self._change(membership.transfer, name)
 
     async def _change(self, verb: Callable[..., list[str]], whom: Any) -> None:
@@ -404,19 +414,19 @@ class DkvSystem(Supervised):
         return self._on_disk(number, HERE if self.kernel is None else self.kernel.place(number))
 
     def _expect_disk_errors(self, name: str, faults: Faults) -> None:
-        """A node may end only in the ways in which it may under its own hook."""
+        """Arm the node only for the exits that the same faults may cause through its own hook."""
         self.arm(name, "disk" if faults.io_error else "full")
 
     def _fault_address(self, name: str) -> str:
         return str(self._facts[name]["fault"]) if name in self._facts else ""
 
     def _within(self, name: str, call: Call) -> Reply:
-        """In the kernel's network each node has a loopback of its own."""
+        """Make a call in the node's network namespace, if it has one: there each node has its own loopback."""
         return call() if self.kernel is None else network_kernel.inside(self.kernel.network(name), call)
 
 
 def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) -> NodeSample:
-    """A node that does not answer, is still starting or is damaged has no role."""
+    """Build a node's sample. A node that does not answer, is still starting or is damaged has no role."""
     if not status.role:
         return NodeSample(time_s=0.0, node=name, process=process, damage=str(status.damage or ""))
     digests = {each.id: each for each in digest.groups} if digest else {}

@@ -1,4 +1,4 @@
-"""dkv's backups: fetched from one node, and read by restoring them into a cluster of their own."""
+"""Takes dkv backups from one node, and reads them by restoring each into a new cluster."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_client import DkvClient
 
 SILENCE_S = 3.0
-"""A run's state is saved within a fraction of a second. A node that is silent for longer is paused or cut off."""
+"""A run's state is saved within a fraction of a second, so a node that is silent for longer is paused or cut off."""
 BACKUP_BYTES_MAX = 512 << 20
-"""A backup is held in memory until it is whole. That of the longest run has some tens of megabytes."""
+"""A backup is held in memory until it is complete. That of the longest run has some tens of megabytes."""
 
 
 class DkvBackups:
-    """See ``system.Backups``."""
+    """The ``system.Backups`` of a dkv cluster."""
 
     def __init__(self, system: DkvSystem) -> None:
         self._system = system
@@ -31,7 +31,9 @@ class DkvBackups:
         return self._system.client(timeout_s, DkvClient)
 
     async def take(self, node: str, file: Path) -> None:
-        """By HTTP and not by ``dkv backup``: the time in which that starts would hide a backup that is a little old."""
+        """Save a node's backup to ``file``, over HTTP. The startup time of ``dkv backup`` would hide a slightly stale
+        one.
+        """
         roster, credentials = self._system.roster, self._system.cluster.credentials
         if node not in roster.names:
             raise NotApplied("the node is no longer a member", node)
@@ -39,7 +41,10 @@ class DkvBackups:
         await asyncio.to_thread(file.write_bytes, body)
 
     async def restored(self, file: Path) -> Mapping[str, str]:
-        """The new cluster lies beside the file, and stays there if it does not serve."""
+        """Restore a backup into a cluster of one node, and return its keys and values.
+
+        The cluster's directory is next to the file, and is kept if the cluster does not serve.
+        """
         run_dir = RunDir(file.with_suffix(".restored"))
         await restore(file, run_dir, "n1")
         system = DkvSystem(run_dir, 1, port_offset=self._system.port_offset, tokens=self._system.tokens)
@@ -67,7 +72,7 @@ def _fetch(address: str, credentials: Credentials) -> bytes:
 
 
 async def restore(file: Path, run_dir: RunDir, name: str) -> None:
-    """Make this node's data directory of a backup. Raises Unrestorable."""
+    """Create a node's data directory from a backup. Raises Unrestorable."""
     run_dir.data(name).parent.mkdir(parents=True, exist_ok=True)
     try:
         await asyncio.to_thread(run_dkv, "restore", file, "--data-dir", run_dir.data(name), "--id", name)

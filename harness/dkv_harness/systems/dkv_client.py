@@ -1,4 +1,4 @@
-"""dkv's own client as a client of the testbed: versions come out, and errors in the testbed's words."""
+"""Wraps dkv's own client as a testbed client, which returns versions and raises the testbed's errors."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)  # Transactions and locks have clients of their own.
 class DkvClient:
-    """See ``system.Client``: an operation is one series of attempts under one id, as any user's."""
+    """A ``system.Client`` for dkv. As for any user, an operation is a series of attempts under one request id."""
 
     def __init__(
         self,
@@ -54,16 +54,16 @@ class DkvClient:
             raise as_outcome(error, self.node) from error
 
     def _hear(self, event: Event) -> None:
-        """The client's history tells who answered; an invocation nobody has answered yet."""
+        """Record which node answered, from the client's history events. An invocation has no node yet."""
         self.node = None if event.node is None else self._name_of(event.node)
 
 
 MakeClient = Callable[[Sequence[str], float, Callable[[str], str], Credentials], DkvClient]
-"""Takes what ``DkvClient`` takes."""
+"""A factory with the arguments of ``DkvClient``."""
 
 
 def as_outcome(error: DkvError, node: str | None) -> NotApplied | Unknown:
-    """The client's error in the testbed's words. An unknown outcome is called by what brought it about."""
+    """Convert a client's error to the testbed's. An unknown outcome gets the code of the error that caused it."""
     cause = error.__cause__
     code = cause.code if isinstance(cause, DkvError) else error.code
     if error.outcome is Outcome.UNKNOWN:

@@ -21,11 +21,11 @@ from dkv_harness.system import Version
 from dkv_harness.systems.dkv_client import as_outcome
 
 _caller: ContextVar[DefaultClient] = ContextVar("caller")
-"""The client of the history whose operation the current task or thread is doing."""
+"""The ``DefaultClient`` whose operation the current task or thread is running."""
 
 
 class DefaultClients:
-    """Makes clients of the history, which use the two shared clients in turn. The last one to close closes those."""
+    """Makes ``DefaultClient``s, which are given the two shared clients in turn. Closing the last one closes both."""
 
     def __init__(self, addresses: Sequence[str], name_of: Callable[[str], str], credentials: Credentials) -> None:
         self._name_of = name_of
@@ -49,7 +49,10 @@ class DefaultClients:
 
 
 class DefaultClient:
-    """A ``system.Client``. If it ``blocks`` it has its own thread: the loop's few threads are needed for faults."""
+    """A ``system.Client`` that calls one of the shared clients.
+
+    With ``blocks`` it calls the blocking one in a thread of its own, since faults need the loop's few threads.
+    """
 
     def __init__(self, shared: DefaultClients, *, blocks: bool) -> None:
         self.node: str | None = None

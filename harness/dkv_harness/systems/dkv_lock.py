@@ -1,8 +1,8 @@
-"""Registers in the testbed's own memory, which nothing but a lock protects: what locks promise, in terms of a register.
+"""The lock workload: registers in the testbed's own memory, protected only by locks of the system under test.
 
-A change looks at its register, stands still for a moment, and then writes by what it saw, all of it under the lock of
-that name. As long as one client at a time holds the lock, every history has an order. If two held it at once, one would
-write over what it has not seen, and no order explains that.
+A change takes the lock named after its register, reads the register, pauses, and then writes based on what it read. As
+long as one client at a time holds the lock, the history is linearizable. If two held it at once, one would overwrite a
+value that it has not seen, and the checker would find no valid order.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from dkv_harness.system import Mismatch, NotApplied, Version
 from dkv_harness.systems.dkv_client import DkvClient, as_outcome
 
 TTL_S = 1.0
-"""About an election: some holders lose their lock."""
+"""About as long as an election, so that some holders lose their lock."""
 
 WORK_S = 0.005
-"""Between a look and the change."""
+"""The pause between reading a register and changing it."""
 
 ABSENT = Version(None, 0)
 
 
 class FencedRegisters:
-    """The registers of one run."""
+    """The in-memory registers of one run. Every write gets a higher token."""
 
     def __init__(self) -> None:
         self._registers: dict[str, Version] = {}
@@ -35,13 +35,13 @@ class FencedRegisters:
         return self._registers.get(key, ABSENT)
 
     def put(self, key: str, value: str | None) -> Version:
-        """None: nothing is there any more."""
+        """Set a register, or delete it if ``value`` is None. Returns the new version."""
         self._registers[key] = ABSENT if value is None else Version(value, next(self._tokens))
         return self._registers[key]
 
 
 class LockClient(DkvClient):
-    """See ``system.Client``."""
+    """A ``system.Client`` that changes in-memory registers while it holds a dkv lock."""
 
     def __init__(self, registers: FencedRegisters, addresses: Any, timeout_s: float, *rest: Any) -> None:
         super().__init__(addresses, timeout_s, *rest)
@@ -63,7 +63,10 @@ class LockClient(DkvClient):
         return seen.value is not None
 
     async def _change(self, key: str, value: str | None, token: int | None) -> tuple[Version, Version]:
-        """What was there, and what is. Whatever becomes of the lock afterwards, the change was made, or it was not."""
+        """Change a register under its lock, and return the old and the new version.
+
+        The outcome is always known, whatever happens to the lock afterwards.
+        """
         done: tuple[Version, Version] | None = None
         try:
             async with (

@@ -18,12 +18,12 @@ from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
 
 REQUEST_S, PIPELINE_S = 1.0, 3.0
-"""For one request, at the node; and for all replies of a pipeline."""
+"""The node's timeout for one request, and the client's for all replies of a pipeline."""
 READ_BYTES = 64 * 1024
 
 
 class DkvPipeliner:
-    """``addresses``: of the present nodes, by their names."""
+    """Sends the pipeline workload's steps to dkv. ``addresses`` returns the current nodes' addresses by name."""
 
     def __init__(
         self, client: AsyncClient, addresses: Callable[[], Mapping[str, str]], credentials: Credentials
@@ -32,12 +32,15 @@ class DkvPipeliner:
         self._leader = ""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
-        """Mostly at the leader, which relays the keys of other groups. A step without a reply stays unknown."""
+        """Send the steps as one HTTP pipeline, usually to the leader, which relays the keys of other groups.
+
+        The outcome of a step without a reply stays unknown.
+        """
         nodes = self._addresses()
         target = Target(nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])])
         data = b"".join(encoded(target, self._request(step)) for step in steps)
         cut = rng.randrange(len(data))
-        with suppress(OSError):  # A time-out is one, and so is a reply that is cut off.
+        with suppress(OSError):  # This includes timeouts and truncated replies.
             async with asyncio.timeout(PIPELINE_S):
                 reader, writer = await asyncio.open_connection(
                     target.host, target.port, ssl=self._credentials.context()

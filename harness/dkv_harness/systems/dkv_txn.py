@@ -1,9 +1,9 @@
-"""dkv's transactions and pages: as they are for the store workload, and as registers of three keys for txn.
+"""A client for dkv's transactions and scans. The store workload uses them directly; txn uses registers of three keys.
 
-Every write sets the three keys of a register to one value in one transaction; a read takes them from one page of a
-scan, or from one batch. So all that the testbed knows of registers judges transactions as well. If a transaction took
-effect in part, or a page were of two states, a read would see different values: it returns all of them, which nobody
-wrote.
+Every write sets the three keys of a register to one value in one transaction. A read takes them from one page of a
+scan, or from one batch. So the testbed's checks of registers also check transactions. If a transaction took effect in
+part, or a page mixed two states, a read would see different values. It returns them joined, a value that was never
+written.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ ABSENT = Version(None, 0)
 PARTS = ("a", "b", "c")
 CAS_MISMATCH = "CAS_MISMATCH"
 PAGE_KEYS = 100
-"""It is more than any prefix of a workload has."""
+"""More keys than any prefix of a workload has."""
 Transacted = tuple[dict[str, Any], dict[str, Version]]
-"""The answer as a history writes it, and the new versions of the keys that were changed."""
+"""A transaction's answer in the history's format, and the new versions of the keys that it changed."""
 
 
 class TxnClient(DkvClient):
-    """See ``system.Client``."""
+    """A ``system.Client`` whose registers are three keys each. It also offers dkv's transactions and scans."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -40,15 +40,15 @@ class TxnClient(DkvClient):
         return whole(await self.snapshot(f"{key}/", parts_of(key)))
 
     async def snapshot(self, prefix: str, keys: Sequence[str]) -> list[Version]:
-        """Keys under one prefix as of one moment, in turn from a page and from a batch."""
+        """Read keys under one prefix as of one moment, alternately from a scan's page and from a batch."""
         if next(self._turns) % 2:
             return await self.versions(keys)
-        self.node = None  # a page does not tell who gave it
+        self.node = None  # a page does not say which node served it
         items = await self._do(self._scan(prefix))
         return [Version(str(items[key].value), items[key].revision) if key in items else ABSENT for key in keys]
 
     async def versions(self, keys: Sequence[str]) -> list[Version]:
-        """From one batch."""
+        """Read these keys in one batch."""
 
         async def ask() -> list[Version]:
             return [_told(answer) for answer in await self._client.batch([Get(key) for key in keys])]
@@ -77,7 +77,7 @@ class TxnClient(DkvClient):
         return done.succeeded
 
     async def page(self, prefix: str, after: str = "", limit: int = PAGE_KEYS) -> list[tuple[str, Version]]:
-        """The first page of a scan, which is one state."""
+        """Return the first page of a scan, which shows one state of the store."""
 
         async def first() -> list[tuple[str, Version]]:
             items = []
@@ -91,17 +91,17 @@ class TxnClient(DkvClient):
         return await self._do(first())
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Returns how many keys went."""
+        """Delete all keys under a prefix, and return how many there were."""
         self.node = None
         return await self._do(self._client.delete_prefix(prefix))
 
     async def transact(self, asked: Mapping[str, Any], revisions: Mapping[str, int]) -> Transacted:
-        """Send a transaction as a history writes it. The keys in ``revisions`` are compared by these."""
+        """Send a transaction given in the history's format. The keys in ``revisions`` are compared by revision."""
         self.node = None
         return await self._do(self._transact(asked, revisions))
 
     async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
-        """See ``adapter.Transactor``."""
+        """Run ``body`` in an optimistic transaction and commit (``adapter.Transactor``)."""
         transaction = _Optimistic(self)
         try:
             result = await body(transaction)
@@ -136,7 +136,7 @@ class TxnClient(DkvClient):
 
 
 class _Optimistic(Transaction):
-    """Keeps its writes until the commit, which succeeds if no key that was read has changed since."""
+    """A transaction that buffers its writes. The commit succeeds if no key that was read has changed since."""
 
     def __init__(self, client: TxnClient) -> None:
         self._client = client
@@ -167,7 +167,7 @@ def _command(told: Sequence[str]) -> dict[str, Any]:
 
 
 def parts_of(key: str) -> list[str]:
-    """The keys of one register."""
+    """Return the three keys of a register."""
     return [f"{key}/{part}" for part in PARTS]
 
 
@@ -182,9 +182,9 @@ def _told(answer: Answer | DkvError) -> Version:
 
 
 def whole(found: Sequence[Version]) -> Version:
-    """Of equal parts their value; else all of them, as no write has it.
+    """Combine a register's parts: their value if they agree, or else all values joined, which no write produces.
 
-    The revision is the first part's: parts in different groups have different ones.
+    The revision is the first part's, since parts in different groups have different revisions.
     """
     if len({each.value for each in found}) == 1:
         return found[0]

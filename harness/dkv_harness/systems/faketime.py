@@ -1,8 +1,8 @@
-"""``FakeClocks`` sets the clocks of programs that have no hook for it. It preloads libfaketime into each node.
+"""``FakeClocks`` sets the clocks of programs that have no hook for it, by preloading libfaketime into each node.
 
-libfaketime adds an offset, which it reads from a file at every call, to the wall clock alone or to all clocks. So a
-cluster has faults of one of the two, and ``Skews`` decides the offsets. A rate is a series of small steps: the
-library's own rates make a monotonic clock go back when they change.
+libfaketime adds an offset, which it reads from a file at every call, either to the wall clock alone or to all clocks.
+So a cluster gets faults of only one of the two kinds. ``Skews`` computes the offsets. A rate is emulated by small
+steps, because changing the library's own rate makes a monotonic clock go back.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ TRIAL_S = 10.0
 
 @dataclass
 class Skews:
-    """The offsets of the nodes' clocks. Pure.
+    """Computes the offsets of the nodes' clocks, without I/O.
 
-    Invariant: a monotonic clock's offset never falls. So in place of one that runs slow, all others run fast.
+    Invariant: a monotonic clock's offset never falls. So instead of slowing one clock, all others are sped up.
     """
 
     is_monotonic: bool
     offsets_s: dict[str, float] = field(default_factory=dict)
     rates: dict[str, float] = field(default_factory=dict)
-    """Of the nodes whose rate is not 1."""
+    """The clock rates of the nodes whose rate is not 1."""
 
     def drift(self, name: str, jump_s: float = 0.0, rate: float = 1.0) -> None:
         assert jump_s >= 0 or not self.is_monotonic, f"a monotonic clock does not go back: {jump_s=}"
@@ -61,7 +61,7 @@ def _library() -> Path | None:
 
 @functools.cache
 def available() -> str | None:
-    """None if libfaketime moves the clock of ``date``, else what is missing."""
+    """Return None if libfaketime can move the clock of ``date``, or else what is missing."""
     if (library := _library()) is None:
         return "libfaketime is not installed (Debian: libfaketime)"
     environ = {**os.environ, "LD_PRELOAD": str(library), "FAKETIME": "1999-01-01 12:00:00"}
@@ -70,9 +70,9 @@ def available() -> str | None:
 
 
 class FakeClocks:
-    """See ``faults.world.Clocks``. ``which`` is WALL or MONOTONIC; the wall clock moves along with a monotonic one.
+    """A ``faults.world.Clocks`` that uses libfaketime. Close it when the nodes have ended.
 
-    Raises Refused without the library. Close it when the nodes have ended.
+    ``which`` is WALL or MONOTONIC; the wall clock moves along with a monotonic one. Raises Refused without the library.
     """
 
     def __init__(self, which: str) -> None:
@@ -81,13 +81,13 @@ class FakeClocks:
         self._which, self._skews, self._began = which, Skews(which == MONOTONIC), time.time()
         self._files: dict[str, Path] = {}
         self._reads: dict[str, int] = {}
-        """A descriptor for each node that tells whether its file was read."""
+        """For each node, a descriptor that becomes readable when its offset file is read."""
         self._jumps_s: dict[str, float] = {}
         self._has_read: set[str] = set()
         self._stepping: asyncio.Task[None] | None = None
 
     def entry(self, name: str, folder: Path) -> tuple[str, ...]:
-        """The command that runs others by this node's clock. ``folder`` is for the clock alone."""
+        """Return the command prefix that runs a program with this node's clock. ``folder`` must hold nothing else."""
         if name not in self._files:
             with in_words():
                 folder.mkdir(parents=True, exist_ok=True)
@@ -118,14 +118,14 @@ class FakeClocks:
             self._stepping = asyncio.create_task(self._step())
 
     async def state(self, name: str) -> Mapping[str, Any]:
-        """Nothing until the node has asked for the time since the last change. A Go program never does."""
+        """Return the clock's state, or {} until the node has read it since the last change. A Go program never does."""
         if self._was_read(name):
             self._has_read.add(name)
         told = {"rate": self._skews.rates.get(name, 1.0), "offset_s": self._jumps_s[name]}
         return {"clock": {self._which: told}} if name in self._has_read else {}
 
     async def heal(self, name: str) -> None:
-        """The rate is right again, and a wall clock jumps back."""
+        """Reset the clock's rate to 1, and undo the jumps of a wall clock."""
         await self.clock(name, {WALL: {"jump_s": -self._jumps_s[name]}} if self._which == WALL else {})
 
     def close(self) -> None:
@@ -146,7 +146,7 @@ class FakeClocks:
             self._write()
 
     def _write(self) -> None:
-        """By a rename, so that no node reads half a number."""
+        """Write all offset files, each by a rename so that no node reads half a number."""
         with in_words():
             for name, file in self._files.items():
                 new = file.with_suffix(".new")
@@ -154,7 +154,7 @@ class FakeClocks:
                 new.replace(file)
 
     def _was_read(self, name: str) -> bool:
-        """Since the last call."""
+        """Whether the node's offset file was read since the last call."""
         try:
             return bool(os.read(self._reads[name], 1 << 20))
         except BlockingIOError:

@@ -1,7 +1,7 @@
-"""The nodes' fault ports, as whoever breaks them uses them: clock, disk, points, links of each node by its name.
+"""The client of the nodes' fault ports. It sets a node's clock, disk, kill points and links, by the node's name.
 
-A node forgets what it was told when its process ends. Invariant: what may make a node end by itself is noted before it
-is told, so that its end is not taken for a crash (``dkv_harness.systems.crashes``).
+A node forgets its faults when its process ends. Invariant: a fault that may make a node exit is recorded before it is
+sent, so that the exit is not taken for a crash (``dkv_harness.systems.crashes``).
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.errors import Refused, Undecided
 
 FAULT_S = 1.0
-"""For a node to take a word at its fault port: it does nothing but remember it. A paused one takes it when it wakes."""
+"""The timeout of a request to a fault port, which only stores it. A paused node handles the request when it resumes."""
 
 Call = Callable[[], Reply]
 Within = Callable[[str, Call], Reply]
-"""(node, call) → the call's reply, called where the node's loopback address is."""
+"""Takes a node's name and a call, and makes the call in the network namespace of that node's loopback."""
 
 
 def _here(_: str, call: Call) -> Reply:
@@ -26,7 +26,7 @@ def _here(_: str, call: Call) -> Reply:
 
 
 class Arm(Protocol):
-    """Is told that this node may end by itself from now on; ``by``: points or disk."""
+    """Called when a node may exit by itself from now on. ``by`` is the cause: "points", "disk" or "full"."""
 
     def __call__(self, name: str, by: str, /) -> None: ...
 
@@ -36,50 +36,53 @@ def _nobody(_: str, __: str) -> None:
 
 
 class FaultPorts:
-    """``address``: node → ``host:port``; KeyError or "" where there is none. Every call raises Refused or Undecided."""
+    """Sends faults to the nodes' fault ports. A request that fails raises Refused or Undecided.
+
+    ``address`` maps a node's name to ``host:port``. For a node without a fault port it returns "" or raises KeyError.
+    """
 
     def __init__(self, address: Callable[[str], str], within: Within = _here, arm: Arm = _nobody) -> None:
         self._address, self._within, self._arm = address, within, arm
 
     async def state(self, name: str) -> dict[str, Any]:
-        """What it was told, and ``hits`` of its points."""
+        """Return the node's current faults, and the ``hits`` of its kill points."""
         body: dict[str, Any] = (await self._ask(name, "GET", "/faults")).body
         return body
 
     async def links(self, name: str, state: Mapping[str, Any]) -> None:
-        """Its ends of links, all of them: ``dkv_harness.cluster.links.documents``."""
+        """Set the node's ends of all its links, to a state from ``dkv_harness.cluster.links.documents``."""
         await self._ask(name, "PUT", "/faults/links", state)
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None:
-        """``{"monotonic": {"jump_s", "rate"}, "wall": …}``."""
+        """Set the node's clocks. ``state`` is ``{"monotonic": {"jump_s", "rate"}, "wall": …}``."""
         await self._ask(name, "PUT", "/faults/clock", state)
 
     async def disk(self, name: str, state: Mapping[str, Any]) -> None:
-        """``{"full", "io_error", "fsync_delay_s", "volatile", "torn"}``."""
+        """Set the node's disk faults. ``state`` is ``{"full", "io_error", "fsync_delay_s", "volatile", "torn"}``."""
         if state.get("io_error"):
             self._arm(name, "disk")
-        if state.get("full"):  # A node that serves waits for room, but one that is just starting refuses to.
+        if state.get("full"):  # A serving node waits for free space, but a starting one exits.
             self._arm(name, "full")
         await self._ask(name, "PUT", "/faults/disk", state)
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None:
-        """SIGKILL itself at the k-th hit from now of a point."""
+        """Set kill points: the node sends itself SIGKILL when it reaches a point for the k-th time from now."""
         if kill_at:
             self._arm(name, "points")
         await self._ask(name, "PUT", "/faults/points", {point: {"kill_at": k} for point, k in kill_at.items()})
 
     async def heal(self, name: str) -> None:
-        """Everything."""
+        """Remove all of the node's faults."""
         await self._ask(name, "DELETE", "/faults")
 
     async def each(self, names: Iterable[str], told: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-        """``links`` to each of ``names`` at the same time. Returns those that did not take it, and why."""
+        """Call ``links`` for all ``names`` concurrently. Returns the nodes for which it failed, with the reasons."""
         wanted = list(names)
         results = await asyncio.gather(*(self.links(name, told[name]) for name in wanted), return_exceptions=True)
         return _failures(dict(zip(wanted, results, strict=True)))
 
     async def states(self, names: Iterable[str]) -> dict[str, dict[str, Any]]:
-        """``state`` of each that answers."""
+        """Return the ``state`` of each of these nodes that answers."""
         wanted = list(names)
         results = await asyncio.gather(*map(self.state, wanted), return_exceptions=True)
         _failures(answers := dict(zip(wanted, results, strict=True)))
@@ -104,7 +107,7 @@ class FaultPorts:
 
 
 def _failures(results: Mapping[str, Any]) -> dict[str, str]:
-    """Node → why not; whatever is no word of a node's goes on as an exception."""
+    """Return the reason for each node whose result is Refused or Undecided. Any other exception is raised."""
     failures: dict[str, str] = {}
     for name, result in results.items():
         if isinstance(result, Refused | Undecided):

@@ -1,7 +1,7 @@
-"""Any program that speaks Maelstrom's protocol, tested by the workload that Maelstrom calls ``lin-kv``.
+"""The adapter for any program that speaks Maelstrom's protocol, tested with Maelstrom's ``lin-kv`` workload.
 
-Such a program reads and writes JSON lines and has no sockets, so ``maelstrom_node`` runs around it and carries its
-messages. Maelstrom's clients send only integers, and many programs rely on that, so keys and values are numbered here.
+Such a program reads and writes JSON lines and has no sockets, so ``maelstrom_node`` wraps it and carries its messages.
+Maelstrom's clients send only integers, and many programs rely on that, so keys and values are numbered here.
 """
 
 from __future__ import annotations
@@ -36,17 +36,20 @@ DEFINITE = {
     PRECONDITION_FAILED: "precondition-failed",
     30: "txn-conflict",
 }
-"""The errors by which a program says that nothing happened. After any other code, its own too, the outcome is open."""
+"""The error codes that mean that nothing happened. After any other, including a program's own, the outcome is
+unknown.
+"""
 INDEFINITE = {0: "timeout", 13: "crash"}
 FIRST_NODE = "first_node"
 """The setting that numbers the nodes from 0, as Maelstrom does, or from 1."""
 TEXT_CHARS_MAX = 200
-"""Of an error's text, which the history has for each failed operation."""
+"""The limit on an error's text, which the history stores for each failed operation."""
 OTHERS_FROM = 10**9
-"""Above all numbers of a plan, and with room below 2**31."""
+"""The first number for texts that are not a plan's. It is above all of a plan's, and leaves room below 2**31."""
 CLIENTS = 10**12
-"""For requests outside the history, a connection draws its name from so many above OTHERS_FROM. Programs remember
-requests by their client, so no name may come twice."""
+"""For requests outside the history, a connection draws a client number from a range of this size above OTHERS_FROM.
+Programs remember requests by client, so no name may be used twice.
+"""
 
 
 class Numbering:
@@ -65,14 +68,16 @@ class Numbering:
         return number
 
     def text(self, number: object) -> str:
-        """What is no number of ours becomes a text that nobody wrote, which the checker then reports."""
+        """Return the text for a number. Any other value gives a text that was never written, which the checker
+        reports.
+        """
         if type(number) is not int:
             return f"the JSON value {json.dumps(number)}"
         return self._texts.get(number, f"{self._letter}{number}")
 
 
 def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
-    """What a reply to a request of this type says of its outcome; None if it succeeded."""
+    """Return the error that a reply to a request of type ``asked`` stands for, or None if the request succeeded."""
     kind, code = reply.get("type"), reply.get("code")
     if kind == f"{asked}_ok":
         return None
@@ -88,15 +93,18 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
 
 
 class MaelstromConnection(TcpConnection):
-    """Sends the requests of the history's process 7 as the client c7, whichever node it asks.
+    """A client's connection to a ``maelstrom_node``.
 
-    Any node may reply, and the reply comes back through the node that was asked.
+    The history's process 7 is the client c7, whichever node it asks. Any node may reply, and the reply comes back
+    through the node that was asked.
     """
 
     def introduce(
         self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering, serials: Iterator[int]
     ) -> None:
-        """Called once, before the first request. ``number`` and the names of ``nodes`` are the program's."""
+        """Initialize the connection, once, before its first request. ``number`` and the keys of ``nodes`` are as the
+        program knows them.
+        """
         self._number, self._nodes, self._keys, self._values = number, nodes, keys, values
         self._serials, self._unrecorded = serials, OTHERS_FROM + secrets.randbelow(CLIENTS)
 
@@ -126,7 +134,7 @@ class MaelstromConnection(TcpConnection):
         body = {"type": kind, "msg_id": asked, "key": self._keys.number(key)}
         body |= {field: self._values.number(text) for field, text in (values or {}).items()}
         self.send(json.dumps({"src": client, "dest": f"n{self._number}", "body": body}).encode() + b"\n")
-        while True:  # A program may answer a request twice, and the second answer is not that of the next one.
+        while True:  # A program may answer twice, so skip replies to earlier requests.
             message = json.loads(await self.reader.readuntil(b"\n"))
             if message["body"].get("in_reply_to") == asked:
                 break
@@ -137,7 +145,10 @@ class MaelstromConnection(TcpConnection):
 
 
 class Maelstrom(Adapter):
-    """The program is the user's node command. All clients of a cluster must come from one instance of this class."""
+    """The adapter for a Maelstrom program, which the user gives as the node command.
+
+    All clients of a cluster must come from one instance of this class.
+    """
 
     install_hint = "--node-command wants a program that is executable, or an interpreter before it"
     operations = ("read", "write", "cas")
@@ -188,5 +199,5 @@ class Maelstrom(Adapter):
 
     @cached_property
     def _serials(self) -> Iterator[int]:
-        """One count for all connections, so that a client's ids grow also when it changes its node."""
+        """One counter for all connections, so that a client's message ids keep growing when it changes nodes."""
         return itertools.count(1)

@@ -1,8 +1,8 @@
-"""Faults of links for a Maelstrom program: its messages are delayed, dropped and reordered one by one.
+"""Link faults for a Maelstrom program: its messages are delayed, dropped and reordered one by one.
 
-They travel over TCP, which would repair whatever the kernel's network did to their packets. So the sending node's
-``Carrier`` shapes them, as ``CarriedLinks`` in the testbed tells it. The two talk through files beside the node's data
-directory, which works while a node is paused or dead, and holds across its restarts.
+Messages travel over TCP, which would repair whatever the kernel's network did to their packets. So the sending node's
+``Carrier`` shapes them, as set by ``CarriedLinks`` in the testbed. The two communicate through files next to the node's
+data directory, which works while a node is paused or dead, and survives its restarts.
 """
 
 from __future__ import annotations
@@ -21,15 +21,17 @@ from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.relay import Line
 
 SHAPES = "links.json"
-"""The shapes of a node's outgoing links, by the receiver's address."""
+"""The file with the shapes of a node's outgoing links, by the receiver's address."""
 EFFECTS = "effects-{}"
-"""By the receiver's address, a file that grows by one byte for each message that was late, lost or overtaken."""
+"""One file for each receiver's address. It grows by a byte for each message that was late, lost or overtaken."""
 WAITING_BYTES_MAX = 64 << 20
-"""Of delayed messages, four of the longest. Further ones are dropped."""
+"""The limit on delayed messages: four of the greatest length. Further ones are dropped."""
 
 
 class Carrier:
-    """Shapes what one node sends. ``home`` is the folder of its files. As in Maelstrom, no message is doubled."""
+    """Shapes the messages that one node sends. ``home`` is the folder of its files. As in Maelstrom, none is
+    duplicated.
+    """
 
     def __init__(self, home: Path, rng: random.Random) -> None:
         self._home, self._rng = home, rng
@@ -61,7 +63,7 @@ class Carrier:
         return f"{(arrivals[0] - now_s) * 1000:.0f} ms late"
 
     def _arrive(self, address: str, until_s: float, deliver: Callable[[bytes], None]) -> None:
-        """The heap keeps the order of messages with one arrival time, which the loop's timers do not."""
+        """Deliver the messages due by ``until_s``. The heap keeps those with equal times in order; timers would not."""
         waiting = self._waiting[address]
         while waiting and waiting[0][0] <= until_s:
             _, number, message = heapq.heappop(waiting)
@@ -89,13 +91,13 @@ class Carrier:
 
 
 class CarriedLinks:
-    """The testbed's end, a ``split_network.Shaper``. ``layout`` gives the nodes once they are laid out."""
+    """The testbed's side of link faults, a ``split_network.Shaper``. ``layout`` returns the nodes once they exist."""
 
     def __init__(self, layout: Callable[[], Sequence[Node]]) -> None:
         self._layout = layout
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Exactly these links are shaped from now on. Raises Refused."""
+        """Shape exactly these links from now on. Raises Refused."""
         for node in self._layout():
             own = {self._node(to).peer_address: shape for (by, to), shape in shapes.items() if by == node.name}
             draft = home_of(node.data_dir) / f"{SHAPES}.new"
@@ -117,7 +119,7 @@ class CarriedLinks:
 
 
 def home_of(data_dir: str) -> Path:
-    """The folder beside a node's data directory, which faults of disks do not touch."""
+    """Return the folder that contains a node's data directory. Disk faults do not affect it."""
     return Path(data_dir).parent
 
 

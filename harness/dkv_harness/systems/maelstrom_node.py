@@ -1,8 +1,8 @@
-"""This process makes a node of a program that speaks Maelstrom's protocol on its standard input and output.
+"""Wraps a program that speaks Maelstrom's protocol on its standard input and output, so that it runs as a node.
 
-It starts the program, sends it ``init``, and then carries its lines unchanged: to other nodes over TCP between the
-nodes' own addresses, so that the kernel's partitions apply, and to clients through the node that they are connected to.
-It notes what the program sends and gets in a file, from which the reports show the messages.
+This process starts the program, sends it ``init``, and then forwards its lines unchanged: to other nodes over TCP
+between the nodes' own addresses, so that the kernel's partitions apply, and to clients through the node that they are
+connected to. It logs what the program sends and receives to a file, from which the reports show the messages.
 
 Invariant: as in Maelstrom's network, a message may be lost, late or overtaken, and is never changed or delivered twice.
 Nothing waits for a slow receiver: what does not fit its buffer is dropped.
@@ -31,22 +31,22 @@ from dkv_harness.systems.maelstrom_links import Carrier, home_of
 from dkv_harness.terminal import clean, shortened
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
-"""For a message that holds a whole log."""
+"""Large enough for a message that holds a whole log."""
 INIT_S = 30.0
-"""For the program to start and to answer ``init``, on a busy machine."""
+"""How long the program may take to start and to answer ``init``, on a busy machine."""
 CONNECT_S, RECONNECT_S = 0.5, 0.05
 UNACKNOWLEDGED_MS = 1000
-"""A link that was cut for so long is made anew. TCP's own retries would keep it silent long after it is healed."""
+"""A link that was cut for this long is reconnected. TCP's own retries would keep it silent long after it is healed."""
 NODES = 100
 """The last two digits of a request's ``msg_id`` are the number of the node that was asked."""
 INITIATOR = "c0"
 NOTED_CHARS_MAX = 1000
-"""Of one message in the file. A message may hold a whole log."""
+"""The limit on one message in the message log. A message may hold a program's whole log."""
 NOTED_BYTES_MAX = 256 << 20
-"""Of the file, which is about an hour of a busy node."""
+"""The limit on the message log: about an hour of a busy node."""
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
 DATA_DIR = "NODE_DATA_DIR"
-"""The variable that tells a program where it may keep files."""
+"""The environment variable that tells a program where it may keep files."""
 PRELOAD, PROGRAMS_PRELOAD = "LD_PRELOAD", "DKV_HARNESS_PRELOAD"
 
 Message = dict[str, Any]
@@ -57,12 +57,14 @@ class ProtocolError(Exception):
 
 
 def message_id(serial: int, node_number: int) -> int:
-    """The id of a client's request. It comes back in ``in_reply_to``, and tells every node where to send the reply."""
+    """Return the id of a client's request. It comes back in ``in_reply_to``, and tells any node where the reply
+    goes.
+    """
     return serial * NODES + node_number
 
 
 def parsed(line: bytes) -> Message:
-    """A line of the program. Raises ProtocolError."""
+    """Parse a line of the program's output. Raises ProtocolError."""
     try:
         message = json.loads(line)
     except ValueError:
@@ -77,7 +79,7 @@ def parsed(line: bytes) -> Message:
 
 
 def destination(message: Message, names: Collection[str]) -> str | None:
-    """The node that has the message's receiver; None for a reply to no request of a client. Raises ProtocolError."""
+    """Return the node to which a message must go, or None for a reply to no client's request. Raises ProtocolError."""
     dest = message["dest"]
     if dest in SERVICES:
         raise ProtocolError(f"asked Maelstrom's service {dest}, which the testbed lacks. It must keep its data itself")
@@ -92,16 +94,16 @@ def destination(message: Message, names: Collection[str]) -> str | None:
 
 
 class MessageLog:
-    """Appends a line for each message that one node's program sends (→) or gets (←), up to NOTED_BYTES_MAX.
+    """Logs a line for each message that one node's program sends (→) or receives (←), up to NOTED_BYTES_MAX.
 
-    Nothing is buffered, so a node that is killed has noted all that it did.
+    Nothing is buffered, so the log of a killed node is complete.
     """
 
     def __init__(self, path: Path, node: str) -> None:
         self._file, self._node = path.open("ab", buffering=0), node
 
     def sent(self, message: Message, fate: str = "", at: datetime | None = None) -> None:
-        """A program may pass a request on under its client's name."""
+        """Log a sent message. The sender is shown if it differs: a program may forward a request as its client."""
         sender = "" if message["src"] == self._node else f" as {message['src']}"
         self._note(f"→ {message['dest']}{sender}{f' ({fate})' if fate else ''}", message, at)
 
@@ -129,7 +131,7 @@ def _send(writer: asyncio.StreamWriter | None, line: bytes) -> None:
 
 
 async def _lines(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """Until the other side is gone. A line that it did not finish is lost."""
+    """Yield lines until the connection ends. An unfinished last line is dropped."""
     with suppress(OSError, EOFError):
         while True:
             yield await reader.readuntil(b"\n")
@@ -141,7 +143,10 @@ def _host_and_port(address: str) -> tuple[str, int]:
 
 
 class Router:
-    """``nodes`` has the address at which each node, this one too, takes messages from the others."""
+    """Routes messages between one node's program, the other nodes and the clients.
+
+    ``nodes`` maps each node, including this one, to the address at which it receives messages from the others.
+    """
 
     def __init__(self, name: str, nodes: Mapping[str, str], program: asyncio.subprocess.Process, home: Path) -> None:
         self._name, self._nodes, self._program = name, nodes, program
@@ -152,7 +157,7 @@ class Router:
         self._log = MessageLog(home / MESSAGES, name)
 
     async def serve(self, clients_address: str) -> None:
-        """Listen from when the program has answered ``init``. Raises ProtocolError if it does not."""
+        """Send ``init``, and start listening once the program has answered. Raises ProtocolError if it does not."""
         body = {"type": "init", "msg_id": 1, "node_id": self._name, "node_ids": list(self._nodes)}
         self._deliver(json.dumps({"src": INITIATOR, "dest": self._name, "body": body}).encode() + b"\n")
         try:
@@ -169,7 +174,7 @@ class Router:
                 group.create_task(self._keep_link(other))
 
     async def hear_program(self) -> None:
-        """Until its output ends. Raises ProtocolError."""
+        """Route the program's output until it ends. Raises ProtocolError."""
         assert self._program.stdout is not None, "the pipe was asked for"
         try:
             async for line in _lines(self._program.stdout):
@@ -231,8 +236,8 @@ class Router:
 
 
 async def run(name: str, nodes: Mapping[str, str], clients_address: str, data_dir: str, command: Sequence[str]) -> None:
-    """End this process when the program ends, with its exit code."""
-    # The whole process group gets SIGTERM, and the program is to have its time.
+    """Run the program and route its messages. When it ends, exit with its exit code."""
+    # The whole process group gets SIGTERM. Ignore it here, so that the program has time to shut down.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, lambda: None)
     try:
         program = await asyncio.create_subprocess_exec(
@@ -257,14 +262,15 @@ async def run(name: str, nodes: Mapping[str, str], clients_address: str, data_di
 
 
 def _end(what: str, code: int) -> NoReturn:
-    """At once, since connections that are still open would hold up an orderly end."""
+    """Report why the program ended and exit at once, since open connections would delay an orderly exit."""
     print(f"dkv-harness: the program {what}.", file=sys.stderr, flush=True)
     os._exit(code if code >= 0 else 128 - code)
 
 
 def main() -> None:
-    """The command line is that of ``maelstrom.Maelstrom``."""
-    if PRELOAD in os.environ:  # A clock that is set is the program's alone, and only the program may be seen to use it.
+    """Run a node from the command line that ``maelstrom.Maelstrom`` builds."""
+    # Restart without libfaketime: only the program may get the fake clock, or be seen to read it.
+    if PRELOAD in os.environ:
         os.environ[PROGRAMS_PRELOAD] = os.environ.pop(PRELOAD)
         os.execv(sys.executable, sys.orig_argv)
     if PROGRAMS_PRELOAD in os.environ:

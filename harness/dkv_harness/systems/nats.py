@@ -1,7 +1,7 @@
-"""NATS JetStream as a key-value store: one replicated stream that keeps the last message of each subject.
+"""The adapter for NATS JetStream as a key-value store: one replicated stream that keeps each subject's last message.
 
-That is how NATS's own buckets are made. Every write is flushed to disk before its answer (``sync_interval: always``),
-which is not NATS's default. This adapter is the pattern for a store that must be set up before it serves.
+That is how NATS's own buckets work. Every write is flushed to disk before its answer (``sync_interval: always``), which
+is not NATS's default. This adapter is the example for a store that must be set up before it serves.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ SYNCS_SINCE = (2, 10)
 """Older servers know no ``sync_interval``, and flush every two minutes."""
 DELETED = "KV-Operation: DEL\r\n"
 RACES_MAX = 20
-"""A cas on an absent key that others overtake so often gives up, certainly not applied."""
+"""A cas on an absent key gives up, certainly not applied, after losing this many races."""
 NO_MESSAGE, WRONG_SEQUENCE = 10037, 10071
 """JetStream's error codes. 10164, for a subject that is busy, is not definite: a deposed leader answers so while the
 new one applies the same write."""
 
 
 def subject_of(key: str) -> str:
-    """One token, whatever the key has of dots, spaces and wildcards."""
+    """Return a key's subject. Dots, spaces and wildcards are escaped, so that the key is one token."""
     return f"{STREAM}.{quote(key, safe='').replace('.', '%2E')}"
 
 
 def checked(reply: Document) -> Document:
-    """Raises Mismatch or Unknown for a reply that is an error, except for a message that is absent."""
+    """Return a reply, or raise Mismatch or Unknown if it is an error other than NO_MESSAGE."""
     error = reply.get("error")
     if error is None or error.get("err_code") == NO_MESSAGE:
         return reply
@@ -51,19 +51,19 @@ def checked(reply: Document) -> Document:
 
 
 class NatsConnection(TcpConnection):
-    """Any server takes any request and routes it to the stream's leader. A token is a sequence number of the stream."""
+    """A connection to one server, which routes any request to the stream's leader. Tokens are sequence numbers."""
 
     _inbox, _asked = "", 0
 
     async def greet(self) -> None:
-        """Raises OSError or EOFError."""
+        """Do the protocol's handshake and subscribe to replies. Raises OSError or EOFError."""
         await self.reader.readuntil(b"\r\n")
         self._inbox = f"_INBOX.{secrets.token_hex(8)}"
         options = json.dumps({"verbose": False, "headers": True, "no_responders": True})
         self.send(f"CONNECT {options}\r\nSUB {self._inbox}.* 1\r\n".encode())
 
     async def read(self, key: str) -> Version:
-        """From the copy of the server that takes itself for the leader: NATS has no read that asks a majority."""
+        """Read from the server that believes it is the leader. NATS has no read that asks a majority."""
         last = await self._last(key)
         return Version(None) if last.value is None else last
 
@@ -76,16 +76,16 @@ class NatsConnection(TcpConnection):
         for _ in range(RACES_MAX):
             if (last := await self._last(key)).value is not None:
                 raise Mismatch
-            with suppress(Mismatch):  # Perhaps by another delete, after which the key is still absent.
+            with suppress(Mismatch):  # The conflict may be another delete, which leaves the key absent.
                 return await self._write_after(key, last, value)
         raise NotApplied("CONTENTION")
 
     async def delete(self, key: str) -> None:
-        """By a marker, as NATS's own clients do it. A purge of the subject is not ordered with a cas under way."""
+        """Write a delete marker, as NATS's own clients do. A purge would not be ordered with a concurrent cas."""
         await self.call(subject_of(key), b"", DELETED)
 
     async def _last(self, key: str) -> Version:
-        """The token of a key that was deleted is that of its marker."""
+        """Return the key's last message as a version. A deleted key has the token of its marker."""
         found = (await self.api("MSG.GET", {"last_by_subj": subject_of(key)})).get("message")
         if found is None:
             return Version(None)
@@ -97,11 +97,14 @@ class NatsConnection(TcpConnection):
         return Version(value, (await self.call(subject_of(key), value.encode(), header))["seq"])
 
     async def api(self, verb: str, request: Document) -> Document:
-        """A request about the stream."""
+        """Send a JetStream API request about the stream."""
         return await self.call(f"$JS.API.STREAM.{verb}.{STREAM}", json.dumps(request).encode())
 
     async def call(self, subject: str, body: bytes, header: str = "") -> Document:
-        """Each request has a reply subject of its own, since two servers may answer one while the leader changes."""
+        """Send a request and return its reply.
+
+        Each request has its own reply subject, since two servers may answer the same one while the leader changes.
+        """
         self._asked += 1
         inbox, head = f"{self._inbox}.{self._asked}", f"NATS/1.0\r\n{header}\r\n".encode() if header else b""
         line = f"HPUB {subject} {inbox} {len(head)}" if head else f"PUB {subject} {inbox}"
@@ -120,7 +123,7 @@ class NatsConnection(TcpConnection):
 
 def _reply_of(message: bytes, head_bytes: int) -> Document:
     if message.startswith(b"NATS/1.0 503"):
-        raise NotApplied("NO_RESPONDERS")  # The server knew no subscriber, so it passed the request to nobody.
+        raise NotApplied("NO_RESPONDERS")  # The server knew no subscriber, so it did not pass the request on.
     try:
         return checked(json.loads(message[head_bytes:]))
     except ValueError as error:
@@ -128,7 +131,7 @@ def _reply_of(message: bytes, head_bytes: int) -> Document:
 
 
 class Nats(Adapter):
-    """Settings are those of the ``jetstream`` block. The spare port serves the monitoring pages."""
+    """The adapter for NATS. Settings go into the ``jetstream`` block. The spare port serves the monitoring pages."""
 
     program = ("nats-server",)
     install_hint = "Debian has it in nats-server"
@@ -179,7 +182,7 @@ class Nats(Adapter):
         return Status(Role.MEMBER if stream is None or stream["cluster"].get("leader") else Role.CANDIDATE)
 
     async def digest(self, node: Node) -> str | None:
-        """Of the counts alone: a server cannot be asked for the messages of its own copy."""
+        """Describe the node's replica by its counts, since a server cannot be asked for its own copy's messages."""
         stream = await stream_at(node)
         return "{messages} messages of {bytes} bytes up to {last_seq}".format_map(stream["state"]) if stream else None
 
@@ -201,7 +204,7 @@ class Nats(Adapter):
 
 
 def status_of(groups: Mapping[str, Any], *, has_replica: bool) -> Status:
-    """Of the page ``/raftz``. ``has_replica`` is False where a node may be without one, and then simply routes."""
+    """Return the status in the page ``/raftz``. ``has_replica`` is False if a node may have none and only route."""
     for group in groups.get("$G", {}).values():
         role = Role.LEADER if group["state"] == "LEADER" else Role.FOLLOWER if group.get("leader") else Role.CANDIDATE
         return Status(role, group["term"])
@@ -209,13 +212,13 @@ def status_of(groups: Mapping[str, Any], *, has_replica: bool) -> Status:
 
 
 async def stream_at(node: Node) -> Document | None:
-    """What the node tells of its own replica; None without one."""
+    """Return the node's report on its own replica of the stream, or None if it has none."""
     accounts = (await _monitored(node, "/jsz?accounts=true&streams=true") or {}).get("account_details", ())
     return next((stream for account in accounts for stream in account.get("stream_detail", ())), None)
 
 
 class _Monitor(HttpConnection):
-    """Talks to the monitoring port, which has pages and no keys."""
+    """A connection to the monitoring port, which serves pages and has no keys."""
 
     async def read(self, key: str) -> Version:
         raise NotImplementedError("the monitoring port has no keys")
@@ -225,7 +228,7 @@ class _Monitor(HttpConnection):
 
 
 async def _monitored(node: Node, path: str) -> Document | None:
-    """None if this version has no such page."""
+    """Fetch a monitoring page. Returns None if this version of NATS does not have it."""
     with await _Monitor.open(node.host, node.spare_port) as connection:
         status, body = await connection.request("GET", path)
     if status == 404:

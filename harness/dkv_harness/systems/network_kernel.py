@@ -1,4 +1,4 @@
-"""The kernel's network: each node in a network namespace of its own, and nft between them. No node need know of it.
+"""The kernel's network: a network namespace for each node, and nft rules between them. Nodes need no support for it.
 
 ::
 
@@ -6,16 +6,19 @@
     n2: 10.0.0.2 ─veth─┤ hub: the harness and its clients (10.0.0.254); forwards, and drops what is cut
     n3: 10.0.0.3 ─veth─┘
 
-A namespace each, and not only an address of loopback each: what a process sends over loopback comes from 127.0.0.1
-unless it binds another source, which etcd cannot and nobody should have to.
+A loopback address for each node would not be enough: what a process sends over loopback comes from 127.0.0.1 unless it
+binds another source address, which etcd cannot do and no system should have to.
 
-A cut drops packets: established connections fall silent, new ones are not made, nobody is told. **One way** means
-packets, as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b
-sends again and again and stalls when its congestion window is full (about 14 KB); no new connection is made either
-way. Clients and the harness speak from the hub, which no partition cuts off.
+A cut drops packets silently: established connections stall, and new ones cannot be made. **One way** refers to packets,
+as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b retransmits
+and stalls when its congestion window is full (about 14 KB); no new connection is made either way. Clients and the
+harness send from the hub, which no partition cuts off.
 
-The packets of a link that is shaped are routed through ``relay``. Of a link with CLIENTS these are only the packets of
-the node's port for clients, so the testbed still reaches its fault port.
+The packets of a shaped link are routed through ``relay``. For a link with CLIENTS, only the packets of the node's
+client port are, so the testbed still reaches its fault port.
+
+The hub is a namespace too, so the machine's own network is never changed. Unless the user is root, it is created inside
+a user namespace, which needs no privileges. Files, processes and unix sockets are the same inside.
 """
 
 from __future__ import annotations
@@ -39,10 +42,7 @@ from dkv_harness.errors import Refused
 from dkv_harness.system import CLIENTS, Link, Shape
 from dkv_harness.systems.relay import INTERFACE, Pair, Relay
 
-# What the kernel's packet filter is told: scripts for ``nft``, as text.
-#
-# Pure. One table between the nodes, with a set of (source, target) pairs that are silent. A script is one transaction:
-# every packet meets the old state or the new one.
+# The hub's one nft table. Its set ``cut`` holds the (source, target) pairs whose packets are dropped.
 
 
 TABLE = "ip dkv_harness"
@@ -60,7 +60,7 @@ table {TABLE} {{
 
 
 def cut_script(pairs: Iterable[Pair]) -> str:
-    """Exactly these pairs are silent."""
+    """Return an nft script that cuts exactly these pairs. It is atomic: a packet meets the old state or the new one."""
     lines = [f"flush set {TABLE} cut"]
     if elements := ", ".join(f"{source} . {target}" for source, target in sorted(set(pairs))):
         lines.append(f"add element {TABLE} cut {{ {elements} }}")
@@ -68,22 +68,19 @@ def cut_script(pairs: Iterable[Pair]) -> str:
 
 
 def dropped_in(listing: str) -> dict[Pair, int]:
-    """How many packets of each pair were dropped, by what ``nft list set`` prints of the set ``dropped``."""
+    """Return the number of dropped packets for each pair, from the output of ``nft list set`` for ``dropped``."""
     found = re.findall(r"([\d.]+) \. ([\d.]+) counter packets (\d+)", listing)
     return {(source, target): int(packets) for source, target, packets in found}
-
-
-# Network namespaces of this process's making.
-#
-# A namespace lives as long as somebody is in it or holds its descriptor. Invariant: a thread that entered another
-# namespace ends there; it is never lent to anybody else.
 
 
 T = TypeVar("T")
 
 
 def new_network() -> int:
-    """A descriptor of a fresh, empty network namespace. OSError where the kernel does not allow it."""
+    """Create an empty network namespace and return its descriptor. Raises OSError if the kernel does not allow it.
+
+    The namespace exists as long as a thread is in it or a descriptor of it is open.
+    """
 
     def leave_for_a_new_one() -> int:
         linux.unshare_network()
@@ -93,7 +90,9 @@ def new_network() -> int:
 
 
 def inside(network: int, function: Callable[[], T]) -> T:
-    """What ``function`` returns or raises, called in that namespace: the sockets that it makes belong there."""
+    """Call ``function`` in a network namespace and return its result. Sockets that it creates belong to that
+    namespace.
+    """
 
     def enter_and_call() -> T:
         linux.enter_network(network)
@@ -103,25 +102,19 @@ def inside(network: int, function: Callable[[], T]) -> T:
 
 
 def _in_a_thread(function: Callable[[], T]) -> T:
-    # A new one each time: it ends in another namespace than it began in.
+    # Invariant: a thread that has entered another namespace ends there and is never reused.
     with ThreadPoolExecutor(1, thread_name_prefix="namespace") as thread:
         return thread.submit(function).result()
 
 
-# The network namespace in which a whole run takes place: whether one can be had here, and how to get into it.
-#
-# A user namespace goes around it unless we are root, so that nobody needs to be; nothing of the machine's own network
-# is touched either way. Files, processes and unix sockets are the same inside.
-
-
 TOOL_S = 10.0
-"""For one ``ip`` or ``nft``, which takes 10 ms."""
+"""The timeout of one ``ip`` or ``nft``, which takes 10 ms."""
 _OUTSIDE = "DKV_HARNESS_OUTSIDE"
-"""In the environment inside: the number of the namespace that we came from."""
+"""The environment variable that ``enter_namespace`` sets to the number of the namespace that it leaves."""
 _TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2", "nft": "nftables"}
 """Program → the Debian package that has it."""
 _SYSTEM_PATH = os.defpath + ":/usr/sbin:/sbin"
-"""Where they are for users whose PATH has no administrator's commands."""
+"""Where to find the tools if the user's PATH lacks the administrator's commands."""
 _TRIAL = f"""
 set -e
 ip link set lo up
@@ -132,11 +125,11 @@ nft -f - <<END
 END
 unshare -n true
 """
-"""Everything that the kernel's network will need."""
+"""A shell script that tries everything that the kernel's network needs."""
 
 
 def available() -> str | None:
-    """None if it works on this machine, else why not and what would help. Tried, not guessed: takes 0.1 s."""
+    """Return None if the kernel's network works here, or else why not and what would help. The trial takes 0.1 s."""
     if not linux.has_networks():
         return "the kernel's network needs Linux"
     for tool, package in _TOOLS.items():
@@ -152,7 +145,7 @@ def available() -> str | None:
 
 
 def enter_namespace(command: Sequence[str]) -> NoReturn:
-    """Become ``command`` (a whole command line) in a fresh namespace. Raises Refused where it is not ``available``."""
+    """Replace this process with ``command`` in a new namespace. Raises Refused if that is not ``available``."""
     if (reason := available()) is not None:
         raise Refused(reason)
     flags = next(flags for flags in _ways_in() if _try(flags) is None)
@@ -173,12 +166,12 @@ def _leave_for_a_hub() -> None:
 
 
 def is_inside() -> bool:
-    """Whether this process came through ``enter_namespace``: only then may it change what its network does."""
+    """Whether this process came through ``enter_namespace``. Only then may it change its network."""
     return linux.has_networks() and os.environ.get(_OUTSIDE, "") not in ("", str(linux.network_number()))
 
 
 def tool(name: str) -> str:
-    """Where the program is. Raises Refused."""
+    """Return the path of a program. Raises Refused if it is not installed."""
     path = shutil.which(name, path=_path())
     if path is None:
         raise Refused(f"{name} is not installed (Debian: {_TOOLS[name]})")
@@ -186,7 +179,7 @@ def tool(name: str) -> str:
 
 
 def run(*command: str, script: str) -> str:
-    """Run a program on ``script``, its input, and return its output. Raises Refused with what it said."""
+    """Run a program with ``script`` as its input, and return its output. Raises Refused with its error message."""
     done = subprocess.run(
         [tool(command[0]), *command[1:]], input=script, capture_output=True, text=True, timeout=TOOL_S, check=False
     )
@@ -200,7 +193,9 @@ def _path() -> str:
 
 
 def _ways_in() -> list[list[str]]:
-    """Root's own way first: inside a user namespace files of other users are nobody's."""
+    """Return the flags of ``unshare`` to try. Root first avoids a user namespace, where other users' files lose
+    owners.
+    """
     return [["-n"], ["-rn"]] if os.geteuid() == 0 else [["-rn"]]
 
 
@@ -218,24 +213,28 @@ __all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside"]
 
 HUB = "10.0.0.254"
 LOOKS, LOOK_S = 30, 0.01
-"""For a datagram over two veths: it takes microseconds; a busy machine may need the rest."""
+"""The number and interval of polls for a datagram. It crosses two veths in microseconds; the rest is for a busy
+machine.
+"""
 TOKEN_BYTES = 8
 RELAY_TABLE = 100
 """The routing table that leads everything to the relay."""
 RELAY_PRIORITY, LOCAL_PRIORITY = 100, 1000
-"""Of routing rules. The hub's own addresses would otherwise come first, and what is for clients never be relayed."""
+"""Priorities of routing rules. By default the hub's own addresses come first, so packets for clients would never be
+relayed.
+"""
 CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
 
 
 class KernelNetwork:
-    """See ``system.Network``. Nodes are numbered as in the roster: n7 is 10.0.0.7. Close it when they have ended."""
+    """A ``system.Network`` of network namespaces, in which n7 is 10.0.0.7. Close it when the nodes have ended."""
 
     name = "kernel"
 
     def __init__(self, *, for_this_thread: bool = False) -> None:
-        """Makes this namespace the hub. Raises Refused outside of one: the machine's own network is never changed.
+        """Make the current namespace the hub. Raises Refused outside one: the machine's own network is never changed.
 
-        ``for_this_thread``: the hub is a new namespace, which this thread and those that it starts never leave.
+        With ``for_this_thread`` the hub is a new namespace, which this thread and those that it starts never leave.
         """
         if for_this_thread:
             _leave_for_a_hub()
@@ -244,18 +243,18 @@ class KernelNetwork:
         self._networks: dict[str, int] = {}
         self._relay: Relay | None = None
         self._relayed: set[Link] = set()
-        self._teller = ThreadPoolExecutor(1, "nft")  # one: a later word must not overtake an earlier one
+        self._teller = ThreadPoolExecutor(1, "nft")  # one thread: a later update must not overtake an earlier one
         run("ip", "-batch", "-", script=f"link set lo up\naddr add {HUB}/32 dev lo\n")
         Path(linux.IP_FORWARD).write_text("1")
         run("nft", "-f", "-", script=SETUP)
 
     @property
     def addresses(self) -> Mapping[str, str]:
-        """Node → address, of all that ever got a place here."""
+        """The address of each node that has ever had a place here."""
         return {name: f"10.0.0.{name.removeprefix('n')}" for name in self._networks}
 
     def place(self, number: int) -> Place:
-        """A namespace for node ``number``, wired to the hub; always the same for one number."""
+        """Return the place of node ``number``: a namespace wired to the hub, which is created on first use."""
         name = f"n{number}"
         if name not in self._networks:
             self._networks[name] = new_network()
@@ -287,11 +286,11 @@ class KernelNetwork:
         return [tool("nsenter"), f"--net={linux.path_of_network(self._networks[name])}", "--"]
 
     async def cut(self, links: Sequence[Link]) -> None:
-        """See ``system.Network``; one ``nft`` whatever the number of links (about 10 ms)."""
+        """Cut exactly these links, with one run of ``nft`` (about 10 ms) however many they are."""
         await self._tell(cut_script(map(self._pair, links)))
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Of packets, not of messages: TCP sends again what is lost, and puts the rest in order. Raises Refused."""
+        """Shape the packets of these links. TCP resends lost ones and restores their order. Raises Refused."""
         if any(shape.messages for shape in shapes.values()):
             raise NotImplementedError("the kernel's network knows no kinds of messages; the nodes' own hook does")
         await asyncio.get_running_loop().run_in_executor(self._teller, self._route, dict(shapes))
@@ -302,7 +301,7 @@ class KernelNetwork:
         if self._relay is None:
             self._relay = Relay()
             settings = Path(linux.IP_FORWARD).with_name("conf")
-            for interface in ("all", INTERFACE):  # Its packets have the addresses of nodes, or the hub's own.
+            for interface in ("all", INTERFACE):  # Relayed packets have the source address of a node or of the hub.
                 (settings / interface / "rp_filter").write_text("0")
                 (settings / interface / "accept_local").write_text("1")
             # The kernel forwards no packet for which it has already found a socket of its own.
@@ -324,7 +323,7 @@ class KernelNetwork:
         self._relayed = set(shapes)
 
     def _selector(self, link: Link) -> str:
-        """The packets of this link, in the words of ``ip rule``."""
+        """Return the ``ip rule`` selector for the packets of this link."""
         (source, target), (_, address) = link, self._pair(link)
         if source == CLIENTS:
             return f"iif lo to {address} ipproto tcp dport {CLIENT_PORTS}"
@@ -351,19 +350,20 @@ class KernelNetwork:
         return len(closed.splitlines())
 
     async def heal(self) -> None:
-        """See ``system.Network``."""
+        """Remove all cuts and shapes."""
         await self.cut(())
         await self.shape({})
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        """Tried: whether a datagram gets over each link. Paused and dead nodes' too: their namespaces live."""
+        """Test each link by sending a datagram. This works for paused and dead nodes too, whose namespaces remain."""
         return dict(zip(links, await asyncio.gather(*(self._passes(*link) for link in links)), strict=True))
 
     async def _passes(self, source: str, target: str) -> bool:
         token = os.urandom(TOKEN_BYTES)
         with self._datagrams(source) as voice, self._datagrams(target) as ear:
             voice.sendto(token, ear.getsockname())
-            for _ in range(LOOKS):  # not until a time: whoever stands still would find it over, and the datagram there
+            # Count polls: if this process stalls, a deadline could pass with the datagram unread.
+            for _ in range(LOOKS):
                 try:
                     return ear.recv(TOKEN_BYTES) == token
                 except BlockingIOError:
@@ -377,7 +377,7 @@ class KernelNetwork:
         return made
 
     def close(self) -> None:
-        """Let the namespaces go."""
+        """Stop the relay and release the namespaces."""
         self._teller.shutdown()
         if self._relay is not None:
             self._relay.close()

@@ -1,6 +1,6 @@
-"""One PostgreSQL server with one table. This adapter is the pattern for transactions, and for a client library.
+"""The adapter for one PostgreSQL server with one table. It is the example for transactions and for a client library.
 
-The setting ``isolation`` names the level of its transactions, and with it the promise by which they are judged.
+The setting ``isolation`` sets the level of its transactions, and thereby the guarantee that is checked.
 """
 
 from __future__ import annotations
@@ -25,17 +25,18 @@ from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Tra
 PROMISES = {"serializable": "serializable", "repeatable-read": "snapshot-isolation", "read-committed": "read-committed"}
 """PostgreSQL's isolation levels, and what its manual says that each gives."""
 USER = "harness"
-"""It needs no password, so it is no superuser: one of those can run programs on the machine."""
+"""The database user. It needs no password, so it must not be a superuser, which can run programs on the machine."""
 NAMESPACES = ("unshare", "--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child")
-"""PostgreSQL refuses to run as root, which the testbed is in the kernel's network. In these namespaces it is nobody,
-and neither its processes nor its shared memory outlive a kill."""
+"""PostgreSQL refuses to run as root, which the testbed is in the kernel's network. In these namespaces it runs as user
+65534, and neither its processes nor its shared memory outlive a kill.
+"""
 DEFAULTS = {"unix_socket_directories": "", "dynamic_shared_memory_type": "sysv", "max_connections": 300}
 INSERT = "INSERT INTO kv VALUES ($1, $2) ON CONFLICT (key) DO"
 FAILURES = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 
 class PostgresqlConnection(Connection):
-    """Outside a transaction each statement commits by itself, which on one server is linearizable."""
+    """A connection by asyncpg. Outside a transaction each statement commits, which on one server is linearizable."""
 
     def __init__(self, driver: asyncpg.Connection, level: str) -> None:
         self._driver, self._level = driver, level
@@ -69,7 +70,7 @@ class PostgresqlConnection(Connection):
         return PostgresqlTransaction(self)
 
     async def query(self, statement: str, *arguments: str) -> Any:
-        """Returns the first column of the first row, or None."""
+        """Run a statement, and return the first column of the first row, or None."""
         try:
             return await self._driver.fetchval(statement, *arguments)
         except (asyncpg.SerializationError, asyncpg.DeadlockDetectedError) as error:
@@ -84,7 +85,7 @@ class PostgresqlConnection(Connection):
 
 
 class PostgresqlTransaction(Transaction):
-    """The same statements, between BEGIN and COMMIT."""
+    """A transaction that runs the connection's statements between BEGIN and COMMIT."""
 
     def __init__(self, connection: PostgresqlConnection) -> None:
         self._connection = connection
@@ -103,7 +104,7 @@ class PostgresqlTransaction(Transaction):
 
 
 class Postgresql(Adapter):
-    """All settings but ``isolation`` are the server's parameters."""
+    """The adapter for PostgreSQL. All settings except ``isolation`` are the server's parameters."""
 
     program = (str(max(Path("/usr/lib/postgresql").glob("[1-9][0-9]/bin/postgres"), default="postgres")),)
     install_hint = "Debian and conda-forge have it in postgresql"
@@ -168,6 +169,6 @@ class Postgresql(Adapter):
 
     @cached_property
     def _namespaces(self) -> tuple[str, ...]:
-        """None where the machine does not allow them."""
+        """The command prefix NAMESPACES, or () if the machine does not allow it."""
         works = shutil.which("unshare") and subprocess.run([*NAMESPACES, "true"], capture_output=True).returncode == 0
         return NAMESPACES if works else ()

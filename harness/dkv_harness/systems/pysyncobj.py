@@ -1,6 +1,6 @@
-"""PySyncObj as it comes, without the rules that dkv puts around it.
+"""The adapter for plain PySyncObj, without the rules that dkv adds to it.
 
-This adapter is the pattern for a library: ``pysyncobj_node`` is the small server that makes a process of it.
+It is the example for a library: ``pysyncobj_node`` is a small server that runs the library as a process.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ from dkv_harness.systems.connections import HttpConnection
 
 
 class PySyncObjConnection(HttpConnection):
-    """Reads go through the log too, because the library promises nothing of a local one."""
+    """A connection to ``pysyncobj_node``. Reads go through the log, since the library's local ones guarantee
+    nothing.
+    """
 
     async def read(self, key: str) -> Version:
         return Version(await self._commit(cmd="read", key=key))
@@ -43,7 +45,7 @@ class PySyncObjConnection(HttpConnection):
 
 
 class PySyncObj(Adapter):
-    """Settings are arguments of ``SyncObjConf``, with values as JSON writes them: 10, 0.5, false."""
+    """The adapter for PySyncObj. Settings are arguments of ``SyncObjConf``, with JSON values: 10, 0.5, false."""
 
     program = module_command("dkv_harness.systems.pysyncobj_node")
     clocks = ("monotonic",)  # time.sleep fails when Debian 12's libfaketime has only the wall clock.

@@ -1,8 +1,8 @@
-"""PySyncObj's key-value example as a process: its dictionary, its thread, its journal, its defaults, over HTTP.
+"""PySyncObj's key-value example as an HTTP server, with the library's own dictionary, thread, journal and defaults.
 
-Unlike the library's example it has a cas and a read through the log, and answers a command when it is
-committed, not when it was begun. Durability is the library's own: the journal is a memory map that nobody flushes, so
-what was acknowledged survives ``kill -9`` of all processes, and a power loss only by chance.
+Unlike the library's example it has a cas and a read through the log, and answers a command when it is committed, not
+when it is submitted. Durability is the library's own: the journal is a memory map that is never flushed, so
+acknowledged writes survive ``kill -9`` of all processes, but a power loss only by chance.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from pysyncobj.batteries import ReplDict
 
 COMMIT_S = 5.0
-"""After which a set is answered by 504."""
+"""How long a command may take to commit before it is answered with 504."""
 BACKLOG = 1_024
 LEADER = 2
-"""Of the library's ``state``."""
+"""The value of ``state`` in the library's status of a leader."""
 REFUSALS = (FAIL_REASON.QUEUE_FULL, FAIL_REASON.MISSING_LEADER)
-"""After these the command has reached no log. Every other failure leaves its outcome open."""
+"""The failures after which the command is in no log. After any other, its outcome is unknown."""
 REASONS = {number: name for name, number in vars(FAIL_REASON).items() if name.isupper()}
 
 
@@ -46,7 +46,7 @@ class Values(ReplDict):  # type: ignore[misc]
 
 
 class Store:
-    """The library's objects, waited for."""
+    """A blocking interface to the library's ``SyncObj`` and its replicated dictionary."""
 
     def __init__(self, own: str, others: list[str], data_dir: Path, settings: dict[str, Any]) -> None:
         conf = SyncObjConf(journalFile=str(data_dir / "journal"), fullDumpFile=str(data_dir / "dump"), **settings)
@@ -55,7 +55,7 @@ class Store:
         self._commands = {"set": values.set, "read": values.read, "cas": values.cas, "delete": values.pop}
 
     def commit(self, command: dict[str, Any]) -> tuple[int, dict[str, Any]]:
-        """The status and the body of the reply: 503 if it certainly had no effect, 504 if nobody knows."""
+        """Commit a command, and return the reply's status and body: 503 if it had no effect, 504 if that is unknown."""
         ended, outcomes = threading.Event(), list[tuple[Any, int]]()
 
         def end(result: Any, error: int) -> None:
@@ -72,12 +72,12 @@ class Store:
         return 503 if error in REFUSALS else 504, {"error": REASONS[error]}
 
     def get(self, key: str) -> str | None:
-        """This node's own value."""
+        """Return the value in this node's own copy."""
         value: str | None = self._values.get(key)
         return value
 
     def status(self) -> dict[str, Any]:
-        """Whether it leads, who does, and the term."""
+        """Return this node's role, leader, term and indexes."""
         told = self._raft.getStatus()
         return {
             "leads": told["state"] == LEADER,
@@ -88,13 +88,13 @@ class Store:
         }
 
     def digest(self) -> dict[str, Any]:
-        """The two belong together only while nothing is written."""
+        """Return the applied index and a hash of the data. The two match only while nothing is written."""
         content = json.dumps(self._values.rawData().copy(), sort_keys=True).encode()
         return {"applied": self._raft.raftLastApplied, "hash": hashlib.sha256(content).hexdigest()[:12]}
 
 
 class Server(ThreadingHTTPServer):
-    """A thread for each connection, as the example has it."""
+    """The HTTP server, with a thread for each connection as in the library's example."""
 
     daemon_threads = True
     request_queue_size = BACKLOG
@@ -104,24 +104,24 @@ class Server(ThreadingHTTPServer):
         super().__init__(address, Handler)
 
     def server_bind(self) -> None:
-        """HTTPServer would first wait for a DNS lookup of its own address."""
+        """Bind without the DNS lookup of its own address that HTTPServer would wait for."""
         TCPServer.server_bind(self)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Clients that gave up would bury the library's own messages under tracebacks."""
+        """Ignore connection errors, whose tracebacks would hide the library's own messages in the log."""
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)
 
 
 class Handler(BaseHTTPRequestHandler):
-    """``POST /`` with {cmd, key, val}, ``GET /status``."""
+    """Handles ``POST /`` with {cmd, key, val}, ``GET /status`` and ``GET /digest``."""
 
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
     server: Server
 
     def do_GET(self) -> None:
-        """``/digest``, or else the status."""
+        """Reply with the digest for ``/digest``, and with the status for any other path."""
         self._reply(200, self.server.store.digest() if self.path == "/digest" else self.server.store.status())
 
     def do_POST(self) -> None:
@@ -143,7 +143,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def main() -> None:
-    """Until it is killed."""
+    """Run a node until it is killed."""
     parser = argparse.ArgumentParser(prog="dkv_harness.systems.pysyncobj_node")
     for flag in ("--rest", "--raft", "--data-dir"):
         parser.add_argument(flag, required=True)

@@ -1,7 +1,7 @@
-"""Redis or Valkey with asynchronous replicas, and a Sentinel beside each server for failover.
+"""The adapter for Redis or Valkey with asynchronous replicas, and a Sentinel beside each server for failover.
 
-Every write is flushed to disk before its answer, so whatever is lost was lost by replication. This adapter is the
-pattern for configuration files, sidecars, and clients that are sent to another node.
+Every write is flushed to disk before its answer, so any lost write was lost by replication. This adapter is the example
+for configuration files, sidecars, and clients that are redirected to another node.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from dkv_harness.systems.connections import TcpConnection
 GROUP = "store"
 """The name under which the Sentinels watch the primary."""
 REFUSALS = ("READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "OOM")
-"""The server raises these before it executes a command."""
+"""The errors that the server returns before it executes a command."""
 SENTINEL_SETTINGS = ("down_after_milliseconds", "failover_timeout")
 CAS = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('SET', KEYS[1], ARGV[2]) end"
 
 
 class RedisConnection(TcpConnection):
-    """Speaks RESP2. Redis has no revisions, so a cas compares values."""
+    """A connection that speaks RESP2. Redis has no revisions, so a cas compares values."""
 
     async def read(self, key: str) -> Version:
         return Version(await self.call("GET", key))
@@ -69,7 +69,7 @@ class RedisConnection(TcpConnection):
 
 
 class Redis(Adapter):
-    """n1 is the first primary. A node's Sentinel listens on its peer port."""
+    """The adapter for Redis with Sentinel. n1 is the first primary. A node's Sentinel listens on its peer port."""
 
     program = ("redis-server",)
     install_hint = "Debian and conda-forge have it in redis-server"
@@ -110,7 +110,9 @@ class Redis(Adapter):
         return {"redis.conf": "\n".join(server) + "\n", "sentinel.conf": "\n".join(sentinel) + "\n"}
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> RedisConnection:
-        """As every Sentinel client must: ask a Sentinel for the primary, then ask that server whether it is one."""
+        """Connect to the primary as every Sentinel client must: ask a Sentinel for it, then verify that server's
+        role.
+        """
         watched = await _watched(node)
         primary = next((other for other in nodes if other.address == f"{watched['ip']}:{watched['port']}"), None)
         if primary is None:
@@ -132,7 +134,7 @@ class Redis(Adapter):
         epoch = int(watched["config-epoch"])
         if role[0] != "master":
             return Status(Role.FOLLOWER if role[3] == "connected" else Role.CANDIDATE, epoch)
-        # A former primary goes on as one for some seconds after its Sentinel has learnt of the next epoch.
+        # A former primary keeps its role for some seconds after its Sentinel has learnt of the next epoch.
         is_current = node.address == f"{watched['ip']}:{watched['port']}"
         return Status(Role.LEADER, epoch if is_current else max(0, epoch - 1))
 

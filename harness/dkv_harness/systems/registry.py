@@ -13,7 +13,7 @@ from dkv_harness.systems.adapter import Adapter
 from dkv_harness.terminal import counted
 
 DKV = "dkv"
-"""It needs no adapter, since the testbed knows its clocks, disks and members too."""
+"""dkv's name as a system. It has no adapter, since the testbed also controls its clocks, disks and members."""
 GROUP = "dkv_harness.systems"
 BUILT_IN = {
     "etcd": "dkv_harness.systems.etcd:Etcd",
@@ -30,12 +30,12 @@ OPERATIONS = ("read", "write", "cas", "delete", "transaction", "watch", "lock")
 
 
 def name_of(system: str | type[Adapter]) -> str:
-    """What plans and reports call it."""
+    """Return a system's name in plans and reports."""
     return system if isinstance(system, str) else f"{system.__module__}:{system.__qualname__}"
 
 
 def find(system: str | type[Adapter]) -> type[Adapter]:
-    """Raises UsageError unless this names, or is, a complete adapter."""
+    """Return the adapter class that ``system`` names or is. Raises UsageError unless it is a complete adapter."""
     found, name = _imported(system) if isinstance(system, str) else system, name_of(system)
     if not (isinstance(found, type) and issubclass(found, Adapter)):
         raise UsageError(f"{name} is no subclass of dkv_harness.systems.Adapter")

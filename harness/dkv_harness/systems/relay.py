@@ -1,7 +1,7 @@
-"""The ``Relay`` delays, drops and repeats packets between nodes, for kernels without netem.
+"""``Relay`` delays, drops and duplicates packets between nodes, for kernels without netem.
 
-The kernel's network routes the packets of shaped links into a tun device, and a thread writes each back when its time
-has come. Other links do not pass through it. ``Line`` is pure, and decides what happens to each packet.
+The kernel's network routes the packets of shaped links into a tun device, and a thread writes each back when it is due.
+Other links bypass it. ``Line`` decides what happens to each packet, and does no I/O.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Pair = tuple[str, str]
 """(source address, target address)."""
 
 QUEUE_S_MAX = 1.0
-"""A narrow line drops what would have to wait for longer, as a router does whose buffer is full."""
+"""A rate-limited line drops packets that would wait for longer, like a router whose buffer is full."""
 
 
 @dataclass
@@ -37,11 +37,11 @@ class Line:
 
     shape: Shape
     _free_s: float = 0.0
-    """When a narrow line has sent all that it has taken."""
+    """The time at which a rate-limited line will have sent all queued packets."""
     _last_s: float = 0.0
 
     def arrivals(self, now_s: float, size_bytes: int, rng: random.Random) -> list[float]:
-        """When a packet that is sent now arrives: never, once or twice."""
+        """Return the arrival times of a packet that is sent now: none if it is lost, two if it is duplicated."""
         shape, sent_s = self.shape, now_s
         if rng.random() < shape.loss or self._free_s > now_s + QUEUE_S_MAX:
             return []
@@ -59,13 +59,13 @@ DEVICE, INTERFACE = "/dev/net/tun", "relay"
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 PACKET_BYTES_MAX = 1 << 16
 PACKETS_MAX = 50_000
-"""Under way at once, 75 MB at most. Further ones are dropped."""
+"""The limit on packets in flight, 75 MB at most. Further ones are dropped."""
 IDLE_S = 0.1
-"""Between two looks whether the relay is closed."""
+"""How often an idle relay checks whether it was closed."""
 
 
 def available() -> str | None:
-    """None if a process in a network namespace of its own can have a relay, else what is missing."""
+    """Return None if a process in its own network namespace can run a relay, or else what is missing."""
     try:
         os.close(os.open(DEVICE, os.O_RDWR))
     except OSError as error:
@@ -77,7 +77,11 @@ def available() -> str | None:
 
 
 class Relay:
-    """Makes the device INTERFACE in this thread's network namespace, until ``close``. Raises Refused."""
+    """Shapes the packets that are routed to the tun device INTERFACE.
+
+    The device is created in this thread's network namespace, and exists until ``close``. Raises Refused if it cannot
+    be.
+    """
 
     def __init__(self) -> None:
         if reason := available():
@@ -98,7 +102,7 @@ class Relay:
         self._thread.start()
 
     def shape(self, shapes: Mapping[Pair, Shape]) -> None:
-        """Exactly these from now on. Packets that are under way keep their times."""
+        """Shape exactly these pairs from now on. Packets in flight keep their arrival times."""
         kept = {pair: line for pair, line in self._lines.items() if line.shape == shapes.get(pair)}
         self._lines = {pair: kept.get(pair) or Line(shape) for pair, shape in shapes.items()}
 

@@ -1,7 +1,7 @@
-"""What systems of real processes have in common: a supervisor is their parent, and verbs ask it.
+"""``Supervised`` is the base of systems whose nodes are real processes, started and signalled by a supervisor.
 
-Every call that waits does so in a thread, since the harness's verbs are blocking ones. Invariant: ``_launch`` is called
-in the thread that outlives the system, because the kernel ends the supervisor, and so every node, with that thread.
+Every call that waits does so in a thread, since the harness's cluster functions block. Invariant: ``_launch`` is called
+in a thread that outlives the system, because the kernel ends the supervisor, and so every node, with that thread.
 """
 
 from __future__ import annotations
@@ -29,19 +29,20 @@ from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Exits, Sign
 
 GRACE_S = 10.0
-"""Before a node that was asked to stop is killed."""
+"""How long a node that was asked to stop may take before it is killed."""
 END_GRACE_S = 2.0
-"""The same at the end of a run, when nobody needs it any more."""
+"""The same at the end of a run, when the node is no longer needed."""
 STILL_S, POLL_S = 2.0, 0.01
-"""For a process to stand still: longest wait, and how often one looks."""
+"""The timeout and the poll interval of waiting until a process is paused."""
 LOG_BYTES_MAX = 256 << 20
-"""Of a node's log that is searched for crashes; a run of an hour writes some megabytes."""
+"""How much of a node's log is searched for crashes. A run of an hour writes some megabytes."""
 
 
 class Supervised:
-    """Nodes under ``run_dir``, which must be a new one. ``sign``: what a bad line looks like in their logs.
+    """Controls the processes of a cluster in ``run_dir``, which must be new, and finds their crashes.
 
-    ``fuse``: each node's data directory lies on a disk of the testbed's (``dkv_harness.disk``).
+    ``sign`` recognizes bad lines in the nodes' logs. With ``fuse``, each node's data directory is on a file system of
+    the testbed's (``dkv_harness.disk``).
     """
 
     def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
@@ -54,15 +55,15 @@ class Supervised:
         self._armed: list[Armed] = []
         self._written_off: set[str] = set()
         self._on_files = asyncio.Lock()
-        """Held while a data directory is changed, and while nodes are started: no process may begin in between."""
+        """Held while a data directory is changed or nodes are started, so that no process starts during a change."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Present members, alive or not."""
+        """The names of the current members, running or not."""
         return tuple(self._facts)
 
     def facts(self, name: str) -> dict[str, Any]:
-        """The node's addresses, process id and exit code, as the supervisor told them at the last ``observe``."""
+        """Return the node's addresses, process id and exit code, as the supervisor last reported them."""
         return self._facts[name]
 
     async def stop(self) -> None:
@@ -72,20 +73,20 @@ class Supervised:
             await asyncio.to_thread(self._end, supervisor)
 
     async def kill(self, names: Sequence[str]) -> None:
-        """SIGKILL, all at once; returns when they are gone."""
+        """Send SIGKILL to all these nodes at once, and return when they have exited."""
         await self._signal(names, signal.SIGKILL)
 
     async def terminate(self, names: Sequence[str]) -> None:
-        """SIGTERM, as an operator would; SIGKILL after a grace."""
+        """Stop these nodes with SIGTERM, as an operator would, and with SIGKILL after a grace period."""
         await self._ask("stop", GRACE_S + ANSWER_S, names=list(names), grace_s=GRACE_S)
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Start those that do not run, from their data. It waits only for those that are still ending."""
+        """Restart those of these nodes that do not run, from their data. Waits only for processes still exiting."""
         async with self._on_files:
             await self._start(names)
 
     async def pause(self, names: Sequence[str]) -> None:
-        """SIGSTOP; returns when they stand still, which one in the middle of an fsync does a little later."""
+        """Send SIGSTOP, and wait until the nodes are paused. One in the middle of an fsync takes a little longer."""
         await self._signal(names, signal.SIGSTOP)
         deadline = AwakeDeadline(STILL_S)
         while not deadline.is_over:
@@ -95,20 +96,22 @@ class Supervised:
             await asyncio.sleep(POLL_S)
 
     async def resume(self, names: Sequence[str]) -> None:
-        """SIGCONT."""
+        """Send SIGCONT to these nodes."""
         await self._signal(names, signal.SIGCONT)
 
     async def throttle(self, names: Sequence[str], share: float) -> None:
-        """See ``system.System``."""
+        """Let these nodes run only for this share of the time (``system.System.throttle``)."""
         await self._ask("throttle", names=list(names), share=share)
 
     async def write_off(self, names: Sequence[str]) -> None:
-        """These nodes are lost for good: they count as members no longer, even if they are started again."""
+        """Treat these nodes as lost for good: they no longer count as members, even if they are started again."""
         self._written_off.update(names)
         await self._refresh()
 
     def arm(self, name: str, by: str) -> None:
-        """From now on this life of the node may end by itself: a fault (``by``: points, disk) will have done it."""
+        """Record that the fault ``by`` may make the node exit from now on, which is then no crash
+        (``crashes.Armed``).
+        """
         log = self.run_dir.log(name)
         self._armed.append(Armed(name, log.stat().st_size if log.exists() else 0, by))
 
@@ -144,8 +147,11 @@ class Supervised:
         return await asyncio.to_thread(self._mounts[name].effects)
 
     async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
-        """A process that waits for a flush cannot die. So it is signalled first, then its disk fails the flush, which
-        it no longer sees, and only then it is waited for."""
+        """Simulate a power loss of these nodes, and return what each one's disk lost.
+
+        A process that waits for a flush cannot die. So it is signalled first, then its disk fails the flush, which it
+        no longer sees, and only then is it waited for.
+        """
         cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
         async with self._on_files:
             await self._ask("signal", names=list(names), signal=int(signal.SIGKILL), wait=False)
@@ -167,7 +173,7 @@ class Supervised:
         self.arm(name, crashes.DISK_ERRORS)
 
     def _on_disk(self, number: int, place: Place) -> Place:
-        """The same place, in which this node sees its disk if it is to have one. Raises Refused."""
+        """Return ``place``, extended with the node's FUSE disk if the nodes have such disks. Raises Refused."""
         if not self.fuse:
             return place
         if (name := f"n{number}") not in self._mounts:
@@ -178,19 +184,21 @@ class Supervised:
         await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
 
     async def _require_stopped(self, name: str) -> None:
-        """Before its files are changed from outside. Raises Refused."""
+        """Check that a node is stopped and flush its disk, before its files are changed from outside. Raises
+        Refused.
+        """
         await self._refresh()
         if name not in self._facts or self._facts[name]["running"]:
             raise Refused("the node is running again, or is no longer a member")
         await self._flush_disk(name)
 
     async def _flush_disk(self, name: str) -> None:
-        """What the disk has noted would not fit the files once they are changed from outside."""
+        """Flush the node's FUSE disk. Its record of unflushed changes would not fit files changed from outside."""
         if name in self._mounts:
             await asyncio.to_thread(self._mounts[name].flush_all)
 
     async def _has_refused(self, name: str) -> bool:
-        """Whether the node has ended by itself over damaged files."""
+        """Whether the node has exited by itself after a start on damaged files."""
         await self._refresh()
         if (facts := self._facts.get(name)) is None or facts["running"] or facts["asked"] != "start":
             return False
@@ -214,7 +222,9 @@ class Supervised:
             self._supervisor = startup.launch(self.run_dir, held, attached=True)
 
     async def _serving(self, wait: Callable[[subprocess.Popen[bytes]], None]) -> None:
-        """``wait`` until it serves; else nothing is left running."""
+        """Run ``wait``, which blocks until the cluster serves. On a HarnessError or cancellation, stop all
+        processes.
+        """
         assert self._supervisor is not None, "launched before it is waited for"
         try:
             await asyncio.to_thread(wait, self._supervisor)
@@ -224,13 +234,13 @@ class Supervised:
             raise
 
     async def _refresh(self) -> list[dict[str, Any]]:
-        """What the supervisor knows of each node. Raises Refused if it is gone."""
+        """Fetch and return the supervisor's facts about each node. Raises Refused if the supervisor is gone."""
         facts = [node for node in (await self._ask("state"))["nodes"] if node["name"] not in self._written_off]
         self._facts = {node["name"]: node for node in facts}
         return facts
 
     async def _processes(self) -> dict[str, tuple[dict[str, Any], str]]:
-        """Node → its facts, and whether it is running, paused or dead."""
+        """Return each node's facts and the state of its process: "running", "paused" or "dead"."""
         try:
             facts = await self._refresh()
         except HarnessError:
@@ -249,7 +259,7 @@ class Supervised:
             with suppress(HarnessError):
                 mount.set_faults(Faults())
         if supervisor is not None:
-            with suppress(HarnessError):  # It is gone, or stuck: what follows ends it in either case.
+            with suppress(HarnessError):  # The supervisor is gone or stuck; ``give_up`` handles both.
                 ask(self.run_dir, "down", END_GRACE_S + ANSWER_S, grace_s=END_GRACE_S)
             startup.give_up(supervisor, END_GRACE_S)
         for mount in mounts:

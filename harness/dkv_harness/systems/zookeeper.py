@@ -1,7 +1,7 @@
-"""ZooKeeper over its own protocol. This adapter is the pattern for a binary protocol with sessions.
+"""The adapter for ZooKeeper, over its own protocol. It is the example for a binary protocol with sessions.
 
 The servers have the ticks and limits of the sample configuration and the heap of ``zkServer.sh``. Under faults the
-ticks are shorter, since with the usual ones nobody notices a partition of less than ten seconds.
+ticks are shorter, since with the usual ones a partition of less than ten seconds goes unnoticed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.connections import TcpConnection
 
 ARCHIVE = Path("/usr/share/java/zookeeper.jar")
-"""Debian's, whose manifest names all that it needs."""
+"""Debian's jar, whose manifest names all its dependencies."""
 LOGGING = Path("/usr/share/java/slf4j-simple.jar")
 """Without it ZooKeeper logs nothing, not even why it ends."""
 CLASSPATH = "ZOOKEEPER_CLASSPATH"
@@ -31,14 +31,14 @@ DEFAULTS = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5, "maxClientCnxns":
 CRASHES = ("OutOfMemoryError", "Unexpected exception, exiting abnormally", "fatal error has been detected")
 SESSION_MS = 30_000
 RACES_MAX = 20
-"""A cas that other clients overtake so often gives up, certainly not applied."""
+"""A cas gives up, certainly not applied, after losing this many races with other clients."""
 
 
 class ZooKeeperConnection(TcpConnection):
-    """A session. A key is a znode and its token the ``mzxid``.
+    """One ZooKeeper session. A key is a znode, and its token is the ``mzxid``.
 
-    A delete leaves a znode without data. One that was removed and created again would count its versions from 0, and a
-    cas could then succeed on a value that it never saw.
+    A delete leaves a znode without data. A znode that was removed and created again would count its versions from 0,
+    and a cas could then succeed on a value that it never saw.
     """
 
     barrier = wire.set_data("", None)
@@ -67,7 +67,7 @@ class ZooKeeperConnection(TcpConnection):
         await self.call(wire.set_data(key, None))
 
     async def call(self, *requests: bytes) -> wire.Reply:
-        """Send them together, and return the reply to the last. A session's requests are executed in order."""
+        """Send the requests together, and return the reply to the last. A session's requests are executed in order."""
         self.send(b"".join(requests))
         for _ in requests:
             reply = wire.reply_of(await self.packet())
@@ -76,14 +76,14 @@ class ZooKeeperConnection(TcpConnection):
         return reply
 
     async def packet(self) -> bytes:
-        """The next one from the server, without its length."""
+        """Read the server's next packet, and return it without its length prefix."""
         size_bytes = int.from_bytes(await self.reader.readexactly(4))
         if size_bytes > 2 * wire.PACKET_BYTES_MAX:
             raise ConnectionError(f"a packet of {size_bytes} bytes: this is no ZooKeeper")
         return await self.reader.readexactly(size_bytes)
 
     async def _read(self, key: str) -> tuple[Version, int | None]:
-        """Returns the znode's own version too, or None if there is no znode."""
+        """Read a key. Also returns the znode's own version number, or None if there is no znode."""
         reply = await self.call(self.barrier, wire.get_data(key))
         if reply.error == wire.NO_NODE:
             return Version(None), None
@@ -92,7 +92,7 @@ class ZooKeeperConnection(TcpConnection):
 
 
 class ZooKeeper(Adapter):
-    """Settings are lines of ``zoo.cfg``. Elections use the spare port."""
+    """The adapter for ZooKeeper. Settings are lines of ``zoo.cfg``. Elections use the spare port."""
 
     program = ("java", "-Xmx1000m")
     install_hint = "Debian has one in default-jre-headless"
@@ -142,8 +142,11 @@ class ZooKeeper(Adapter):
         return line.strip() if any(mark in line for mark in CRASHES) else None
 
     def setting_names(self) -> set[str] | None:
-        """ZooKeeper makes a property ``zookeeper.NAME`` of any line that it does not know, and publishes no list of
-        them. So these are the properties that its classes name, and the words of the class that reads ``zoo.cfg``."""
+        """Collect the names of settings from ZooKeeper's jar, since no list of them is published.
+
+        ZooKeeper turns any line that it does not know into a property ``zookeeper.NAME``. So the names are the
+        properties that its classes mention, and the words in the class that reads ``zoo.cfg``.
+        """
         if os.environ.get(CLASSPATH):
             return None
         names = set[bytes]()
@@ -166,7 +169,9 @@ class ZooKeeper(Adapter):
 
 
 class SyncReads(ZooKeeper):
-    """Reads by sync and getData, the common recipe, which a leader that was just deposed answers from old data."""
+    """ZooKeeper with reads by sync and getData, the common recipe. A leader that was just deposed returns stale
+    data.
+    """
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> ZooKeeperConnection:
         connection = await super().connect(node, nodes)

@@ -1,8 +1,8 @@
-"""ZooKeeper's client protocol, as far as the testbed needs it. Pure.
+"""Encodes and decodes as much of ZooKeeper's client protocol as the testbed needs. It does no I/O.
 
-Jute has big-endian integers, and a length before every string, buffer and packet. Replies of one connection come in the
-order of its requests, so requests can be made beforehand, all under one number (``XID``). Multis have another, because
-their replies say in their bodies whether they failed.
+Jute, the encoding, has big-endian integers, and a length before every string, buffer and packet. Replies on a
+connection come in the order of its requests, so requests can be built in advance, all with one id (``XID``). Multis
+have another id, because their replies say in their bodies whether they failed.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ OK, ROLLED_BACK, NO_NODE, BAD_VERSION, NODE_EXISTS = 0, -2, -101, -103, -110
 _ANY_VERSION = -1
 _INT, _REPLY, _RESULT = struct.Struct(">i"), struct.Struct(">iqi"), struct.Struct(">i?i")
 _ERROR = -1
-"""The type of a result that is none."""
+"""The type of a multi's result that is an error."""
 _WORLD_ANYTHING = struct.pack(">ii", 1, 31) + b"".join(_INT.pack(len(word)) + word for word in (b"world", b"anyone"))
-"""One access rule: whoever comes may do everything."""
+"""An ACL with one rule, which allows every client everything."""
 PACKET_BYTES_MAX = 1 << 20
-"""jute.maxbuffer: what a server takes."""
+"""The largest packet that a server accepts (jute.maxbuffer)."""
 _STAT = struct.Struct(">8xq16xi")
 """The mzxid and the version at the beginning of a znode's stat."""
 
 
 class Reply(NamedTuple):
-    """In the reply to a write, ``zxid`` is that of the write."""
+    """A decoded reply. In the reply to a write, ``zxid`` is that of the write."""
 
     zxid: int
     error: int
@@ -36,52 +36,52 @@ class Reply(NamedTuple):
 
 
 def connect(timeout_ms: int) -> bytes:
-    """The first packet of a connection: a new session."""
+    """Build the first packet of a connection, which opens a new session."""
     return _framed(struct.pack(">iqiq", 0, 0, timeout_ms, 0) + _buffer(b"\0" * 16) + b"\0")
 
 
 def create(key: str, value: str) -> bytes:
-    """A persistent node; NODE_EXISTS if it is there."""
+    """Build a request that creates a persistent znode. It fails with NODE_EXISTS if the znode exists."""
     return _request(_CREATE, _creation(key, value))
 
 
 def set_data(key: str, value: str | None, version: int = _ANY_VERSION) -> bytes:
-    """Fails with NO_NODE, or with BAD_VERSION if the znode has another version."""
+    """Build a request that sets a znode's data. It fails with NO_NODE, or BAD_VERSION if the version differs."""
     return _request(_SET_DATA, _setting(key, value, version))
 
 
 def get_data(key: str) -> bytes:
-    """A read of the server's own copy."""
+    """Build a request that reads a znode from the server's own copy."""
     return _request(_GET_DATA, _buffer(_path(key)) + b"\0")
 
 
 def get_children(key: str) -> bytes:
-    """The key "" is the root."""
+    """Build a request that lists a znode's children. The key "" is the root."""
     return _request(_GET_CHILDREN, _buffer(_path(key)) + b"\0")
 
 
 def sync(key: str) -> bytes:
-    """Has the server catch up with the one that it takes for the leader."""
+    """Build a request that makes the server catch up with the server that it believes is the leader."""
     return _request(_SYNC, _buffer(_path(key)))
 
 
 def create_all(pairs: Sequence[tuple[str, str]]) -> bytes:
-    """One transaction."""
+    """Build a multi that creates all these znodes in one transaction."""
     return _multi(_CREATE, [_creation(*pair) for pair in pairs])
 
 
 def set_all(pairs: Sequence[tuple[str, str]]) -> bytes:
-    """One transaction."""
+    """Build a multi that sets all these znodes in one transaction."""
     return _multi(_SET_DATA, [_setting(*pair) for pair in pairs])
 
 
 def close() -> bytes:
-    """Ends the session, whose expiry the servers would otherwise wait for."""
+    """Build a request that ends the session, whose expiry the servers would otherwise wait for."""
     return _request(_CLOSE, b"")
 
 
 def reply_of(packet: bytes) -> Reply:
-    """Of any packet but a session's first."""
+    """Decode any packet from the server except a session's first."""
     _, zxid, error = _REPLY.unpack_from(packet)
     return Reply(zxid, error, packet[_REPLY.size :])
 
@@ -107,7 +107,7 @@ def _text_at(body: bytes, place: int) -> tuple[str | None, int]:
 
 
 def packets(body: bytes) -> int:
-    """How many replies a request's bytes ask for."""
+    """Count the packets in the bytes of requests, which is the number of replies to expect."""
     count = place = 0
     while place < len(body):
         place += 4 + _INT.unpack_from(body, place)[0]
@@ -116,15 +116,20 @@ def packets(body: bytes) -> int:
 
 
 class Replies:
-    """Bytes in, (error, number of the transaction) of each whole reply out. The session's own has neither. Of a multi
-    that failed nothing was done, whatever the error: ROLLED_BACK."""
+    """An incremental parser that yields (error, zxid) for each complete reply.
+
+    The session's first reply has neither, and gives (OK, 0). A failed multi had no effect, so it gives ROLLED_BACK
+    whatever its error.
+    """
 
     def __init__(self) -> None:
         self._rest = b""
         self._connected = False
 
     def feed(self, data: bytes) -> Iterator[tuple[int, int]]:
-        """Raises ValueError for bytes that are no reply."""
+        """Take received bytes and yield the replies that they complete. Raises ValueError for bytes that are no
+        reply.
+        """
         buffer, place = self._rest + data if self._rest else data, 0
         while len(buffer) - place >= 4:
             (length,) = _INT.unpack_from(buffer, place)
@@ -147,7 +152,9 @@ class Replies:
 
 
 def _is_failed(buffer: bytes, place: int) -> bool:
-    """By a multi's first result: if one operation fails, all are told as errors, those before it with the code OK."""
+    """Whether a multi failed, by its first result. If one operation fails, all results are errors; those before it have
+    the code OK.
+    """
     kind, is_last, _ = _RESULT.unpack_from(buffer, place)
     return kind == _ERROR and not is_last
 
@@ -182,7 +189,7 @@ def _framed(packet: bytes) -> bytes:
 
 
 def mode(told: str) -> tuple[bool, int] | None:
-    """Of the four letters ``srvr``: whether it leads, and its epoch; None while it does neither lead nor follow."""
+    """Parse the answer to ``srvr`` into (is leader, epoch). Returns None while the server neither leads nor follows."""
     fields = dict(line.split(": ", 1) for line in told.splitlines() if ": " in line)
     if fields.get("Mode") not in ("leader", "follower"):
         return None
