@@ -1,1 +1,1 @@
-"""What can be done to a running cluster: each kind of fault an object that draws, injects, probes and heals."""
+"""Fault injection for a running cluster. Each kind of fault is an object that draws, injects, probes and heals."""

@@ -1,4 +1,4 @@
-"""Every kind of fault by name, and what people may write after ``--faults``."""
+"""The catalog of all kinds of faults by name, and the parsing of ``--faults``."""
 
 from __future__ import annotations
 
@@ -116,13 +116,17 @@ _KINDS: tuple[type[Kind], ...] = (
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL, EVERYTHING, NONE = "all", "everything", "none"
-"""``all`` has what a system is usually given. ``everything`` also has what it gets only on request."""
+"""Special words of ``--faults``. ``all`` selects the faults that a system gets by default; ``everything`` adds those
+that it gets only on request.
+"""
 BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})
-"""The families that ``all`` has for no system."""
+"""The families that ``all`` never includes, whatever the system."""
 ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER}
-"""Only these families use the abilities that a system has on request, so the others mean the same with and without."""
+"""The only families that may use a system's on-request abilities, so all others behave the same with and without
+them.
+"""
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
-"""Special cases of another kind, which a family has already, and one that can never be taken back."""
+"""Kinds that only their own name selects: two special cases of ``kill``, and one fault that cannot be undone."""
 
 
 def asked(
@@ -135,15 +139,17 @@ def asked(
     reasons: Mapping[Ability, str] | None = None,
     limits: Mapping[Ability, str] | None = None,
 ) -> tuple[str, ...]:
-    """``--faults`` as it is typed → what a system of so many nodes can suffer of it. UsageError for a word of which it
-    can suffer nothing: whoever wrote it would believe that it was done.
+    """Parse the text of ``--faults`` into the kinds that can be injected into a system of ``nodes`` nodes.
 
-    ``on_request``: further abilities, which ``all`` does not use. ``reasons``: why this machine lacks an ability.
-    ``limits``: the same for those that ``everything`` does without.
+    Raises UsageError for a word that selects no such kind, because the user would believe that the fault was tested.
+
+    ``on_request`` holds further abilities, which ``all`` does not use. ``reasons`` says why this machine lacks an
+    ability, and any reason makes ``everything`` an error. ``limits`` says the same of abilities that ``everything`` may
+    do without.
     """
     able = {name: {*abilities, *(on_request if kind.family in ON_REQUEST else ())} for name, kind in KINDS.items()}
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]
-    if shards.AddGroup.name in words:  # Only who names it has a cluster with one group sharded.
+    if shards.AddGroup.name in words:  # A cluster with one group is sharded only if this kind is named.
         layout = Layout(max(2, layout.groups_min), layout.replicas)
     if EVERYTHING in words and reasons:
         why = "; ".join(dict.fromkeys(reasons.values()))
@@ -165,7 +171,7 @@ def asked(
 
 
 def _why_not(kinds: Collection[str], able: Mapping[str, set[Ability]], reasons: Mapping[Ability, str]) -> str:
-    """Of the kind that lacks least."""
+    """Explain why none of ``kinds`` can be injected, going by the kind that lacks the fewest abilities."""
     missing = min((sorted(KINDS[kind].needs - able[kind]) for kind in kinds), key=len)
     if not missing:
         return f"it takes {min(KINDS[kind].nodes_min for kind in kinds if KINDS[kind].needs <= able[kind])} nodes"
@@ -175,7 +181,7 @@ def _why_not(kinds: Collection[str], able: Mapping[str, set[Ability]], reasons: 
 
 
 def chosen(words: Iterable[str]) -> tuple[str, ...]:
-    """Families and kinds, as people write them → kinds, in the catalog's order. UsageError for another word."""
+    """Expand names of families and kinds into kinds, in the catalog's order. Raises UsageError for an unknown word."""
     kinds: set[str] = set()
     for word in words:
         found = {name for name, kind in KINDS.items() if word in (ALL, EVERYTHING, name, kind.family)}
@@ -193,7 +199,7 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
 def possible(
     kinds: Iterable[str], abilities: Collection[Ability], nodes: int, layout: Layout = ONE_GROUP
 ) -> tuple[str, ...]:
-    """Those of ``kinds`` that a system of so many nodes can suffer."""
+    """Return those of ``kinds`` that a system with these abilities, nodes and layout supports."""
     able = (name for name in kinds if KINDS[name].needs <= set(abilities) and KINDS[name].nodes_min <= nodes)
     return tuple(name for name in able if not _lack(name, nodes, layout))
 
@@ -204,7 +210,7 @@ def needs_disks(kinds: Iterable[str]) -> bool:
 
 
 def _lack(kind: str, nodes: int, layout: Layout) -> str:
-    """Why this layout has no room for the kind; "" if it has."""
+    """Return why the kind cannot be used with this layout of groups, or "" if it can."""
     if KINDS[kind].family is Family.SHARDS and layout.groups_min == 1:
         return "it takes dkv with several groups (--groups)"
     if KINDS[kind].family is Family.CORRUPTION and layout.groups_min > 1 and (layout.replicas or REPLICAS) < 3:

@@ -1,7 +1,7 @@
-"""Faults between clients and nodes. The nodes hear each other as before, so a write is done and its answer lost.
+"""Network faults between clients and nodes. Links between nodes still work, so a write can commit and lose its reply.
 
-They act on the packets to and from a node's port for clients. The testbed asks for a node's status there as well, and
-sees a node that is cut off as it sees a paused one.
+These faults act on the packets to and from a node's client port. The testbed polls a node's status on that port too, so
+a node that is cut off looks to it like a paused one.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     import random
 
 CUT_S = (0.8, 3.5)
-"""From less than the most patient client waits to more than that."""
+"""Range of durations, from below the longest client timeout to above it."""
 
 
 class ClientShaping(Shaping):
-    """Both directions between all clients and its nodes."""
+    """Base of the faults that shape the traffic between all clients and the target nodes, in both directions."""
 
     family, needs, nodes_min = Family.CLIENTS, frozenset({Ability.CLIENTS}), 1
 
@@ -34,14 +34,14 @@ class ClientShaping(Shaping):
 
 
 class CutClients(ClientShaping):
-    """No packet passes. TCP sends a request again afterwards, which may be long after its client has given up."""
+    """Drops every packet. TCP retransmits a request afterwards, possibly long after its client has given up."""
 
     name = "cut-clients"
     bounds: ClassVar = {"loss": (1.0, 1.0)}
 
 
 class DropReplies(CutClients):
-    """Requests arrive on the connections that are open, and nothing comes back."""
+    """Drops only the packets to clients: requests still arrive on open connections, but no reply comes back."""
 
     name = "drop-replies"
 
@@ -50,7 +50,7 @@ class DropReplies(CutClients):
 
 
 class DelayClients(ClientShaping):
-    """Requests and answers are late, often by so much that a client gives up between the two."""
+    """Delays requests and replies, often by so much that a client times out between the two."""
 
     name = "delay-clients"
     bounds: ClassVar = {"delay_s": (0.05, 0.8), "jitter_s": (0.0, 0.2)}

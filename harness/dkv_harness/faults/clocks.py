@@ -1,5 +1,8 @@
-"""Clocks that jump or run at another rate. Monotonic ones drive elections, leases and expiry, wall ones should drive
-nothing. A monotonic clock jumps forwards only, as after a machine slept."""
+"""Faults that make a node's clock jump or run at another rate.
+
+Monotonic clocks drive elections, leases and expiry; wall clocks should drive nothing. A monotonic clock only jumps
+forwards, as it does after a machine has slept.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,17 @@ if TYPE_CHECKING:
 
 SKEWED_S = (1.0, 8.0)
 HASTE, LATE_S, HASTY_S = (2.0, 3.0), (0.07, 0.14), (2.0, 4.0)
-"""What takes two delays is given up by an impatient client's deadline (0.3 s) on such a clock, and done soon after;
-the leader still hears a majority in what it takes for 1.2 s."""
+"""Ranges of the clock rate, the link delay and the duration of ``hasty-leader``.
+
+On such a clock, a request that takes two link delays misses a short client deadline (0.3 s) and completes soon after.
+The leader still hears from a majority within 1.2 s by its own clock.
+"""
 ROUNDED_S = 0.05
-"""A told offset differs by less from what was asked for."""
+"""Tolerance between the jump that was requested and the change of offset that the node reports."""
 
 
 class ClockKind(Kind):
-    """``which``: monotonic or wall; ``setting``: jump_s or rate."""
+    """Base of the clock faults. ``which`` is the clock (monotonic or wall), ``setting`` is jump_s or rate."""
 
     family, needs = Family.CLOCK, frozenset({Ability.CLOCK})
     which: ClassVar[str]
@@ -53,7 +59,7 @@ class ClockKind(Kind):
         return bool(words) and all(words)
 
     def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
-        """By the node's own word (rate, offset_s) before the fault and now."""
+        """Whether the fault is in effect, by the ``rate`` and ``offset_s`` that the node reported before it and now."""
         return bool(now.get("rate") == fault.parameters["rate"])
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -75,7 +81,7 @@ class ClockKind(Kind):
 
 
 class ClockJump(ClockKind):
-    """The monotonic clock is suddenly later: every timer is due at once, a lease has run out."""
+    """Moves the monotonic clock forwards, so that timers fire at once and leases expire."""
 
     name, which, setting = "clock-jump", "monotonic", "jump_s"
 
@@ -88,7 +94,7 @@ class ClockJump(ClockKind):
 
 
 class ClockRate(ClockKind):
-    """The monotonic clock runs slow (its leases last too long) or fast."""
+    """Runs the monotonic clock slow, so that the node's leases last too long, or fast."""
 
     name, which, setting = "clock-rate", "monotonic", "rate"
 
@@ -97,8 +103,10 @@ class ClockRate(ClockKind):
 
 
 class HastyLeader(ClockRate):
-    """The leader's clock runs fast while everybody hears everybody late: what it gives up may be done yet, and it says
-    so before a client stops listening."""
+    """Runs the leader's clock fast while all links between nodes are delayed.
+
+    The leader then times out requests that may still commit, and its error arrives while the client is still waiting.
+    """
 
     name, needs, nodes_min = "hasty-leader", ClockRate.needs | {Ability.SHAPE}, 2
 
@@ -107,7 +115,7 @@ class HastyLeader(ClockRate):
         return Draft(milli(rng.uniform(*HASTY_S)), ("leader",), parameters)
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
-        """As if so many were: with delays that add up, and several hasty clocks, nobody would ever be elected."""
+        """Count all spare voters as lost: summed delays and several fast clocks would prevent every election."""
         return cluster.spare
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -122,7 +130,7 @@ class HastyLeader(ClockRate):
 
 
 class WallJump(ClockJump):
-    """The wall clock is set: minutes, either way; healing sets it back."""
+    """Sets the wall clock forwards or backwards by up to an hour. Healing sets it back."""
 
     name, which, needs = "wall-jump", "wall", frozenset({Ability.WALL_CLOCK})
 
@@ -134,7 +142,7 @@ class WallJump(ClockJump):
 
 
 class WallRate(ClockKind):
-    """The wall clock runs at another rate."""
+    """Runs the wall clock slow or fast."""
 
     name, which, setting, needs = "wall-rate", "wall", "rate", WallJump.needs
 

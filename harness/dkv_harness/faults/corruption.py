@@ -1,6 +1,6 @@
-"""Damage to what was flushed: a node is stopped, one of its files is changed, and it is started again.
+"""Faults that damage flushed data: a node is stopped, one of its files is changed, and it is started again.
 
-Healing only starts the node. It mends itself beside the faults that follow, or refuses to start and is replaced as its
+Healing only starts the node. It then repairs itself while later faults run, or refuses to start and is replaced as its
 manual says (``World.tend_damaged``). Until then it counts as damaged (``dkv_harness.faults.damaged``).
 """
 
@@ -21,15 +21,20 @@ if TYPE_CHECKING:
 
 DOWN_S = (0.2, 1.0)
 STOPPED_SHARE = 0.25
-"""Of these faults, end their nodes in order: that leaves other files behind than a kill does."""
+"""The share of these faults that stop their nodes gracefully, which leaves other files behind than a kill does."""
 UNDECIDED_S = 5.0
-"""After its fault, for a removal that nobody answered to take effect. Who still votes then, stays."""
+"""How long after its fault an unanswered removal may take effect. A node that still votes then is taken to stay."""
 SPARE_S, LOOK_S = UNDECIDED_S + 1.0, 0.2
-"""For the groups to have a node to spare, while a change of their voters is under way or undecided."""
+"""How long to wait for the groups to have a spare voter while a membership change is under way or undecided, and how
+often to poll meanwhile.
+"""
 
 
 async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
-    """Those of ``wanted`` that may be damaged now, or else one of ``others``. Raises Refused if there is none."""
+    """Claim and return those of ``wanted`` that may be damaged, or else one of ``others``.
+
+    Raises Refused if no node qualifies within SPARE_S.
+    """
     give_up = world.clock() + SPARE_S
     while True:
         await world.look()
@@ -48,7 +53,7 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
 
 
 async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
-    """Damage a file of each of these stopped nodes, and say how. Raises Refused if no file has changed."""
+    """Damage a file of each of these stopped nodes, and return a description. Raises Refused if no file has changed."""
     told, before = [], world.view.samples.values()
     for name in names:
         try:
@@ -64,7 +69,11 @@ async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Rando
 
 
 class Corruption(Kind):
-    """Its name is the kind of damage. ``stopped``: by SIGTERM. ``file`` and ``offset`` are given only by hand."""
+    """Base of the faults that end nodes and damage one file of each. A subclass's name is its kind of damage.
+
+    With the parameter ``stopped`` the nodes get SIGTERM instead of SIGKILL. The parameters ``file`` and ``offset`` are
+    never drawn; only a user gives them.
+    """
 
     family, needs = Family.CORRUPTION, frozenset({Ability.PROCESS})
     nodes_min = 3
@@ -91,24 +100,24 @@ class Corruption(Kind):
 
 
 class FlipBit(Corruption):
-    """One bit is inverted."""
+    """Inverts one bit of a file."""
 
     name = DamageKind.FLIP_BIT.value
 
 
 class ZeroBlock(Corruption):
-    """One aligned block of 4 KiB is zeroed, or gets other contents."""
+    """Zeroes one aligned block of 4 KiB, or gives it other contents."""
 
     name = DamageKind.ZERO_BLOCK.value
 
 
 class CutFile(Corruption):
-    """A file loses its end."""
+    """Truncates a file."""
 
     name = DamageKind.CUT_FILE.value
 
 
 class LoseFile(Corruption):
-    """A file is gone."""
+    """Deletes a file."""
 
     name = DamageKind.LOSE_FILE.value

@@ -14,42 +14,45 @@ from dkv.slots import HOME
 from dkv_harness.history.records import NodeSample, ReplicaSample
 
 VOTING = ("leader", "follower", "member")
-"""Roles of a node that votes under the identity that it has now."""
+"""The roles in which a node votes under its current identity."""
 
 Groups = Mapping[int, Mapping[str, NodeSample | ReplicaSample]]
-"""What the nodes that answer say of their replicas, by group and by node."""
+"""The state of each replica as its node reports it, by group and by node. Nodes that do not answer are absent."""
 
 
 @dataclass
 class Damaged:
-    """``is_checked``: a node that serves again has checked all its files."""
+    """Tracks the damaged nodes, and decides which further nodes may be damaged.
+
+    ``is_checked`` says whether the system checks all its files on start, so that a node that serves again is intact.
+    """
 
     is_checked: bool = True
     hit: set[str] = field(default_factory=set)
-    """All that were ever damaged."""
+    """All nodes that were ever damaged."""
     unmended: dict[str, Unmended] = field(default_factory=dict)
 
     @property
     def counted(self) -> set[str]:
-        """Those on whose files no majority may count."""
+        """The nodes that count as damaged now: no majority may rely on their files."""
         return set(self.unmended if self.is_checked else self.hit)
 
     def note(self, name: str, what: str, at_s: float, samples: Iterable[NodeSample]) -> None:
-        """``samples``: the last look before."""
+        """Record that a node was damaged. ``samples`` is the last observation before the damage."""
         groups = by_group(samples)
         commits = {group: max(replica.commit for replica in its.values()) for group, its in groups.items()}
         self.hit.add(name)
         self.unmended[name] = Unmended(what, at_s, commits)
 
     def see(self, samples: Mapping[str, NodeSample], at_s: float) -> None:
-        """Forget those that are mended, or no members any more, by a look that began at ``at_s``."""
+        """Forget the nodes that are repaired or no longer members, by an observation that began at ``at_s``."""
         groups = by_group(samples.values())
         for name, unmended in list(self.unmended.items()):
             if at_s > unmended.at_s and (name not in samples or self._is_mended(samples[name], unmended, groups)):
                 del self.unmended[name]
 
     def allowed(self, wanted: Sequence[str], samples: Mapping[str, NodeSample], leaving: Collection[str]) -> list[str]:
-        """Those of ``wanted`` that may be damaged now. ``leaving``: whose votes may be gone at any moment."""
+        """Return those of ``wanted`` that may be damaged now. ``leaving`` may lose their votes at any moment."""
         present = (samples.keys() | self.counted) - set(leaving)
         spare = (voters_min(by_group(samples.values()), present) - 1) // 2
         allowed: list[str] = []
@@ -68,7 +71,7 @@ class Damaged:
                 continue
             its = replicas.get(sample.node)
             if its is None or its.role not in VOTING or leader.voters.count(sample.node) != 1:
-                return False  # Voters are told by name: two of this name are both its identities.
+                return False  # Voters are listed by name: twice means its old and its new identity.
             if its.applied < unmended.commits.get(group, 0):
                 return False
         return bool(groups)
@@ -76,7 +79,7 @@ class Damaged:
 
 @dataclass(frozen=True, slots=True)
 class Unmended:
-    """What was done to a node and when, and how far each group had committed by then."""
+    """Damage that is not yet repaired: what was done and when, and each group's commit index at that time."""
 
     what: str
     at_s: float
@@ -84,7 +87,7 @@ class Unmended:
 
 
 def by_group(samples: Iterable[NodeSample]) -> Groups:
-    """A cluster that is not sharded is its group 1."""
+    """Arrange the samples of the answering nodes by group. A cluster that is not sharded counts as group 1."""
     groups: dict[int, dict[str, NodeSample | ReplicaSample]] = {}
     for sample in samples:
         if sample.role:
@@ -96,9 +99,10 @@ def by_group(samples: Iterable[NodeSample]) -> Groups:
 
 
 def voters_min(groups: Groups, present: Collection[str]) -> int:
-    """The size of the smallest group, of nodes that are ``present``; 0 if no node answers.
+    """Return the number of voters of the smallest group, counting only ``present`` nodes; 0 if no node answers.
 
-    Each voter is heard, and not the leader alone: a vote that the leader has just given may still be taken back.
+    Every voter's configuration counts, not only the leader's: a promotion that the leader has just appended may still
+    be rolled back.
     """
     sizes = []
     for replicas in groups.values():

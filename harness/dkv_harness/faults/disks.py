@@ -1,4 +1,4 @@
-"""Disks that are full, fail or are slow, at a node that goes on running or ends by itself."""
+"""Faults that make a running node's disk full, failing or slow. The node keeps running or exits by itself."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SICK_S = (0.5, 3.0)
 
 
 class DiskKind(Kind):
-    """``state``: what the node's disk is told."""
+    """Base of the disk faults. ``state`` returns the settings that the node's disk is given."""
 
     family, needs = Family.DISK, frozenset({Ability.DISK})
 
@@ -46,8 +46,8 @@ class DiskKind(Kind):
 
         for name in injection.nodes:
             if not await world.tell(name, ask):
-                return True  # It has ended over its disk.
-        return None if None in counts else any(counts)  # The hook of an older version does not count.
+                return True  # The node has exited because of the fault.
+        return None if None in counts else any(counts)  # Older versions' hooks report no count.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if world.disks is None:
@@ -67,7 +67,7 @@ class DiskKind(Kind):
 
 
 class DiskFull(DiskKind):
-    """No room: nothing is written, and it must say so."""
+    """Fails writes for lack of space. The node must report that it has written nothing."""
 
     name = "disk-full"
 
@@ -79,7 +79,7 @@ class DiskFull(DiskKind):
 
 
 class SlowFsync(DiskKind):
-    """Every fsync takes long: heartbeats must not wait for it."""
+    """Delays every fsync. Heartbeats must not wait for it."""
 
     name = "slow-fsync"
 
@@ -88,7 +88,7 @@ class SlowFsync(DiskKind):
 
 
 class IoError(DiskKind):
-    """Writes fail with EIO. A node may well end by that: a disk that does not keep its word serves nobody."""
+    """Fails writes with EIO. The node is allowed to exit, since it cannot serve from an unreliable disk."""
 
     name = "io-error"
 

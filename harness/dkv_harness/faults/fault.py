@@ -1,8 +1,9 @@
-"""A fault as data, and what a kind of fault is.
+"""``Fault``, one planned fault as data, and ``Kind``, the interface of every kind of fault.
 
-A kind draws its parameters from a seed, knowing only how many nodes there are; whom it hits is a role ("leader",
-"follower", "any", "all", or a name), and becomes names only when it is injected. Invariant: a plan holds no run-time
-fact, a record holds nothing else.
+A kind draws its parameters from a seed, knowing only the number of nodes. Its targets are roles ("leader", "follower",
+"any", "all", or a node's name), which are resolved to nodes only when the fault is injected.
+
+Invariant: a plan holds no run-time fact, and a record holds nothing else.
 """
 
 from __future__ import annotations
@@ -24,16 +25,16 @@ if TYPE_CHECKING:
 
 
 class Family(StrEnum):
-    """What people choose by ``--faults``; a kind's own name may be given as well."""
+    """A group of kinds that ``--faults`` selects by one word. A kind's own name may be given as well."""
 
     KILL = "kill"
     PAUSE = "pause"
     PARTITION = "partition"
     LINKS = "links"
     MESSAGES = "messages"
-    """Links that treat some of them badly and let the others pass."""
+    """Faults that affect some kinds of messages on a link and let the others pass."""
     CLIENTS = "clients"
-    """Links between clients and nodes."""
+    """Faults of the links between clients and nodes."""
     RESETS = "resets"
     SLOW = "slow"
     CLOCK = "clock"
@@ -46,13 +47,16 @@ class Family(StrEnum):
 
 
 FAILOVER_S = "failover_s"
-"""A parameter of any fault: it stays beyond its duration until another node leads, but lasts so long at most."""
+"""A parameter that any fault may have: it then outlasts its duration until another node leads, but lasts this many
+seconds at most.
+"""
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
-    """One of a plan's. ``number``: its name in the records, kept when others are taken out of the plan.
+    """One fault of a plan.
 
-    ``targets``: a role for each node that is hit, never the same node twice. Times from the run's start.
+    ``number`` identifies it in the records, and stays the same when other faults are taken out of the plan. ``targets``
+    has a role for each node that is hit; no node is hit twice. Times count from the start of the run.
     """
 
     number: int
@@ -64,13 +68,13 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def end_s(self) -> float:
-        """When it is healed."""
+        """The time at which the fault is to be healed."""
         return self.start_s + self.duration_s
 
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """What a kind draws: a fault without its place in time."""
+    """A fault as a kind draws it, before the plan gives it a number and a start time."""
 
     duration_s: float
     targets: tuple[str, ...] = ()
@@ -79,7 +83,7 @@ class Draft:
 
 @dataclass(frozen=True, slots=True)
 class ClusterShape:
-    """All that a draw may know of the cluster. ``spare``: voters that it can lose and still write."""
+    """All that a draw may know of the cluster. ``spare`` is the number of voters that it can lose and still write."""
 
     nodes: int
 
@@ -90,7 +94,10 @@ class ClusterShape:
 
 @dataclass(frozen=True, slots=True)
 class Injection:
-    """Whom it hit and when: what probe and heal need, and the records tell. ``facts``: how a node stood before."""
+    """The result of injecting a fault: which nodes and links it hit, and when. Probing, healing and the records use it.
+
+    ``facts`` holds numbers by node or link that the kind needs later, such as a counter's value before the fault.
+    """
 
     nodes: tuple[str, ...] = ()
     links: tuple[Link, ...] = ()
@@ -100,19 +107,19 @@ class Injection:
 
 
 class Kind(ABC):
-    """One kind of fault. ``needs``: what a system must be able to suffer."""
+    """One kind of fault: how it is drawn, injected, probed and healed. ``needs``: the abilities a system must have."""
 
     name: ClassVar[str]
     family: ClassVar[Family]
     needs: ClassVar[frozenset[Ability]]
     nodes_min: ClassVar[int] = 1
     claims: ClassVar[bool] = True
-    """Whether it has its nodes for itself: no other fault that claims is injected there before it is healed."""
+    """Whether the fault reserves its nodes: no other claiming fault is injected there until it is healed."""
     changes_voters: ClassVar[bool] = False
     """Whether a group may have fewer voters while it lasts, so that a damaged node would be no minority there."""
 
     def excludes(self, other: Kind) -> bool:
-        """Whether the two must not meet: damage is done only while the voters are known, and by one fault at a time."""
+        """Whether the two kinds must not overlap: damage needs stable voters, and is done by one fault at a time."""
         damaging = [kind.family is Family.CORRUPTION for kind in (self, other)]
         return all(damaging) or (any(damaging) and (self.changes_voters or other.changes_voters))
 
@@ -120,25 +127,28 @@ class Kind(ABC):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft: ...
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
-        """How many voters no majority can count on while it lasts. More than ``spare``: a total outage."""
+        """Return how many voters the fault makes unavailable. More than ``cluster.spare`` means a total outage."""
         return min(cluster.nodes, len(draft.targets)) if "all" not in draft.targets else cluster.nodes
 
     @abstractmethod
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        """``nodes``: whom its targets are just now. ``rng``: the fault's own, for what a plan cannot say."""
+        """Inject the fault into ``nodes``, to which its targets were just resolved.
+
+        ``rng`` is the fault's own generator, for choices that a plan cannot make in advance.
+        """
 
     @abstractmethod
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """At the end of its time, before it is healed: has it had an effect? None if that cannot be told.
+        """Return whether the fault has had an effect, or None if that is unknown. Called just before ``heal``.
 
-        Only True counts as fired. That a fault is set, such as a rule that no packet has met, is no effect.
+        Only True counts as fired. A fault that is merely set, such as a rule that no packet has matched, has no effect.
         """
 
     @abstractmethod
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
-        """Take it back. Returns when no more is to be done, which may be before the nodes serve again."""
+        """Undo the fault. Returns when nothing is left to do, which may be before the nodes serve again."""
 
 
 def milli(value: float) -> float:
-    """Three decimals: what a plan's numbers are rounded to, so that they read well and never differ in a last bit."""
+    """Round to three decimals, so that a plan's numbers are readable and never differ in their last bit."""
     return round(value, 3)

@@ -1,6 +1,6 @@
-"""What all faults together do to the links: a network is told the whole state, so that faults may overlap.
+"""Combines the link faults that are active at the same time, and gives the network the whole resulting state.
 
-Cuts are united, shapes combined as if a message met one after the other.
+The cuts are the union of all faults' cuts. Shapes are combined as if a message passed through one after the other.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ K = TypeVar("K")
 
 
 def combine(first: Shape, second: Shape) -> Shape:
-    """A link with both shapes."""
+    """Return the shape of a link to which both shapes apply."""
     rates = [rate for rate in (first.rate_bytes_s, second.rate_bytes_s) if rate is not None]
     return Shape(
         delay_s=first.delay_s + second.delay_s,
@@ -31,7 +31,7 @@ def combine(first: Shape, second: Shape) -> Shape:
 
 
 def overlaid(first: Mapping[K, Shape], second: Mapping[K, Shape]) -> dict[K, Shape]:
-    """Every link, or kind of message, that one of them shapes; with both shapes where both do."""
+    """Merge two mappings of shapes, by link or by kind of message, combining the shapes where both have the key."""
     both = {key: combine(first[key], shape) for key, shape in second.items() if key in first}
     return {**first, **second, **both}
 
@@ -42,7 +42,10 @@ def _either(one: float, other: float) -> float:
 
 @dataclass
 class Links:
-    """``network``: None where a system has no links that could be broken, so that nobody plans it."""
+    """The cuts and shapes of all active faults, by fault number.
+
+    ``network`` is None for a system whose links cannot be broken; no link fault is planned for such a system.
+    """
 
     network: Network | None
     cuts: dict[int, frozenset[Link]] = field(default_factory=dict)
@@ -50,19 +53,19 @@ class Links:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def cut(self, fault: int, links: Collection[Link]) -> None:
-        """On behalf of this fault, these links are silent."""
+        """Cut these links for this fault, in place of its earlier cuts."""
         async with self.lock:
             self.cuts[fault] = frozenset(links)
             await self._tell_cuts()
 
     async def shape(self, fault: int, shapes: Mapping[Link, Shape]) -> None:
-        """On behalf of this fault, these links are shaped."""
+        """Shape these links for this fault, in place of its earlier shapes."""
         async with self.lock:
             self.shapes[fault] = dict(shapes)
             await self._tell_shapes()
 
     async def release(self, fault: int) -> None:
-        """Whatever this fault did to links is over."""
+        """Remove this fault's cuts and shapes."""
         async with self.lock:
             if self.cuts.pop(fault, None) is not None:
                 await self._tell_cuts()
@@ -70,7 +73,7 @@ class Links:
                 await self._tell_shapes()
 
     async def tell_again(self) -> None:
-        """For a node that came back and has forgotten what its own hook was told."""
+        """Send the cuts and shapes again, for a restarted node whose fault hook has forgotten them."""
         async with self.lock:
             if self.cuts:
                 await self._tell_cuts()
@@ -78,7 +81,7 @@ class Links:
                 await self._tell_shapes()
 
     async def heal(self) -> None:
-        """Everything."""
+        """Remove the cuts and shapes of all faults."""
         async with self.lock:
             self.cuts.clear()
             self.shapes.clear()
@@ -91,7 +94,7 @@ class Links:
         return frozenset().union(*self.cuts.values())
 
     def shaped(self) -> dict[Link, Shape]:
-        """What the links do now, all faults together."""
+        """Return the shape of each link, with all faults combined."""
         return reduce(overlaid, self.shapes.values(), dict[Link, Shape]())
 
     async def _tell_cuts(self) -> None:

@@ -1,7 +1,7 @@
-"""Members that come and go, and a leadership that is handed over, while everything else goes on.
+"""Faults that add and remove members or transfer the leadership, while the load and other faults go on.
 
-What one adds or takes away, healing takes away or adds: a cluster ends as large as it began. A change that is refused
-(no leader just now, another change under way) is asked for again: an operator would do so too.
+Healing removes a member for each one added and adds one for each removed, so a cluster ends as large as it began. A
+refused change (no leader just now, or another change under way) is retried, as an operator would do.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ T = TypeVar("T")
 
 CHANGED_S = (0.5, 3.0)
 SLOW_S = (0.08, 0.2)
-"""Of links: a change takes several times that, and a leader is heard in time."""
+"""Range of link delays for ``slow-remove``: a change takes several delays, and heartbeats still arrive in time."""
 UNDER_WAY_S = 0.6
-"""For the slowest link to be full of messages."""
+"""Time for the slowest link to fill with messages before the removal."""
 PATIENCE_S = 8.0
-"""For a change that is refused: some elections."""
+"""How long a refused change is retried: time for several elections."""
 AGAIN_S = 0.3
 WHOLE_S = 8.0
-"""For a leader after a partition, before it is looked who is still a member."""
+"""How long to wait for a leader after a partition, before checking which nodes are still members."""
 
 
 async def insist(world: World, change: Callable[[], Awaitable[T]]) -> T:
-    """Until it is not refused any more, at most PATIENCE_S. Raises Refused, Undecided."""
+    """Retry ``change`` while it is refused, for at most PATIENCE_S. Raises Refused or Undecided."""
     give_up = world.clock() + PATIENCE_S
     while True:
         try:
@@ -46,21 +46,24 @@ async def insist(world: World, change: Callable[[], Awaitable[T]]) -> T:
 
 
 async def see_off(world: World, name: str, change: Callable[[str], Awaitable[None]]) -> None:
-    """``change`` takes ``name`` out, as ``insist`` does. Without an answer the run's end looks what became of it."""
+    """Take ``name`` out of the cluster by ``change``, retrying as ``insist`` does.
+
+    If that raises, the node stays in ``world.leaving``, and the end of the run checks whether it was removed.
+    """
     world.leaving.add(name)
     await insist(world, partial(change, name))
     world.leaving.discard(name)
 
 
 def agreed_voters(world: World) -> tuple[str, ...]:
-    """By the leader's word, once nobody is in a later term."""
+    """Return the voters as the leader reports them; none if there is no leader or a node is in a later term."""
     view = world.view
     leader = view.samples.get(view.leader)
     return leader.voters if leader is not None and leader.term == view.term else ()
 
 
 async def replace_removed(world: World, names: Iterable[str]) -> None:
-    """After removals whose ends nobody heard of: who is no voter any more goes, and another one comes."""
+    """Settle removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
     await look_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
     voters = agreed_voters(world)
     for name in names:
@@ -70,7 +73,7 @@ async def replace_removed(world: World, names: Iterable[str]) -> None:
 
 
 class MembersKind(Kind):
-    """A change, and the change back."""
+    """Base of the faults that change the membership, and restore the cluster's size when healed."""
 
     family, needs = Family.MEMBERS, frozenset({Ability.MEMBERS})
     nodes_min, changes_voters = 3, True
@@ -79,11 +82,11 @@ class MembersKind(Kind):
         return Draft(milli(rng.uniform(*CHANGED_S)), (rng.choice(("leader", "follower")),))
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # each of these verbs returns when the change is seen, and raises otherwise
+        return True  # Each change returns only when it was seen to take effect, and raises otherwise.
 
 
 class Add(MembersKind):
-    """One node more; then it leaves."""
+    """Adds a node. Healing makes it leave."""
 
     name = "add"
 
@@ -101,7 +104,7 @@ class Add(MembersKind):
 
 
 class Remove(MembersKind):
-    """A living member is taken out; then a new one comes."""
+    """Removes a running member. Healing adds a new one."""
 
     name = "remove"
 
@@ -122,7 +125,7 @@ class Remove(MembersKind):
 
 
 class Leave(Remove):
-    """A member leaves in order; then a new one comes."""
+    """Makes a member leave gracefully. Healing adds a new one."""
 
     name = "leave"
 
@@ -131,7 +134,7 @@ class Leave(Remove):
 
 
 class Replace(Remove):
-    """A machine dies for good: killed, taken out while dead, and a new one comes."""
+    """Simulates a machine that is lost for good: kills a member and removes it while dead. Healing adds a new one."""
 
     name, needs = "replace", frozenset({Ability.MEMBERS, Ability.PROCESS})
 
@@ -141,7 +144,7 @@ class Replace(Remove):
 
 
 class SlowRemove(Remove):
-    """A member is taken out over slow links: what it confirmed before arrives when it is none any more."""
+    """Removes a member over slow links, so that its earlier acknowledgements arrive when it is no longer a member."""
 
     name, needs = "slow-remove", frozenset({Ability.MEMBERS, Ability.SHAPE})
 
@@ -161,7 +164,7 @@ class SlowRemove(Remove):
 
 
 class Transfer(MembersKind):
-    """The leadership is handed to a follower."""
+    """Transfers the leadership to a follower."""
 
     name, claims, changes_voters = "transfer", False, False
 

@@ -1,4 +1,4 @@
-"""Partitions: which directed links are silent. The sides are made of roles, so that the leader may be on either."""
+"""Network partitions, each a set of cut directed links. Sides are given by role, so the leader may be on either."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ if TYPE_CHECKING:
     import random
 
 CUT_S = ((0.5, 1.6), (1.6, 4.5))
-"""Around the election timeout, so that what was sent before still arrives when others lead; or long enough for both
-sides to go their own way, and to fill a log."""
+"""Two ranges of durations. The first is around the election timeout, so that messages sent before the cut arrive under
+a new leader. The second is long enough for the two sides to diverge, and to fill a log.
+"""
 
 
 class Partition(Kind):
-    """``cuts`` says which links, given the nodes that its targets became and all nodes."""
+    """Base of the partitions. A subclass chooses its targets in ``draw``, and may override ``cuts``."""
 
     family, needs, claims = Family.PARTITION, frozenset({Ability.CUT}), False
     nodes_min = 3
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:
-        """Between ``side`` and the others, both ways."""
+        """Return the links to cut. By default: between the targets (``side``) and all other nodes, both ways."""
         return both_ways(side, [name for name in nodes if name not in side])
 
     def duration(self, rng: random.Random) -> float:
@@ -47,7 +48,10 @@ class Partition(Kind):
 
 
 def shows_a_cut(view: View, injection: Injection) -> bool:
-    """Where a network cannot tell itself: a node behind the cut has no leader, or knows less than another does."""
+    """Whether a target is seen to be cut off: it has no leader, or its commit index is behind another node's.
+
+    This is the probe for a network that cannot count what it drops.
+    """
     samples = [view.samples[name] for name in injection.nodes if name in view.samples]
     return any(
         sample.role not in ("leader", "follower") or not sample.leader or sample.commit < view.commit
@@ -57,7 +61,7 @@ def shows_a_cut(view: View, injection: Injection) -> bool:
 
 
 class Halves(Partition):
-    """As even as it gets: of five nodes 2 | 3, of four 2 | 2."""
+    """Splits the cluster as evenly as possible: five nodes into 2 | 3, four into 2 | 2."""
 
     name = "partition-halves"
 
@@ -66,7 +70,7 @@ class Halves(Partition):
 
 
 class MinorityLeader(Partition):
-    """The leader is cut off with as many as make no majority."""
+    """Cuts off the leader in a minority of as many nodes as the cluster can spare."""
 
     name = "partition-minority-leader"
 
@@ -75,7 +79,7 @@ class MinorityLeader(Partition):
 
 
 class Ring(Partition):
-    """Every node sees a majority, no two of them the same one."""
+    """Links each node only to its neighbours in a ring, so that every node sees a majority and no two the same one."""
 
     name = "partition-ring"
     nodes_min = 4
@@ -91,7 +95,7 @@ class Ring(Partition):
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:
         count = len(side)
-        reach = (count // 2 + 1) // 2  # to either side: with the node itself at least a majority
+        reach = (count // 2 + 1) // 2  # Neighbours on each side: with the node itself, at least a majority.
         for i, a in enumerate(side):
             for j, b in enumerate(side):
                 if min((i - j) % count, (j - i) % count) > reach:
@@ -99,7 +103,7 @@ class Ring(Partition):
 
 
 class Bridge(Partition):
-    """Two halves that hear each other only through one node."""
+    """Splits the cluster into two halves, and one node that still reaches both."""
 
     name = "partition-bridge"
 
@@ -115,7 +119,7 @@ class Bridge(Partition):
 
 
 class IsolateLeader(Partition):
-    """The leader alone."""
+    """Cuts the leader off from all other nodes."""
 
     name = "isolate-leader"
     target: ClassVar[str] = "leader"
@@ -125,14 +129,14 @@ class IsolateLeader(Partition):
 
 
 class IsolateFollower(IsolateLeader):
-    """A follower alone: it will be a candidate again and again."""
+    """Cuts a follower off from all other nodes, so that it keeps trying to start an election."""
 
     name = "isolate-follower"
     target = "follower"
 
 
 class OneWay(Partition):
-    """A node that hears nobody ("deaf") or that nobody hears ("mute"), or only towards one other."""
+    """Cuts a node's incoming ("deaf") or outgoing ("mute") links, with all other nodes or with only one."""
 
     name = "one-way"
 

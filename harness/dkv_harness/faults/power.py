@@ -1,7 +1,9 @@
-"""Power loss: what was not flushed is gone. Nothing that was acknowledged may be lost by that, no vote be given twice.
+"""Power losses, which discard unflushed data, and crashes at named points in a node's code.
 
-By dkv's hook, the node keeps writes in its process until they are synced, for a while; then the process is killed. On
-the testbed's own disks (``World.disks``) all that was never flushed is undone, however old it is.
+Neither may lose an acknowledged write or make a node vote twice in a term.
+
+With dkv's fault hook, the node keeps its writes in memory for a while, until they are synced, and is then killed. On
+the testbed's own disks (``World.disks``) everything unflushed is undone, unless it is older than ``Disks.writeback_s``.
 """
 
 from __future__ import annotations
@@ -23,31 +25,36 @@ if TYPE_CHECKING:
     import random
 
 VOLATILE_S = (0.3, 2.0)
-"""Long enough for hundreds of writes to be at stake."""
+"""How long unsynced writes are kept volatile before the power fails: enough for hundreds of writes to be at stake."""
 VOTING_S = (0.6, 2.2)
-"""From the leader's death to the others': an election timeout and some delays, so that votes are at stake."""
+"""Time from the leader's kill to the power loss: an election timeout and some delays, so that votes are at stake."""
 VOTE_DELAY_S = 0.3
-"""Half of the shortest election timeout."""
+"""The link delay during that election: half of the shortest election timeout."""
 FSYNC_DELAY_S = (0.05, 0.3)
-"""Many round trips, and less than half of an election timeout: they still follow."""
+"""Range of fsync delays: many round trips, but under half an election timeout, so that the followers keep following."""
 LAST_S, POLL_S = 12.0, 0.1
-"""For the others to elect one of them: some seconds of processor time for their start, and an election."""
+"""How long to wait for the restarted followers to elect a leader, and how often to poll. They need some seconds of
+processor time to start, and an election.
+"""
 ALONE_S = 2.5
-"""What that takes as a rule."""
+"""The time that this restart and election usually take."""
 SHORT_S, BLINK_S = (0.3, 1.2), (0.1, 0.4)
-"""Before and after such a loss of power: with what follows it takes as long as an outage may."""
+"""Ranges of the time before the power loss of ``power-loss-slow-disks`` and of the downtime after it. With the restart,
+the fault then takes as long as an outage may.
+"""
 ALL_SHARE = 0.5
 UNEVEN_SHARE = 0.5
 ELECTION_SHARE = 0.6
 STALL_S = 0.2
-"""Before the power fails no flush ends for so long. A node that answers while its flush is under way is then caught
-each time, and not only if the kill falls into that millisecond."""
+"""How long all flushes are stalled before the power fails. A node that replies while its flush is under way is then
+caught every time, and not only if the kill falls into that millisecond.
+"""
 STALLED = Faults(fsync_delay_s=5.0)
-"""A busy testbed may be late with the kill. If it is later still, the flushes end and count."""
+"""The stall, which is long because a busy testbed may kill late. If it is later still, the flushes finish and count."""
 
 
 async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random | None = None) -> Injection:
-    """End these nodes, with all that they have not flushed. With ``tearing`` a part of that stays."""
+    """Kill these nodes and discard what they have not flushed. With ``tearing`` a part of that data survives."""
     if world.disks is None:
         await world.system.kill(nodes)
         return Injection(tuple(nodes), at_s=world.clock())
@@ -73,12 +80,15 @@ def _with_detail(injection: Injection, detail: str) -> Injection:
 
 
 def _were_used(injection: Injection) -> bool:
-    """A power loss is a plain kill for a program that keeps nothing on the testbed's disks."""
+    """Whether a node ever wrote to the testbed's disks, if they are in use. If not, the power loss was a plain kill."""
     return not injection.facts or any(facts["is_used"] for facts in injection.facts.values())
 
 
 class PowerLoss(Kind):
-    """``election``: the leader dies first, and the others while they vote."""
+    """Cuts the power of some or all nodes.
+
+    With the parameter ``voting_s`` the leader is killed first, and the others lose power during the election.
+    """
 
     name, family = "power-loss", Family.POWER
     needs = frozenset({Ability.DISK, Ability.PROCESS})
@@ -104,14 +114,14 @@ class PowerLoss(Kind):
         return _with_detail(await cut_power(world, nodes, rng if fault.parameters["torn"] else None), detail)
 
     async def _vote(self, world: World, fault: Fault, leader: str, rng: random.Random) -> None:
-        """The others elect somebody, so slowly that votes are seen that no entry of the new term stands behind yet."""
+        """Kill the leader and slow the election, so that votes are seen before any entry of the new term backs them."""
         if Ability.SHAPE in world.system.abilities:
             await slow_down(world, fault, VOTE_DELAY_S, rng)
         await world.system.kill([leader])
         await watch_closely(world, fault.parameters["voting_s"])
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """A torn write that found nothing to tear was a power loss all the same. Its detail tells what was torn."""
+        """Whether the nodes lost power. That counts even if nothing was torn; the detail says what was."""
         return await all_dead(world, injection) and _were_used(injection)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -120,15 +130,18 @@ class PowerLoss(Kind):
 
 
 class TornWrite(PowerLoss):
-    """As power loss, and a part of the last unflushed write did get to the disk."""
+    """A power loss in which a part of the last unflushed write does reach the disk."""
 
     name, torn = "torn-write", True
 
 
 class SlowDiskPowerLoss(PowerLoss):
-    """The followers' disks are slow when all lose power, and who led comes back last: without it, the others must still
-    have everything that they had confirmed. ``uneven``: one disk is as it was, so that its node alone has what was
-    committed, and the others, who come back before it, stand for election first."""
+    """Cuts the power of all nodes while the followers' disks are slow, and restarts the old leader last.
+
+    Without it, the others must still have everything that they acknowledged. With the parameter ``uneven`` one follower
+    keeps its fast disk, so that it is the only follower with all committed entries. The slow followers restart before
+    it, and so stand for election first.
+    """
 
     name, nodes_min = "power-loss-slow-disks", 3
 
@@ -180,14 +193,17 @@ class SlowDiskPowerLoss(PowerLoss):
         return False
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return _were_used(injection)  # What was killed is gone when ``kill`` returns, and the others are back already.
+        return _were_used(injection)  # The kill is complete when it returns, and the followers are back already.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.launch(await world.dead(injection.nodes))
 
 
 class CrashPoint(Kind):
-    """The node kills itself at the k-th hit of a point; ``volatile``: as if its power failed there."""
+    """Base of the faults in which a node kills itself when it reaches a named point for the ``kill_at``-th time.
+
+    With the parameter ``volatile`` it also loses its unsynced writes, as if its power had failed there.
+    """
 
     family = Family.POINTS
     needs = frozenset({Ability.POINTS, Ability.DISK, Ability.PROCESS})
@@ -209,7 +225,7 @@ class CrashPoint(Kind):
         return Injection(nodes, detail=detail, at_s=at_s)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """The node has ended if it met the point in time."""
+        """Whether a node has died, as it does if it reached the point in time."""
         return bool(await world.dead(injection.nodes))
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -226,7 +242,7 @@ def _loss(rng: random.Random) -> dict[str, bool]:
 
 
 class KillAtFsync(CrashPoint):
-    """At the k-th fsync, just before it."""
+    """Crashes a node just before its k-th fsync."""
 
     name = "kill-at-fsync"
 
@@ -236,7 +252,7 @@ class KillAtFsync(CrashPoint):
 
 
 class LostAnswers(CrashPoint):
-    """The leader ends when writes are done and nobody was answered: all of them are asked for again."""
+    """Crashes the leader after it has applied writes but before it replies, so that the clients retry them all."""
 
     name = "lost-answers"
 
@@ -266,18 +282,20 @@ POINTS = (
     "snapshot.before_install",
     "snapshot.after_install",
 )
-"""Where a node can be told to end."""
+"""The points at which a node can be told to crash."""
 INSTALL = tuple(point for point in POINTS if point.startswith("snapshot."))
 AWAY_S, INSTALL_S = (1.0, 4.0), (1.0, 2.5)
-"""Long enough for the others to trim what it lacks; for a new connection, and the snapshot."""
+"""How long ``kill-at-install`` cuts the follower off, so that the others trim the entries it lacks; and the time that
+it then has to reconnect and receive the snapshot.
+"""
 OFTEN = ("vote.before_commit", "vote.after_commit", "answer.before", "answer.before", "answer.before", "send.after")
-"""Drawn more often: whoever dies there leaves votes, or writes that were done and never answered."""
+"""Points that are drawn more often: a crash there leaves votes behind, or writes that were done but never answered."""
 FREQUENT = ("append.", "send.", "answer.", "apply.")
-"""Met hundreds of times a second; the others are met now and then, or once."""
+"""Prefixes of the points that are reached hundreds of times a second. The others are reached rarely, or once."""
 
 
 class KillAtPoint(CrashPoint):
-    """At a named point of append, vote, send, apply, checkpoint, snapshot; for votes an election is asked for."""
+    """Crashes a node at a point drawn from POINTS. For a point in voting, it also asks for a leadership transfer."""
 
     name = "kill-at-point"
 
@@ -290,7 +308,7 @@ class KillAtPoint(CrashPoint):
 
 
 class KillAtInstall(CrashPoint):
-    """A follower that was cut off needs a snapshot, and dies while it takes it in."""
+    """Cuts a follower off until it needs a snapshot, and crashes it while it installs that snapshot."""
 
     name, nodes_min = "kill-at-install", 3
     needs = CrashPoint.needs | {Ability.CUT}

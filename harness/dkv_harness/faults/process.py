@@ -1,4 +1,4 @@
-"""Faults of processes: killed, stopped in order, paused; one, some, all. A kill loses what was only in memory."""
+"""Faults that kill, stop or pause the processes of one, some or all nodes. A kill loses only what was in memory."""
 
 from __future__ import annotations
 
@@ -13,27 +13,30 @@ if TYPE_CHECKING:
     import random
 
 DOWN_S = (0.2, 2.5)
-"""From a blink, in which nobody notices, to several election timeouts (0.6 to 1.2 s)."""
+"""Range of downtimes, from too short to be noticed to several election timeouts (0.6 to 1.2 s each)."""
 OUTAGE_S = (0.1, 2.0)
-"""All nodes down: the start of all of them together, some seconds on two cores, comes on top."""
+"""Range of downtimes for all nodes at once. Restarting them together adds some seconds on two cores."""
 PAUSE_S = ((0.6, 1.4), (1.4, 3.5))
-"""Around the election timeout, so that another leads and the paused one may still believe that it does; or so long that
-it must notice when it wakes."""
+"""Two ranges of pauses. The first is around the election timeout, so that a paused leader is replaced but may still
+believe that it leads. The second is so long that it must notice when it resumes.
+"""
 MAROONED_S = (0.4, 1.8)
-"""Around the time in which a leader must hear a majority (1.2 s), and longer than impatient clients wait."""
+"""Range of durations of ``pause-followers``: around the time in which a leader must hear from a majority (1.2 s), and
+longer than the short client timeouts.
+"""
 WAITING_READS_S = 0.05
-"""Before a paused node goes on: its kernel takes reads in, and they are the first thing that it sees."""
+"""Time for reads to queue in a paused node's sockets, so that they are the first thing it sees when it resumes."""
 LEADER_SHARE = 0.5
 SKEW = (0.1, 2.0)
-"""Of a link's delay to the usual one: what one node knows long since, another one never hears from who dies."""
+"""Range of the factor on each link's delay. Uneven delays let a dying node's message reach one peer and not another."""
 CLOSE_S = 0.05
-"""Between looks while an election is watched: a round of it over slow links takes some hundred milliseconds."""
+"""The poll interval while an election is watched. A round of voting over slow links takes some hundred milliseconds."""
 ELECTED_S = 5.0
-"""For an election: a time-out, votes over slow links or links that were cut, perhaps a second try."""
+"""How long to wait for a new leader: an election timeout, votes over slow or reopened links, perhaps a second try."""
 
 
 def some(rng: random.Random, cluster: ClusterShape) -> tuple[str, ...]:
-    """One node or several that the cluster can spare, every second time the leader among them."""
+    """Draw the roles of one or more nodes, as many as the cluster can spare at most. Half the draws name the leader."""
     count = rng.randint(1, max(1, cluster.spare))
     first = "leader" if rng.random() < LEADER_SHARE else "follower"
     return (first, *["any"] * (count - 1))
@@ -50,7 +53,7 @@ async def _all_are(process: str, world: World, nodes: Sequence[str], since_s: fl
 
 
 class Kill(Kind):
-    """SIGKILL."""
+    """Kills some nodes with SIGKILL. Healing restarts them."""
 
     name, family, needs = "kill", Family.KILL, frozenset({Ability.PROCESS})
 
@@ -69,7 +72,7 @@ class Kill(Kind):
 
 
 class KillFollower(Kill):
-    """One follower, so that the load goes on however often it happens."""
+    """Kills one follower, so that the load goes on however often it happens."""
 
     name, nodes_min = "kill-follower", 2
 
@@ -78,7 +81,7 @@ class KillFollower(Kill):
 
 
 class KillLeader(Kill):
-    """The leader alone."""
+    """Kills only the leader."""
 
     name = "kill-leader"
 
@@ -87,7 +90,7 @@ class KillLeader(Kill):
 
 
 class KillAll(Kill):
-    """Every process at once: what survives is what was on the disk."""
+    """Kills all nodes at once, so that only what they wrote to their files survives."""
 
     name = "kill-all"
 
@@ -96,7 +99,7 @@ class KillAll(Kill):
 
 
 class SlowElection(Kill):
-    """The leader dies while all links are slow: several become candidates before they hear of each other."""
+    """Kills the leader while all links are slow, so that several nodes stand before they hear of each other."""
 
     name = "slow-election"
     needs = frozenset({Ability.PROCESS, Ability.SHAPE})
@@ -118,8 +121,10 @@ class SlowElection(Kill):
 
 
 class LeaderHunt(SlowElection):
-    """The leader dies, and who leads next as soon as it is seen to, as often as the cluster can spare a node: leaders
-    that few have heard of leave logs behind that differ."""
+    """Kills the leader, and then each new leader as soon as it is seen, up to as many nodes as the cluster can spare.
+
+    Such short-lived leaders reach few followers, and leave diverging logs behind.
+    """
 
     name, nodes_min = "leader-hunt", 5
 
@@ -141,14 +146,14 @@ class LeaderHunt(SlowElection):
 
 
 async def slow_down(world: World, fault: Fault, delay_s: float, rng: random.Random) -> None:
-    """All links, both ways, each in its own measure, about ``delay_s``: some are told long before others."""
+    """Delay each directed link by its own random multiple of ``delay_s``, so some nodes get news long before others."""
     nodes = world.view.nodes
     slow = {(a, b): Shape(delay_s=milli(delay_s * rng.uniform(*SKEW))) for a in nodes for b in nodes if a != b}
     await world.links.shape(fault.number, slow)
 
 
 async def watch_closely(world: World, seconds: float) -> None:
-    """Look at the nodes again and again: votes and leaders of a moment are seen, and who leads is asked at once."""
+    """Poll the nodes for ``seconds`` to record short-lived votes and leaders. Each new leader is sent reads at once."""
     end, led = world.clock() + seconds, world.view.term
     while world.clock() < end:
         await world.look()
@@ -159,7 +164,7 @@ async def watch_closely(world: World, seconds: float) -> None:
 
 
 async def look_until(world: World, seconds: float, is_so: Callable[[], bool]) -> bool:
-    """Look at the nodes again and again; False if it has not become so in time."""
+    """Poll the nodes until ``is_so`` holds. Returns False if it does not within ``seconds``."""
     give_up = world.clock() + seconds
     while world.clock() < give_up:
         await world.look()
@@ -170,7 +175,7 @@ async def look_until(world: World, seconds: float, is_so: Callable[[], bool]) ->
 
 
 async def leader_among(world: World, names: Sequence[str], before: int) -> str | None:
-    """Who of ``names`` leads in a later term than ``before``, as soon as it does; None if nobody does in time."""
+    """Wait until one of ``names`` leads in a term after ``before``, and return it; None after ELECTED_S."""
 
     def leads() -> bool:
         return world.view.leader in names and world.view.term > before
@@ -179,7 +184,7 @@ async def leader_among(world: World, names: Sequence[str], before: int) -> str |
 
 
 class Stop(Kill):
-    """SIGTERM, as an operator does it: the node hands over and ends."""
+    """Stops some nodes with SIGTERM, as an operator would: a node hands over its leadership and exits."""
 
     name = "stop"
 
@@ -189,7 +194,7 @@ class Stop(Kill):
 
 
 class RestartAll(Stop):
-    """Every node ends in order and starts again at the same time."""
+    """Stops all nodes gracefully, and restarts them at the same time."""
 
     name = "restart-all"
 
@@ -198,7 +203,10 @@ class RestartAll(Stop):
 
 
 class Pause(Kind):
-    """SIGSTOP: silent and unaware of it. When it wakes, reads wait in its sockets: a leader of old must not answer."""
+    """Pauses some nodes with SIGSTOP, which they cannot notice.
+
+    Reads are waiting in a node's sockets when it resumes. A deposed leader must not answer them from its old state.
+    """
 
     name, family, needs = "pause", Family.PAUSE, frozenset({Ability.PROCESS})
 
@@ -219,7 +227,7 @@ class Pause(Kind):
 
 
 class PauseFollowers(Pause):
-    """The leader alone goes on, for less time than it needs to notice: what it takes in now is done later, or never."""
+    """Pauses all followers for about as long as the leader needs to notice. Its new writes commit later, or never."""
 
     name = "pause-followers"
     nodes_min = 2
@@ -229,7 +237,7 @@ class PauseFollowers(Pause):
 
 
 class PauseBlink(Pause):
-    """Again and again for a moment: shorter than a timeout, long enough to be late."""
+    """Pauses a node repeatedly, each time for less than an election timeout but long enough to make it late."""
 
     name = "pause-blink"
 

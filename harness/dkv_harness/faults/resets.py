@@ -1,7 +1,7 @@
-"""Resets of TCP connections, as a firewall or a balancer makes them when it loses its state.
+"""Faults that reset TCP connections, as a firewall or a load balancer does when it loses its state.
 
-A partition is silent, and keeps connections. After a reset both ends know at once, what was under way is lost, and a
-new connection works. So these faults reach the code that reconnects and sends again.
+A partition drops packets silently and keeps connections open. After a reset both ends know at once, data in flight is
+lost, and a new connection works. So these faults exercise the code that reconnects and resends.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 RESETTING_S = (1.0, 3.0)
 EVERY_S = (0.2, 1.0)
-"""One reset seldom meets a request that is under way, so it is repeated."""
+"""Range of the interval between resets. They are repeated because a single one seldom hits a request in flight."""
 
 
 class ResetPeers(Kind):
-    """A node's connections with the other nodes are reset, again and again."""
+    """Repeatedly resets a node's connections with the other nodes."""
 
     name, family, needs, claims = "reset-peers", Family.RESETS, frozenset({Ability.RESET}), False
     nodes_min = 2
@@ -55,6 +55,6 @@ class ResetPeers(Kind):
 
 
 class ResetClients(ResetPeers):
-    """A node's connections with clients are reset, again and again. A write may be done and its answer lost."""
+    """Repeatedly resets a node's connections with clients. A write may commit and its reply be lost."""
 
     name, nodes_min, of_clients = "reset-clients", 1, True

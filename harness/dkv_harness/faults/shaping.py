@@ -1,4 +1,4 @@
-"""Links that deliver late, out of order, twice, or not at all now and then."""
+"""Faults that shape links: messages are delayed, reordered, duplicated, lost or throttled."""
 
 from __future__ import annotations
 
@@ -18,12 +18,15 @@ SHAPED_S = (2.0, 8.0)
 
 
 class Shaping(Kind):
-    """``parameters`` are a Shape's fields; ``scope``: links of the target only, or of everybody."""
+    """Base of the faults that apply a ``Shape`` to the links of the leader, of a follower or of all nodes.
+
+    The parameter ``shape`` holds the Shape's fields.
+    """
 
     family, needs, claims = Family.LINKS, frozenset({Ability.SHAPE}), False
     nodes_min = 2
     bounds: ClassVar[dict[str, tuple[float, float]]]
-    """Field of Shape → least and most."""
+    """For each field of Shape that the kind sets, the range from which it is drawn."""
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         shape = self.shape(rng)
@@ -31,15 +34,15 @@ class Shaping(Kind):
         return Draft(milli(rng.uniform(*SHAPED_S)), target, {"shape": shape})
 
     def shape(self, rng: random.Random) -> dict[str, Any]:
-        """A Shape's fields."""
+        """Draw the fields of a Shape."""
         return {name: milli(rng.uniform(*bounds)) for name, bounds in self.bounds.items()}
 
     def strongest(self) -> dict[str, Any]:
-        """The shape that is seen soonest."""
+        """Return the fields of the shape whose effect shows soonest."""
         return {name: most for name, (_, most) in self.bounds.items()}
 
     def links(self, node: str, nodes: Sequence[str]) -> list[Link]:
-        """Those of one target that get the shape."""
+        """Return the links to shape for the target ``node``."""
         return [link for other in nodes if other != node for link in ((node, other), (other, node))]
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
@@ -60,47 +63,47 @@ class Shaping(Kind):
 
 
 class Delay(Shaping):
-    """Every message late by the same: around a heartbeat, at most a third of an election timeout."""
+    """Delays every message equally: by around a heartbeat interval, at most a third of an election timeout."""
 
     name, bounds = "delay", {"delay_s": (0.005, 0.2)}
 
 
 class Jitter(Shaping):
-    """Late by chance."""
+    """Delays each message by a random time."""
 
     name, bounds = "jitter", {"delay_s": (0.0, 0.02), "jitter_s": (0.01, 0.25)}
 
 
 class Loss(Shaping):
-    """Messages vanish."""
+    """Drops a share of the messages."""
 
     name, bounds = "loss", {"loss": (0.02, 0.4)}
 
 
 class Duplicate(Shaping):
-    """Messages arrive twice."""
+    """Delivers a share of the messages twice."""
 
     name, bounds = "duplicate", {"duplicate": (0.1, 0.7)}
 
 
 class Reorder(Shaping):
-    """Messages overtake each other: some are held back for longer than others need."""
+    """Holds some messages back, so that later ones overtake them."""
 
     name, bounds = "reorder", {"reorder": (0.1, 0.6), "jitter_s": (0.005, 0.05)}
 
 
 class Bandwidth(Shaping):
-    """A narrow line: appends queue up, heartbeats behind them."""
+    """Limits the bandwidth, so that appends queue up and heartbeats wait behind them."""
 
     name, bounds = "bandwidth", {"rate_bytes_s": (20_000, 400_000)}
 
 
 class SomeMessages(Shaping):
-    """Messages of one kind are late, lost or doubled, and all others pass: what is behind them comes first."""
+    """Delays, drops or duplicates the messages of one kind. All others pass, and so can overtake them."""
 
     name, family, needs = "some-messages", Family.MESSAGES, frozenset({Ability.SORT})
     bounds: ClassVar = {"delay_s": (0.1, 0.6), "loss": (0.2, 0.6), "duplicate": (0.3, 1.0)}
-    """One of them."""
+    """Each fault sets only one of these fields."""
 
     def shape(self, rng: random.Random) -> dict[str, Any]:
         say, field = rng.choice(list(MessageKind)), rng.choice(list(self.bounds))
@@ -111,9 +114,9 @@ class SomeMessages(Shaping):
 
 
 class LateEntries(Shaping):
-    """A follower gets the leader's entries late and all else in time: bulk often travels by a connection of its own.
+    """Delays only the AppendEntries on a follower's links, as when bulk data travels by a connection of its own.
 
-    So it learns where the log ends before it has read so far.
+    The follower then learns where the leader's log ends before it has received those entries.
     """
 
     name, family, needs = "late-entries", Family.MESSAGES, frozenset({Ability.SORT})

@@ -1,6 +1,6 @@
 """Faults of a sharded cluster: slots, replicas and leaderships move, and the leader of one group fails.
 
-No move is taken back. The cluster evens out by itself, which makes more moves beside the faults that follow.
+Healing undoes no move. The cluster rebalances by itself, which causes more moves during the faults that follow.
 """
 
 from __future__ import annotations
@@ -26,16 +26,18 @@ if TYPE_CHECKING:
 
 MOVING_S = (0.5, 3.0)
 IDLE_SLOTS = (0, 1, 4, 16)
-"""How many other slots go along with one that is in use."""
+"""Choices for how many other slots move along with one that is in use."""
 UNSEEN = "(it was not seen to finish)"
 REST_S = 0.1
-"""Between two moves, so that clients write at the new owner."""
+"""The pause between two moves, so that clients write at the new owner."""
 UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
-"""A move takes some rounds of Raft, of a millisecond each on an idle machine and of tens on a busy one."""
+"""Choices for the time from requesting a move to the kill. A move takes some rounds of Raft, each of a millisecond on
+an idle machine and of tens on a busy one.
+"""
 
 
 class Order(NamedTuple):
-    """A move as it is sent and in words, and the groups that take part in it."""
+    """A request for a move: its HTTP body, its description for the records, and the groups that take part."""
 
     body: dict[str, Any]
     words: str
@@ -43,7 +45,7 @@ class Order(NamedTuple):
 
 
 async def _table(world: World) -> Table:
-    """That of group 1's leader. Raises Refused."""
+    """Fetch the shard table from the leader of group 1. Raises Refused if it does not answer."""
     table = await world.sharding.table(world.view.leader)
     if table is None:
         raise Refused("no leader of group 1 answers")
@@ -58,7 +60,7 @@ async def _sharded_table(world: World) -> Table:
 
 
 def _slots_order(world: World, table: Table, rng: random.Random) -> Order:
-    """A slot that clients are using: they use a handful of the 256 at a time, which chance would seldom hit."""
+    """Draw a move that includes a slot in use. Clients use a handful of the 256, which chance would seldom hit."""
     busy = rng.choice([slot_of(key) for key in world.busy_keys()] or range(len(table.slots)))
     source = table.slots[busy]
     others = [slot for slot, group in enumerate(table.slots) if group == source]
@@ -68,7 +70,7 @@ def _slots_order(world: World, table: Table, rng: random.Random) -> Order:
 
 
 class ShardsKind(Kind):
-    """Asked of the cluster as an operator would. It takes no voter away."""
+    """Base of the faults that request a change of the sharding, as an operator would. No voter is lost by them."""
 
     family, needs, claims = Family.SHARDS, frozenset({Ability.MEMBERS}), False
 
@@ -83,11 +85,11 @@ class ShardsKind(Kind):
 
 
 class Moves(ShardsKind):
-    """One move after the other for as long as it lasts, and at least one."""
+    """Base of the faults that make one move after another for their whole duration, and at least one."""
 
     @abstractmethod
     def order(self, world: World, table: Table, rng: random.Random) -> Order:
-        """Raises Refused if there is nothing to move just now."""
+        """Draw the next move. Raises Refused if there is nothing to move just now."""
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         async def move() -> str:
@@ -95,7 +97,7 @@ class Moves(ShardsKind):
             order = self.order(world, table, rng)
             try:
                 await world.sharding.move(table.node, order.body)
-            except Undecided:  # Another fault has got in its way, which is what a run hopes for.
+            except Undecided:  # Another fault has interfered, which is what a run is meant to test.
                 return f"{order.words} {UNSEEN}"
             return order.words
 
@@ -109,7 +111,7 @@ class Moves(ShardsKind):
 
 
 class MoveSlots(Moves):
-    """Slots go to other groups while they are read and written."""
+    """Moves slots to other groups while they are read and written."""
 
     name = "move-slots"
 
@@ -118,7 +120,7 @@ class MoveSlots(Moves):
 
 
 class MoveReplica(Moves):
-    """Replicas go to other nodes, also to those that had one of that group before."""
+    """Moves replicas to other nodes, including nodes that held a replica of that group before."""
 
     name = "move-replica"
 
@@ -133,7 +135,7 @@ class MoveReplica(Moves):
 
 
 class MoveLeader(Moves):
-    """The leaderships of groups are handed over."""
+    """Transfers the leaderships of groups to other replicas."""
 
     name, nodes_min = "move-leader", 2
 
@@ -147,7 +149,7 @@ class MoveLeader(Moves):
 
 
 class AddGroup(ShardsKind):
-    """One more group is founded and takes its share of the slots. A cluster with one group is sharded by that."""
+    """Adds a group, which takes its share of the slots. This shards a cluster that had only one group."""
 
     name, changes_voters = "add-group", True
 
@@ -162,7 +164,7 @@ class AddGroup(ShardsKind):
 
 
 class KillGroupLeader(Kill):
-    """The leader of a group other than the first dies."""
+    """Kills the leader of a group other than the first."""
 
     name, family = "kill-group-leader", Family.SHARDS
 
@@ -171,7 +173,7 @@ class KillGroupLeader(Kill):
 
 
 class PauseGroupLeader(Pause):
-    """It wakes up when others lead its groups and may have given its slots away."""
+    """Pauses a group's leader. When it resumes, others lead its groups and may have moved their slots away."""
 
     name, family = "pause-group-leader", Family.SHARDS
 
@@ -180,13 +182,13 @@ class PauseGroupLeader(Pause):
 
 
 class IsolateGroupLeader(IsolateLeader):
-    """Clients still reach it, and its table grows old."""
+    """Cuts a group's leader off from the other nodes. Clients still reach it, while its shard table goes stale."""
 
     name, family, target = "isolate-group-leader", Family.SHARDS, GROUP_LEADER
 
 
 class KillInMove(Kill):
-    """While slots move, the leader of their source dies, or that of their target, or the node that moves them."""
+    """Kills a leader while slots move: that of the source group, the target group, or group 1, which moves them."""
 
     name, family, needs = "kill-in-move", Family.SHARDS, frozenset({Ability.PROCESS, Ability.MEMBERS})
 

@@ -1,7 +1,7 @@
-"""Slow nodes: a node stays up and connected, but its disk, its links or its processor hold it back for seconds.
+"""Faults that slow a node down: it stays up and connected, but its disk, links or processor hold it back for seconds.
 
-A system has to tell such a node from a healthy one by comparison, so these faults reach the code that hands the
-leadership over and the clients that ask a second node. The measures are those of the verbs ``slow-disk``, ``slow`` and
+A system can tell such a node from a healthy one only by comparison. So these faults exercise the code that transfers
+the leadership, and the clients that ask a second node. The values are those of the verbs ``slow-disk``, ``slow`` and
 ``throttle`` in the manual's examples.
 """
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     import random
 
 SLOW_S = (3.0, 8.0)
-"""From about the time in which a slow leader is noticed to well beyond its handover."""
+"""Range of durations, from about the time in which a slow leader is noticed to well beyond its handover."""
 FSYNC_DELAY_S, LINK_DELAY_S, CPU_SHARE = 0.2, 0.1, 0.1
 
 
@@ -29,7 +29,7 @@ def _draft(rng: random.Random, parameters: Mapping[str, Any]) -> Draft:
 
 
 class SlowDisk(SlowFsync):
-    """Every flush of one node takes 200 ms."""
+    """Delays every flush of one node by 200 ms."""
 
     name, family = "slow-disk", Family.SLOW
 
@@ -38,7 +38,7 @@ class SlowDisk(SlowFsync):
 
 
 class SlowLink(Shaping):
-    """All that one node sends to the others, or gets from them, is 100 ms late."""
+    """Delays all messages between one node and the others by 100 ms, in both directions."""
 
     name, family = "slow-link", Family.SLOW
 
@@ -47,7 +47,7 @@ class SlowLink(Shaping):
 
 
 class SlowCpu(Kind):
-    """One node runs for a tenth of the time, as in a container that has used up its quota."""
+    """Lets one node run for only a tenth of the time, as in a container that has used up its CPU quota."""
 
     name, family, needs = "slow-cpu", Family.SLOW, frozenset({Ability.PROCESS})
 

@@ -1,4 +1,7 @@
-"""What a fault acts upon: the system, its links, its nodes' fault hooks, its members, and how it was last seen."""
+"""``World`` is what faults act on: the system under test, its links, fault hooks, disks and members.
+
+It also holds the latest observation of the cluster (``View``), by which ``resolve`` turns a fault's roles into nodes.
+"""
 
 from __future__ import annotations
 
@@ -24,18 +27,13 @@ if TYPE_CHECKING:
     import random
 
 
-# Roles → names, at the moment when a fault is injected.
-#
-# Pure: (roles, view, taken, rng) → names. A role that nobody free holds just now (no leader is known, it is claimed
-# by another fault) falls to any free node, so that a plan does the same amount of harm in every run of it.
-
 GROUP_LEADER = "group-leader"
 """The role of a node that leads any group but the first."""
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """How the cluster was last seen. ``leader``: of the highest term that anybody tells of; "" if none."""
+    """The latest observation of the cluster. ``leader`` is the node that claims to lead in the highest term, or ""."""
 
     nodes: tuple[str, ...] = ()
     samples: Mapping[str, NodeSample] = field(default_factory=dict)
@@ -67,7 +65,12 @@ class View:
 
 
 def resolve(roles: Sequence[str], view: View, taken: Collection[str], rng: random.Random) -> tuple[str, ...]:
-    """A node for each role that can be filled, each once, in the order of the roles; "all": every free node."""
+    """Choose a different node outside ``taken`` for each role, in order, while any is left. "all" means every free
+    node.
+
+    Pure, and called when a fault is injected. If no free node has a role (no leader is known, or another fault has
+    claimed it), any free node is chosen, so that a plan does the same amount of harm in every run.
+    """
     free = [name for name in view.nodes if name not in taken]
     if "all" in roles:
         return tuple(free)
@@ -90,26 +93,31 @@ def _pick(role: str, able: Sequence[str], view: View, rng: random.Random) -> str
 
 
 SEEN_S = 3.0
-"""For an observation newer than a fault: the observer looks twice a second, a paused node holds it up for one."""
+"""How long to wait for an observation newer than a fault. The observer polls twice a second, and a paused node holds it
+up for one second.
+"""
 ANSWER_S = 15.0
-"""For a node that was started to answer at its fault port: a second of processor time, on a busy machine."""
+"""How long a starting node may take to answer at its fault port: a second of processor time, on a busy machine."""
 POLL_S = 0.05
 
 
 class Clocks(Protocol):
-    """The nodes' clocks, in the words of the fault port. Each call replaces what the node was told before."""
+    """Controls the nodes' clocks, with settings in the fault port's format. Each call replaces the earlier settings."""
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None: ...
 
     async def state(self, name: str) -> Mapping[str, Any]:
-        """What the node has taken of what it was told."""
+        """Return the settings that are in effect at the node."""
         ...
 
     async def heal(self, name: str) -> None: ...
 
 
 class FaultHooks(Clocks, Protocol):
-    """The nodes' fault ports, whose ``state`` also has the ``hits`` of points. A silent one raises HarnessError."""
+    """Controls the nodes' fault ports. A call raises HarnessError if the port does not answer.
+
+    Here ``state`` also has the ``hits`` of crash points.
+    """
 
     async def disk(self, name: str, state: Mapping[str, Any]) -> None: ...
 
@@ -123,7 +131,7 @@ class Disks(Protocol):
     """Unflushed changes of this age survive a power loss. It is infinite where time makes nothing durable."""
 
     async def set_disk(self, name: str, faults: Faults) -> None:
-        """Exactly these faults from now on."""
+        """Replace the faults of the node's disk by these."""
         ...
 
     async def disk_effects(self, name: str) -> int:
@@ -135,36 +143,39 @@ class Disks(Protocol):
         ...
 
     async def flush_disks(self) -> None:
-        """All that the nodes have written so far becomes durable."""
+        """Make everything that the nodes have written so far durable."""
         ...
 
     async def heal_disks(self) -> None: ...
 
 
 class Sharding(Protocol):
-    """``at`` is the node that is asked. A change raises Refused if nothing was done, and else Undecided."""
+    """Reads and changes a cluster's sharding, through the node ``at``.
+
+    A change that fails raises Refused if nothing was done, and Undecided otherwise.
+    """
 
     async def table(self, at: str) -> Table | None: ...
 
     async def move(self, at: str, order: Mapping[str, Any]) -> None:
-        """Returns when it is done. ``order`` is the body of ``POST /v1/shards/moves``."""
+        """Make a move and wait until it is done. ``order`` is the body of ``POST /v1/shards/moves``."""
         ...
 
     async def set_groups(self, at: str, groups: int) -> None: ...
 
 
 class DataFiles(Protocol):
-    """The nodes' data directories."""
+    """Damages the files in the nodes' data directories, and replaces nodes that cannot recover."""
 
     checks_files: bool
-    """Whether a node reads all its files when it starts, so that one that serves again is whole."""
+    """Whether a node reads all its files when it starts, so that one that serves again is intact."""
 
     async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
-        """Damage a file of a node that does not run, and say how. Raises Refused unless a file has changed."""
+        """Damage a file of a stopped node, and return a description. Raises Refused unless a file has changed."""
         ...
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """Do what an operator would, if this node has ended over its damage and cannot mend itself. Whether it had."""
+        """If damage that it cannot repair has ended the node, replace it as an operator would, and return True."""
         ...
 
 
@@ -181,16 +192,18 @@ class Kernel(Protocol):
 
 
 Effects = Mapping[str, Mapping[str, float]]
-"""``n1>n2`` → the ``count`` of packets or messages that faults have hit, and the ``life`` of the sender."""
+"""By link (``n1>n2``), the ``count`` of packets or messages that faults have hit, and the sender's ``life``: how often
+it has been restarted.
+"""
 HELD = "send held"
-"""A hook's name for what a cut does to a message."""
+"""The name under which a fault hook counts the messages that a cut holds back."""
 
 ReadAt = Callable[[Sequence[str]], Awaitable[None]]
-"""Sends these nodes reads that the history records, and returns when they are under way."""
+"""Sends reads to these nodes, recorded in the history, and returns when they are under way."""
 
 
 Press = Callable[[str, int, int], Coroutine[Any, Any, None]]
-"""Sends a node so many writes of so many bytes, of which no history tells."""
+"""Sends a node a number of writes of a given size in bytes. They are not recorded in the history."""
 
 
 async def _read_nothing(_: Sequence[str]) -> None:
@@ -207,10 +220,13 @@ async def _press_nobody(_: str, __: int, ___: int) -> None:
 
 @dataclass
 class World:
-    """``view`` is kept by whoever observes; ``look`` has them observe just now.
+    """The system under test, the means of injecting faults into it, and the state that its faults share.
 
-    ``claims``: node → the fault that has it for itself. ``lives``: how many processes a node has had beside its first.
-    ``leaving``: who was asked to go and has not been seen to: that may have been done, or be done yet.
+    The observer keeps ``view`` up to date, and ``look`` makes it observe at once.
+
+    - ``claims``: by node, the number of the fault that has reserved it.
+    - ``lives``: by node, how many processes it has had after its first.
+    - ``leaving``: the nodes whose removal was requested but not confirmed. It may have happened, or may still happen.
     """
 
     system: System
@@ -233,15 +249,15 @@ class World:
     files: DataFiles | None = None
     damaged: Damaged = field(default_factory=Damaged)
     disks: Disks | None = None
-    """Where there are such, faults of disks and power use them in place of the hooks."""
+    """The testbed's own disks. If there are any, disk and power faults use them in place of the hooks."""
     clocks: Clocks | None = None
-    """Of nodes without hooks."""
+    """Controls the clocks of nodes that have no fault hooks."""
     packet_effects: Callable[[Link], int] | None = None
     """Where links are shaped from outside: how many packets of a link were late, lost or doubled so far."""
     kernel: Kernel | None = None
 
     async def seen_since(self, time_s: float) -> View:
-        """A view that was begun after ``time_s``, or the newest there is after SEEN_S."""
+        """Wait for an observation that began after ``time_s``. After SEEN_S, return the newest there is."""
         give_up = self.clock() + SEEN_S
         while self.view.at_s < time_s and self.clock() < give_up:
             await self.sleep(POLL_S)
@@ -251,20 +267,25 @@ class World:
         await asyncio.sleep(seconds)
 
     async def dead(self, names: Sequence[str]) -> tuple[str, ...]:
-        """Those that have no process now."""
+        """Return those of ``names`` that have no process now."""
         samples = {sample.node: sample for sample in await self.system.observe()}
         return tuple(name for name in names if name in samples and samples[name].process == "dead")
 
     async def silent(self, links: Sequence[Link]) -> bool | None:
-        """Whether nothing gets over these links, by the network's own trial or word. None: nobody knows, or some are
-        open again, whose end was just started and is being told."""
+        """Whether nothing passes over these links, as the network tests or reports it.
+
+        None if that is unknown, or if only some are open, as when a restarted node has not yet been told its cuts.
+        """
         if self.links.network is None or not links:
             return None
         known = {passed for passed in (await self.links.network.passes(links)).values() if passed is not None}
         return not known.pop() if len(known) == 1 else None
 
     async def effects(self, links: Collection[Link], *, of_cuts: bool = False) -> Effects:
-        """What the shapes of these links, or else their cuts, have done so far. A sender that is silent is left out."""
+        """Count what the shapes of these links, or with ``of_cuts`` their cuts, have hit so far.
+
+        A link is left out if its sender has to be asked and does not answer.
+        """
         if of_cuts and self.kernel is not None:
             return {f"{a}>{b}": {"count": n, "life": 0} for (a, b), n in (await self.kernel.dropped(links)).items()}
         if not of_cuts and self.packet_effects is not None and self._are_relayed(links):
@@ -291,11 +312,11 @@ class World:
         return False if compared == len(links) else None
 
     def _are_relayed(self, links: Iterable[Link]) -> bool:
-        """A node's hook shapes only what the node sends to other nodes."""
+        """Whether ``packet_effects`` counts for these links: a hook shapes only what its node sends to other nodes."""
         return self.packet_effects is not None and (self.hooks is None or any(CLIENTS in link for link in links))
 
     async def _states(self, names: Collection[str]) -> dict[str, Mapping[str, Any]]:
-        """Of those that answer."""
+        """Return the fault port's state of each node that answers."""
         states: dict[str, Mapping[str, Any]] = {}
         for name in sorted(names):
             try:
@@ -305,7 +326,7 @@ class World:
         return states
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Start processes; when they hear again, tell them what their links do (a new process knows nothing)."""
+        """Start these nodes. Once their hooks answer, resend the link faults, which a new process does not know."""
         if not names:
             return
         self.lives.update(names)
@@ -322,7 +343,7 @@ class World:
 
     @property
     def node_clocks(self) -> Clocks:
-        """For a fault that sets them."""
+        """The nodes' clocks, for a fault that sets them."""
         return self.clocks or self.ports
 
     @property
@@ -344,32 +365,38 @@ class World:
         return self.files
 
     async def tend_damaged(self) -> None:
-        """After a look: note who is mended, and replace who refuses to start, but only while the others serve."""
+        """Note which damaged nodes are repaired, and replace those that refuse to start. Call after an observation.
+
+        A node is replaced only while the others serve.
+        """
         view = self.view
         self.damaged.see(view.samples, view.at_s)
         if not any(sample.role in ("leader", "member") for sample in view.samples.values()):
             return
         for name in sorted(self.damaged.hit.intersection(view.nodes) - self.claims.keys()):
             if view.samples[name].process == "dead":
-                with suppress(HarnessError):  # the supervisor is busy; the next look is soon
+                with suppress(HarnessError):  # The supervisor is busy; the next observation tries again.
                     if await self.data_files.replace_if_refusing(name):
                         self.lives[name] += 1
                         self.damaged.note(name, "replaced it", self.clock(), view.samples.values())
 
     async def require_disk(self, name: str, state: Mapping[str, Any]) -> None:
-        """Give a node's disk these faults, in the words of the fault port. Raises Refused."""
+        """Give a node's disk these faults, written in the fault port's format. Raises Refused."""
         if self.disks is None:
             await self.require(name, lambda n: self.ports.disk(n, state))
-        else:  # Such a disk always knows what is unflushed, and is told of tearing when the power fails.
+        else:  # These disks always track unflushed writes, and are told of tearing only when the power fails.
             await self.disks.set_disk(name, Faults(**{key: state[key] for key in state.keys() - {"volatile", "torn"}}))
 
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
-        """As ``tell``, of a node that must be there: it may be just starting. Raises Refused if it has no process."""
+        """Like ``tell``, but raise Refused if the node has no process. It may be just starting."""
         if not await self.tell(name, told):
             raise Refused(f"{name} is not running, so the fault cannot be injected")
 
     async def tell(self, name: str, told: Callable[[str], Awaitable[None]]) -> bool:
-        """``told(name)`` until the node takes it: one with a slow disk answers late. False if its process is dead."""
+        """Retry ``told(name)`` until it succeeds, for at most ANSWER_S. Returns False if the node's process is dead.
+
+        Retries are needed because a node with a slow disk answers late.
+        """
         give_up = self.clock() + ANSWER_S
         while True:
             try:
@@ -393,10 +420,10 @@ class World:
                     await asyncio.sleep(POLL_S)
 
     async def heal_all(self) -> None:
-        """After the last fault: links, hooks, paused and dead processes, whatever state the faults left.
+        """Heal all links, disks, hooks and processes after the last fault, whatever state the faults left.
 
-        A fault that was broken off may have told a node to pause or to end, and the node may still look well. So all
-        are resumed and all are started, which does nothing to those that need neither.
+        A cancelled fault may have told a node to pause or to exit while the node still looks healthy. So all nodes are
+        resumed and all are started, which does nothing to those that need neither.
         """
         await self.links.heal()
         if self.disks is not None:
@@ -406,12 +433,12 @@ class World:
         await self.system.resume(living)
         if (told := self.clocks or self.hooks) is not None:
             for name in [sample.node for sample in samples] if self.clocks else living:
-                with suppress(HarnessError):  # It ended meanwhile, and what it was told went with it.
+                with suppress(HarnessError):  # The node has exited meanwhile, and its injected faults went with it.
                     await told.heal(name)
         await self.launch([sample.node for sample in samples])
         self.claims.clear()
 
 
 def _sent(effects: Mapping[str, int], of_cuts: bool) -> int:
-    """``effects`` are a hook's counts for one peer, such as ``send lost``."""
+    """Sum the sends that cuts, or else shapes, have hit, from a hook's counts for one peer, such as ``send lost``."""
     return sum(n for effect, n in effects.items() if effect.startswith("send ") and (effect == HELD) == of_cuts)

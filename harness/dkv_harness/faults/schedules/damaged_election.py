@@ -1,9 +1,11 @@
-"""The fault ``damaged-election`` holds an election between nodes that are behind and one that is damaged, while the
-healthy ones are still down.
+"""The fault ``damaged-election`` holds an election among lagging nodes and a damaged one, with the healthy ones down.
 
-As many followers as the cluster can spare are away while writes are acknowledged. Then all others die, and a file of
-one of them is damaged. That node and those that were away start first. They are a majority, in which only the damaged
-node ever had those writes: if it votes as if it had never acknowledged them, they are lost for good.
+1. As many followers as the cluster can spare are killed, and the others go on acknowledging writes.
+2. All others are killed too, and a file of one of them is damaged.
+3. The damaged node and the lagging ones start first.
+
+They form a majority in which only the damaged node ever had those writes. If it votes as if it had never acknowledged
+them, they are lost for good.
 """
 
 from __future__ import annotations
@@ -21,17 +23,19 @@ if TYPE_CHECKING:
     import random
 
 BEHIND_S = (0.4, 1.0)
-"""For a hundred writes that the absent followers lack."""
+"""Range of the time for which the followers are down before the others: enough to miss a hundred writes."""
 START_S = 10.0
-"""For the first nodes to answer or to end: a second of processor time each, on a busy machine."""
+"""How long the first nodes may take to answer or to exit: a second of processor time each, on a busy machine."""
 ELECTION_S, LAST_S = 2.5, 0.5
-"""For them to elect one of themselves, if they can: two election timeouts; and beyond the plan, if they had that."""
+"""How long the first nodes get to elect a leader, if they can: two election timeouts. And the extra time after the
+planned duration if they have started by then.
+"""
 SERVING_S = 0.7
-"""For clients to read from such a leader, and to write over what it lacks."""
+"""Time for clients to read from such a leader, and to overwrite what it lacks."""
 
 
 class DamagedElection(Corruption):
-    """``behind_s``: how long the followers are away before the others die. The kind of damage is drawn."""
+    """Runs the schedule above, with a random kind of damage. The parameter ``behind_s`` is the length of step 1."""
 
     name = "damaged-election"
 
@@ -46,7 +50,7 @@ class DamagedElection(Corruption):
         followers = [name for name in nodes if name not in (victim, world.view.leader)]
         behind = rng.sample(followers, ClusterShape(len(nodes)).spare)
         others = [name for name in nodes if name not in (victim, *behind)]
-        # Of an even number, one more must start early for a majority. It is up to date, unlike these.
+        # With an even number of nodes, a majority needs one more early starter. Unlike the laggards, it is up to date.
         first = [victim, *behind, *others[: 1 - len(nodes) % 2]]
         await world.system.kill(behind)
         await watch_closely(world, fault.parameters["behind_s"])
@@ -58,7 +62,7 @@ class DamagedElection(Corruption):
         return Injection(nodes, detail=detail, facts={name: {} for name in first}, at_s=at_s)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """On a busy machine the first nodes get more time than was planned, or they could never elect."""
+        """Wait for the election, and read from its winner. On a busy machine the nodes get extra time to start."""
 
         def have_started() -> bool:
             samples = (world.view.samples[name] for name in injection.facts if name in world.view.samples)

@@ -1,10 +1,14 @@
-"""The fault ``figure-eight`` plays figure 8 of the Raft paper: two leaders have log tails that no other node has, and
-the older one returns first.
+"""The fault ``figure-eight`` reproduces figure 8 of the Raft paper.
 
-One is cut off while large writes pour in, so that its tail does not fit into one message; the next one dies as soon as
-it is seen to lead. Then the first is given just enough company, over narrow lines, to lead again and to bring part of
-its tail, but no entry of its new term, to a majority; there it dies. The second may now be elected by all the others,
-and has them delete that part: a leader that counted copies of it had called it committed (§5.4.2).
+Two leaders each have a log tail that no other node has, and the older leader returns first.
+
+1. The first leader is cut off and sent large writes, so that its tail does not fit into one message.
+2. The second leader is killed as soon as it is seen to lead.
+3. The first rejoins a bare majority over links of low bandwidth, and leads again.
+4. It replicates part of its tail, but no entry of its new term, to that majority, and is killed.
+5. The second may now be elected by all the others, and makes them delete that part.
+
+A leader that commits entries of earlier terms by counting their replicas has then lost committed entries (§5.4.2).
 """
 
 from __future__ import annotations
@@ -25,20 +29,25 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES = 24, 400_000
-"""Twice what one message of the log takes (4 MiB), in more entries than the second appends before it is seen."""
+"""The first leader's tail: twice what one append holds (4 MiB), in more entries than the second leader appends before
+it is seen.
+"""
 DELAY_S = (0.1, 0.18)
-"""Of all other links while the second is elected: it dies before what it sends as the leader has left. Longer ones make
-two candidates stand in each other's way for ever."""
+"""Range of the delay between the other nodes while the second leader is elected, so that it is killed before its first
+appends leave. With longer delays two candidates block each other for ever.
+"""
 RATE_BYTES_S = (5_000_000, 8_000_000)
-"""A full message takes most of a second, and less than a leader waits for an answer (1.2 s)."""
+"""Range of the bandwidth in step 3: a full append takes most of a second, less than a leader waits (1.2 s)."""
 BROUGHT_S = 1.8
-"""For one message of the tail, and for what is counted then to be seen; not for all of it."""
+"""Time to replicate one append of the tail and to observe the resulting commit index, but not to replicate all of
+it.
+"""
 AFTER_S = 3.0
-"""For the second to be back and elected, with looks at who leads."""
+"""How long the nodes are polled at the end, while the second leader restarts and is elected."""
 
 
 class FigureEight(Kind):
-    """``parameters``: the delay, and the rate of the lines."""
+    """Runs the schedule above. Its parameters are ``delay_s`` (DELAY_S) and ``rate_bytes_s`` (RATE_BYTES_S)."""
 
     name, family = "figure-eight", Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE, Ability.PROCESS})
@@ -71,13 +80,16 @@ class FigureEight(Kind):
         return Injection(nodes, detail=detail, at_s=world.clock())
 
     async def _tails(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str | None:
-        """``first`` gets a long one and stands still; whoever is elected next has a short one and dies: its name."""
+        """Steps 1 and 2: give ``first`` a long tail and pause it, then kill the next leader, whose tail is short.
+
+        Returns that leader's name, or None if none was elected.
+        """
         slow = Shape(delay_s=fault.parameters["delay_s"])
         await world.links.shape(fault.number, dict.fromkeys(permutations(others, 2), slow))
         await _apart(world, fault, [first, *others], others)
         before = world.view.term
         await world.press(first, WRITES, WRITE_BYTES)
-        await world.system.pause([first])  # busy with its disk it would keep whoever looks at all nodes
+        await world.system.pause([first])  # Busy with its disk, it would hold up every poll of the nodes.
         second = await leader_among(world, others, before)
         if second is not None:
             await world.system.kill([second])
@@ -93,15 +105,18 @@ class FigureEight(Kind):
 
 
 async def _apart(world: World, fault: Fault, nodes: Sequence[str], company: Collection[str]) -> None:
-    """Who is not of the company is alone."""
+    """Isolate each node outside ``company`` from all other nodes."""
     alone = [name for name in nodes if name not in company]
     links = [both_ways([name], [other for other in nodes if other != name]) for name in alone]
     await world.links.cut(fault.number, sorted(frozenset().union(*links)))
 
 
 async def _brought(world: World, first: str) -> bool:
-    """``first`` leads again, and calls something new committed or has had the time for it."""
-    known = world.view.commit  # before it leads: what it calls committed at once is new as well
+    """Wait until ``first`` leads again, and then until it commits something new or BROUGHT_S has passed.
+
+    Returns False if it does not become the leader.
+    """
+    known = world.view.commit  # Read before it leads, so that what it commits at once counts as new too.
     if await leader_among(world, [first], world.view.term) is None:
         return False
     await look_until(world, BROUGHT_S, lambda: world.view.commit > known)

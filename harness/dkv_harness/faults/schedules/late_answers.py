@@ -1,9 +1,11 @@
-"""The fault ``late-answers`` delivers replies to a leader that were meant for its leadership before last, when it has
-other entries.
+"""The fault ``late-answers`` delivers append replies from a leader's earlier term, when its log has other entries.
 
-It has a tail that one other node confirms, but the network keeps these answers for long (Raft §2 lets it). Another one
-leads, and both forget their tail; then the first leads again, and writes with one more node only. Now the answers come:
-whoever counts them has a majority for entries that two of five have.
+1. The leader has a log tail that one follower acknowledges, but the network holds those replies back (Raft §2).
+2. Another node becomes leader, and the two discard that tail.
+3. The first node leads again, and its appends reach only one other node.
+4. The old replies arrive.
+
+A leader that counts them sees a majority for entries that only two of five nodes have.
 """
 
 from __future__ import annotations
@@ -22,16 +24,16 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
-"""More than the next leader takes before it hands over."""
+"""The writes for the first leader's tail: more than the next leader accepts before it hands the leadership back."""
 HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
-"""Longer than anything here, and over when the shape changes."""
+"""Holds append replies back for longer than the fault lasts. They are released when the shape changes."""
 UNHEARD = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
 COUNTED_S = 1.5
-"""For what is counted to be seen, and for the others to elect another leader (0.6 to 1.2 s)."""
+"""Time to observe what the leader commits, and for the others to elect another leader (0.6 to 1.2 s)."""
 
 
 class LateAnswers(Kind):
-    """No parameters; it is always the leader."""
+    """Runs the schedule above, starting at the current leader. It has no parameters."""
 
     name, family = "late-answers", Family.MESSAGES
     needs = frozenset({Ability.CUT, Ability.SORT, Ability.MEMBERS})
@@ -46,7 +48,7 @@ class LateAnswers(Kind):
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
         second = await self._replaced(world, fault, first, witness, others)
-        # Those that are left behind elect another one when they have heard nothing for a while.
+        # The nodes that get no appends elect another leader after an election timeout.
         behind = {(first, name): UNHEARD for name in (witness, *others) if name != second}
         await world.links.shape(fault.number, {(witness, first): HELD, **behind})
         before = world.view.term
@@ -63,7 +65,7 @@ class LateAnswers(Kind):
         return Injection(nodes, detail=detail, at_s=world.clock())
 
     async def _replaced(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
-        """Who leads now: ``first`` and ``witness`` have had a tail. Raises Refused if nobody does."""
+        """Give ``first`` and ``witness`` a tail, and return the leader that the others elect, or raise Refused."""
         before = world.view.term
         await world.links.shape(fault.number, {(witness, first): HELD})
         await world.links.cut(fault.number, sorted(both_ways([first, witness], others)))
@@ -78,7 +80,7 @@ class LateAnswers(Kind):
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # it was seen who led
+        return True  # ``inject`` raises unless both changes of leader were seen.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

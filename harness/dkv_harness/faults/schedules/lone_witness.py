@@ -1,10 +1,11 @@
-"""The fault ``lone-witness`` brings a deposed leader back just when its successor loses all other followers, and then
+"""The fault ``lone-witness`` brings a deposed leader back just when its successor needs it for a majority, and then
 kills the successor.
 
-Racks that go off and on one after the other do that, in an outage or while somebody works on them. It has much that
-nobody else has, and in the next leader's log there is something else at those places. Until that is mended it must not
-be taken for a copy of what the next leader writes, which for the moment rests on the two of them: whoever counts it
-does so alone when clients are answered, and nobody is left who could tell of it.
+This happens when racks go off and on one after the other, in an outage or during maintenance.
+
+The deposed leader has many entries that no other node has, and the successor's log has different ones at those indexes.
+Until that log is repaired, it must not be counted as a replica of the successor's new entries. A successor that does
+count it answers clients for writes that lack a majority, and that may be lost when it is killed.
 """
 
 from __future__ import annotations
@@ -23,21 +24,23 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 600, 3
-"""To the first leader, as many as it takes before it notices that it is alone (1.2 s): more than the next one gets from
-its clients until it dies."""
+"""The writes for the first leader: as many as it accepts before it notices that it is cut off (1.2 s). That is more
+than its successor gets from clients before it is killed.
+"""
 SHARED_S = 0.3
-"""Of them, for the others, whose answers are lost: several messages' worth that the first does not know to be
-committed, so that it is told of them again before it hears of the difference."""
+"""How long these writes still reach the followers, whose replies are lost. That makes several appends' worth of entries
+that the first leader does not know to be committed, so it is sent them again before it learns where the logs differ.
+"""
 TOGETHER_S = 0.7
-"""For the two leaders, with clients that the next one answers: less than it waits for a majority (1.2 s)."""
+"""How long the successor serves with the deposed leader in its majority: less than it waits for one (1.2 s)."""
 AFTER_S = 2.0
-"""For an election among those that are left, with looks at who leads."""
+"""How long the nodes are polled at the end, while the survivors elect a leader."""
 SILENCE = Shape(loss=1.0)
-"""Not a cut, after which everything that the kernel has taken over would still arrive."""
+"""Drops all messages. After a cut, everything that the kernel has buffered would still arrive."""
 
 
 class LoneWitness(Kind):
-    """No parameters; it is always the leader."""
+    """Runs the schedule above, starting at the current leader. It has no parameters."""
 
     name, family = "lone-witness", Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.PROCESS})
@@ -62,7 +65,7 @@ class LoneWitness(Kind):
         return Injection(nodes, detail=f"{first}, then {second} led", at_s=world.clock())
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: list[str]) -> str:
-        """Who leads now; ``first`` is still alone. Raises Refused if nobody does."""
+        """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
         before = world.view.term
         await world.links.shape(fault.number, {(name, first): SILENCE for name in others})
         async with asyncio.TaskGroup() as group:
@@ -77,7 +80,7 @@ class LoneWitness(Kind):
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # it was seen that another one led, and it died
+        return True  # ``inject`` raises unless a successor was seen, and has killed it.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

@@ -1,9 +1,11 @@
-"""The fault ``overtaken`` brings a deposed leader back whose log takes several messages to repair: all nodes have a
-part of it, which it does not know, and no other node has the rest.
+"""The fault ``overtaken`` brings back a deposed leader whose log takes several appends to repair.
 
-It hears no answers while writes pour in, so it commits none of what it sends; then it is alone, and they go on. Whoever
-comes back like that is answered in several messages, of which the first prove only a part: it must not take its own
-tail for committed (Raft figure 2, AppendEntries step 5), nor be sent from one wrong end to the other for ever.
+The leader is sent many writes while it receives no replies, so all nodes get entries that it does not know to be
+committed. Then it is cut off, and accepts more that no other node has.
+
+When it returns, the new leader's first appends verify only a part of its log. It must not take its own tail for
+committed (Raft figure 2, AppendEntries step 5), and the search for the point where the logs match must not go back and
+forth for ever.
 """
 
 from __future__ import annotations
@@ -24,19 +26,19 @@ if TYPE_CHECKING:
     import random
 
 SENT_WRITES, WRITE_BYTES = 48, 600
-"""Each an entry of its own, and all of them in less than a leader waits for answers (1.2 s)."""
+"""The writes for the old leader. Each is an entry of its own, and all take less than it waits for replies (1.2 s)."""
 SENT_S = 0.5
-"""Of them: the rest comes when it is alone."""
+"""How long these writes still reach the followers. The rest arrive after the leader is cut off."""
 MORE_WRITES = 72
-"""More than it got alone, by several messages."""
+"""The writes for the new leader: several appends more than the old one accepted while it was cut off."""
 DEAF_S = 30.0
-"""Of delay on its way in: longer than anything here, and over when the fault is."""
+"""The delay of messages to the old leader: longer than the fault lasts, and over when the fault ends."""
 AFTER_S = 2.0
-"""For the old one to hear of it all, with looks at the nodes."""
+"""How long the nodes are polled at the end, while the old leader catches up."""
 
 
 class Overtaken(Kind):
-    """No parameters; it is always the leader."""
+    """Runs the schedule above, starting at the current leader. It has no parameters."""
 
     name, family = "overtaken", Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE})
@@ -54,14 +56,14 @@ class Overtaken(Kind):
         return Injection(nodes, detail=f"{second} led instead", at_s=world.clock())
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str:
-        """Who leads now; ``first`` is still alone. Raises Refused if nobody does."""
+        """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
         before, inwards = world.view.term, list(product(others, [first]))
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(delay_s=DEAF_S)))
         async with asyncio.TaskGroup() as group:
             group.create_task(world.press(first, SENT_WRITES, WRITE_BYTES))
             await world.sleep(SENT_S)
             await world.links.cut(fault.number, sorted(both_ways([first], others)))
-        # What the next leader says at once would still fit: its log ends as the old one's known part does.
+        # Drop the new leader's first appends, which would still match: its log ends where the shared entries do.
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(loss=1.0)))
         second = await leader_among(world, others, before)
         if second is None:
@@ -69,7 +71,7 @@ class Overtaken(Kind):
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # it was seen that another one led
+        return True  # ``inject`` raises unless a new leader was seen.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

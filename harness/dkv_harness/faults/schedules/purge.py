@@ -1,9 +1,10 @@
-"""The fault ``purge`` isolates the leader and has it remove the nodes that do not answer, one after the other and with
-a short time-out, as an operator on the wrong side of a partition would.
+"""The fault ``purge`` cuts the leader off in a minority, and asks it to remove the nodes that do not answer.
 
-The leader hears from nobody else, or from too few, and will notice so in a second. A removal that it cannot commit must
-keep the next one waiting (thesis §4.1): two of them leave voters whose majority it has, while the others elect a leader
-of their own.
+The removals come one after the other with a short timeout, as from an operator on the wrong side of a partition. The
+leader takes about a second to notice that it has no majority.
+
+A removal that it cannot commit must block the next one (Raft thesis §4.1). After two of them its side would be a
+majority of the remaining voters, while the other side elects a leader of its own.
 """
 
 from __future__ import annotations
@@ -23,15 +24,15 @@ if TYPE_CHECKING:
     import random
 
 HASTE_S = 0.2
-"""From one removal to the next: all of them within the second (1.2 s) for which a leader goes on alone."""
+"""The interval between removals, so that all are requested before the leader steps down (1.2 s)."""
 PATIENCE_S = 1.5 * HASTE_S
-"""For each. The next one is asked for before the last one is given up, so that nobody else's change comes between."""
+"""The timeout of each removal. It outlasts the interval, so that no other change can come between two removals."""
 APART_S = 2.0
-"""For the others to elect a leader, and for writes on both sides."""
+"""Time for the other side to elect a leader, and for writes on both sides."""
 
 
 class Purge(MembersKind):
-    """No parameters: the leader, with as many others as make no majority."""
+    """Runs the schedule above. It has no parameters: the minority is the leader's, and as large as can be spared."""
 
     name = "purge"
     needs = frozenset({Ability.MEMBERS, Ability.CUT})
@@ -49,7 +50,7 @@ class Purge(MembersKind):
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         spare = ClusterShape(len(nodes)).spare
         company, missed = [leader, *others[: spare - 1]], others[spare - 1 :]
-        # Until the company is a majority of those that stay.
+        # Remove just enough nodes to make ``company`` a majority of those that stay.
         removed = missed[: len(nodes) - 2 * len(company) + 1]
         world.leaving |= {*removed}
         await world.links.cut(fault.number, sorted(both_ways(company, missed)))
@@ -62,7 +63,7 @@ class Purge(MembersKind):
         return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
-        """The first removal may have been done."""
+        """End the partition, and replace any node that was removed: the first removal may have committed."""
         await world.links.release(fault.number)
         if injection.facts:
             await replace_removed(world, injection.nodes)

@@ -1,9 +1,8 @@
-"""The fault ``second-life`` restarts a follower, and answers its earlier read index request only when its new process
-has sent one too.
+"""The fault ``second-life`` answers a follower's ReadIndex request only after it has restarted and sent a new one.
 
-The leader confirms that it leads before it answers a read of a follower; the network delays that (Raft §2). Meanwhile
-the follower is started again, a little behind the others, and reads. An answer that is for the question of its life
-before names an index from before the newest writes.
+The leader confirms its leadership before it answers such a request, and the network delays that round (Raft §2).
+Meanwhile the follower is restarted, is kept a little behind the others, and is sent a read. The reply meant for its
+previous process names an index from before the newest writes, so using it gives a stale read.
 """
 
 from __future__ import annotations
@@ -20,21 +19,22 @@ if TYPE_CHECKING:
     import random
 
 SLOW = Shape(delay_s=0.25)
-"""Of a round in which a leader is confirmed: longer than a follower waits before it repeats its question (0.2 s), so
-that each round has one."""
+"""The delay of a round that confirms the leadership: longer than a follower waits before it repeats its request (0.2
+s), so that each round has a request.
+"""
 HELD = Shape(delay_s=30.0)
-"""Longer than anything here, and over when the shape changes."""
+"""Holds messages back for longer than the fault lasts. They are released when the shape changes."""
 LOST = Shape(loss=1.0)
 BEHIND_S = 1.5
-"""How much later than the others the follower learns of writes in its second life."""
+"""How much later than the others the follower receives entries after its last restart."""
 ASKED_S, ANSWERED_S = 0.6, 0.6
-"""For a question to be in a round; for its answer to be used."""
+"""Time for a request to become part of a round, and time for its reply to be used."""
 FOLLOWS_S = 10.0
-"""For a node to start, and to hear who leads and what it missed, on a busy machine."""
+"""How long a node may take to start, find the leader and catch up, on a busy machine."""
 
 
 class SecondLife(Kind):
-    """No parameters; it is some follower. It has all nodes for itself: without a majority nobody could be asked."""
+    """Runs the schedule above at a random follower. It claims all nodes, because the leader needs a majority."""
 
     name, family = "second-life", Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
@@ -70,7 +70,10 @@ class SecondLife(Kind):
         return Injection(nodes, detail=f"{leader} was asked before and after the restart of {name}", at_s=world.clock())
 
     async def _live(self, world: World, name: str, leader: str, applied: int) -> None:
-        """It starts, hears who leads, applies so much, and is read at. Raises Refused if that takes too long."""
+        """Start the node, wait until it follows ``leader`` and has applied up to ``applied``, and send it reads.
+
+        Raises Refused if that takes longer than FOLLOWS_S.
+        """
         await world.launch([name])
 
         def follows() -> bool:
@@ -83,7 +86,7 @@ class SecondLife(Kind):
         await world.sleep(CLOSE_S)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # it was seen to follow in both lives
+        return True  # ``inject`` raises unless the node was seen to follow after both restarts.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

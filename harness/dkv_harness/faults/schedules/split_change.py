@@ -1,9 +1,9 @@
-"""The fault ``split-change`` changes the members on both sides of a partition: at the old leader, which is alone, and
-at the one that was just elected.
+"""The fault ``split-change`` requests a membership change on both sides of a partition: at the old leader, which is
+isolated, and at the one that was just elected.
 
-Changes that begin at the same voters need not have majorities that meet. A leader that may only change them once an
-entry of its own term is committed (thesis §4.1, and the correction of 2015) can do no harm here: of four voters, two
-cannot commit it.
+Two configurations that are derived from the same one need not have overlapping majorities. So a leader may change the
+membership only after it has committed an entry of its own term (Raft thesis §4.1, and the correction of 2015). A leader
+that keeps this rule does no harm here: two of four voters cannot commit that entry.
 """
 
 from __future__ import annotations
@@ -24,16 +24,17 @@ if TYPE_CHECKING:
     import random
 
 DELAY_S = (0.12, 0.25)
-"""On all links while the next leader is elected: it is seen and cut off from one of its voters before that one has
-heard more of it than the request for a vote."""
+"""Range of the link delay while the new leader is elected. The leader is then seen, and cut off from one of its voters,
+before that voter has received more than the request for its vote.
+"""
 WRITES_S = 0.8
-"""For the next leader and who hears it: longer than a change and some writes take, if they can be committed."""
+"""Time for the new leader's side: longer than a change and some writes take, if they can be committed."""
 AGAIN_S = 3.0
-"""For the old leader to lead again, with the one that was cut off from the next."""
+"""Time for the old leader to be elected again, with the help of the voter that was cut off from the new one."""
 
 
 class SplitChange(MembersKind):
-    """``parameters``: the links' delay."""
+    """Runs the schedule above. Its parameter ``delay_s`` is the link delay (DELAY_S)."""
 
     name = "split-change"
     needs = frozenset({Ability.MEMBERS, Ability.CUT, Ability.SHAPE})
@@ -75,7 +76,7 @@ class SplitChange(MembersKind):
         await world.links.cut(fault.number, tuple(sorted(links)))
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
-        """One of the removals may have been done."""
+        """End the partition, and replace any node that was removed: one of the removals may have committed."""
         await world.links.release(fault.number)
-        if injection.facts:  # otherwise it was not begun, or nobody led
+        if injection.facts:  # Otherwise the schedule never began, or no new leader was elected.
             await replace_removed(world, injection.nodes)

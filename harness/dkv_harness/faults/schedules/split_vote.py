@@ -1,9 +1,12 @@
-"""The fault ``split-vote`` kills the leader and has two candidates stand in the same term, each with half of the other
-votes.
+"""The fault ``split-vote`` kills the leader and has two candidates stand in one term, each with half of the votes.
 
-A network may lose, delay and repeat any message (Raft §2). Here it delays the answers to pre-votes until both have
-asked for them, so that both stand at once; loses what each says to the other's half, so that nobody has a majority; and
-delivers every vote twice. A candidate that counts votes, not voters, takes that for a majority, and so does the other.
+A network may lose, delay and repeat any message (Raft §2). Here it does all three:
+
+- It holds back the replies to pre-votes until both candidates have asked for them, so that both stand at once.
+- It drops everything but pre-votes between the two halves, so that neither candidate gets a majority.
+- It delivers every vote twice.
+
+If candidates count votes instead of voters, both see a majority and become leaders.
 """
 
 from __future__ import annotations
@@ -21,17 +24,17 @@ if TYPE_CHECKING:
     import random
 
 ASKED_S = 0.3
-"""For both to ask for pre-votes: who hears a leader die does so within 50 ms."""
+"""Time for both candidates to ask for pre-votes. A follower that notices its leader's death asks within 50 ms."""
 HELD_S = 30.0
-"""Of delay: longer than anything here, and over when the shape changes."""
+"""A delay that is longer than the fault lasts. The messages are released when the shape changes."""
 COUNTED_S = 1.5
-"""For votes, and for whoever takes them for enough: a leader whom half of the nodes answer steps down after 1.2 s."""
+"""Time for the votes, and to observe a wrongly elected leader, which steps down after 1.2 s without a majority."""
 LOST, TWICE, HELD = Shape(loss=1.0), Shape(duplicate=1.0), Shape(delay_s=HELD_S)
 PRE_VOTES = (MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_REPLY)
 
 
 class SplitVote(Kind):
-    """No parameters; who stands is chosen when it begins."""
+    """Runs the schedule above. It has no parameters; the candidates are chosen when it is injected."""
 
     name, family = "split-vote", Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
@@ -55,7 +58,7 @@ class SplitVote(Kind):
         return Injection(nodes, detail=f"{leader} died; {' and '.join(candidates)} stood", at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # the leader is dead, and the links do what they are told
+        return True  # The leader was killed, and the shapes are taken to work.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
@@ -65,7 +68,10 @@ class SplitVote(Kind):
 def _shapes(
     halves: tuple[list[str], ...], candidates: tuple[str, ...], also: dict[MessageKind, Shape]
 ) -> dict[Link, Shape]:
-    """Between the halves only pre-votes pass; nobody but the candidates is answered to its own."""
+    """Return shapes by which only pre-votes pass between the halves, and votes within a half arrive twice.
+
+    Only the candidates get replies to their pre-votes. ``also`` adds shapes to the links towards the candidates.
+    """
     side = {name: number for number, half in enumerate(halves) for name in half}
     apart = {say: LOST for say in MessageKind if say not in PRE_VOTES}
     shapes = {}

@@ -1,12 +1,15 @@
-"""The fault ``thin-majority`` leaves a bare majority whose followers learn late what is committed and then miss a few
-messages; then it kills the leader.
+"""The fault ``thin-majority`` has the followers of a bare majority offered a snapshot that is older than their logs,
+and then kills the leader.
 
-Their answers are slow, so the leader commits long after they have confirmed, and tells them later still: they have much
-that they do not know to be committed. What they miss the leader may have trimmed already: it offers a snapshot that
-ends before their logs do. Whoever takes it forgets what it has confirmed, and there is nobody else who has it. The
-leader dies as soon as a log is seen to have become shorter, or after a while.
+1. As many followers as the cluster can spare are silenced, and the replies of the others are delayed.
+2. The leader thus commits entries long after they were acknowledged, and the followers learn of it later still.
+3. The followers miss a few messages, whose entries the leader may have trimmed already.
+4. The leader then offers a snapshot that ends before their logs do.
+5. The leader is killed as soon as a log is seen to have become shorter, or after WATCHED_S.
 
-A network may do all this (Raft §2): a line that is slow in one direction, a moment's loss, and messages that overtake
+A follower that drops its log for that snapshot forgets entries that it has acknowledged, and no other node has them.
+
+A network may do all this (Raft §2): a link that is slow in one direction, a moment's loss, and messages that overtake
 others because they travel by another connection.
 """
 
@@ -27,27 +30,27 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 100, 100, 3
-"""More than come in time, each an entry of its own."""
+"""The writes for the leader: more than it can accept in the time given, each an entry of its own."""
 ANSWERS_S = (0.5, 0.7)
-"""How late the followers' answers are: half of what a leader waits for them."""
+"""Range of the delay of the followers' replies: about half of what a leader waits for them."""
 UNDER_WAY, FLOW_S = 50, 2.0
-"""Entries that nobody has confirmed to the leader, and the time that a busy machine has for them."""
+"""How many uncommitted entries the leader is to accumulate, and how long a busy machine may take for that."""
 MORE_S = 0.35
-"""For some that are confirmed later than these, when the leader has made its checkpoint."""
+"""Time for some further writes, which are acknowledged later, after the leader has made its checkpoint."""
 CONFIRMED_S = 1.5
-"""For all answers; then what the leader says does not fit any more."""
+"""Time for all delayed replies to arrive. After that the leader's appends no longer match the followers' logs."""
 MENDED_S = 0.6
-"""How late entries are after that, while snapshots are not: between a log's loss and its repair."""
+"""The delay of appends, but not of snapshots, after that: the time between the loss of a log and its repair."""
 SILENCE = Shape(loss=1.0)
 MENDED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(delay_s=MENDED_S)})
 WATCHED_S = 2.5
-"""For a refusal, a snapshot, and what comes of it: some delays, a retry after a second."""
+"""Time for a rejected append, a snapshot and its effect: some delays, and a retry after a second."""
 AFTER_S = 2.0
-"""For an election among those that are left, with looks at who leads."""
+"""How long the nodes are polled at the end, while the survivors elect a leader."""
 
 
 class ThinMajority(Kind):
-    """``parameters``: the delay from those that are left to the leader."""
+    """Runs the schedule above. Its parameter ``delay_s`` is the delay of the followers' replies (ANSWERS_S)."""
 
     name, family = "thin-majority", Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.SORT, Ability.PROCESS})
@@ -64,7 +67,7 @@ class ThinMajority(Kind):
         away = rng.sample(others, ClusterShape(len(nodes)).spare)
         near = [name for name in others if name not in away]
         lines, answers = [(first, name) for name in near], [(name, first) for name in near]
-        # Lost, not cut: what the kernel had taken over would still arrive when the leader is dead.
+        # Drop instead of cutting: after a cut, what the kernel has buffered would still arrive when the leader is dead.
         silent = dict.fromkeys(both_ways(away, nodes), SILENCE)
         await world.links.shape(fault.number, silent)
         slow = silent | dict.fromkeys(answers, Shape(delay_s=fault.parameters["delay_s"]))
@@ -82,7 +85,7 @@ class ThinMajority(Kind):
         return Injection(nodes, detail=detail, at_s=world.clock())
 
     async def _shorter(self, world: World, names: Sequence[str]) -> str | None:
-        """Whose log ends before it did a moment ago."""
+        """Wait until the log of one of ``names`` becomes shorter, and return that node; None after WATCHED_S."""
         longest = {name: _last(world, name) for name in names}
 
         def shorter() -> list[str]:
@@ -92,7 +95,7 @@ class ThinMajority(Kind):
         return next(iter(shorter()), None)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # it dies in any case, and the links do what they are told
+        return True  # The leader is killed in any case, and the shapes are taken to work.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
@@ -100,7 +103,7 @@ class ThinMajority(Kind):
 
 
 async def _press(world: World, node: str, at_once: int, seconds: float, is_enough: Callable[[], bool]) -> None:
-    """Writes to ``node``, until it is enough or the time is over."""
+    """Send ``node`` ``at_once`` streams of writes, until ``is_enough`` holds or ``seconds`` have passed."""
     async with asyncio.TaskGroup() as group:
         pressing = [group.create_task(world.press(node, WRITES, WRITE_BYTES)) for _ in range(at_once)]
         await look_until(world, seconds, is_enough)
@@ -109,12 +112,12 @@ async def _press(world: World, node: str, at_once: int, seconds: float, is_enoug
 
 
 def _last(world: World, name: str) -> int:
-    """Where its log ends; 0 if it does not say."""
+    """Return the node's last log index, or 0 if it reports none."""
     sample = world.view.samples.get(name)
     return sample.last if sample is not None else 0
 
 
 def _commit(world: World, name: str) -> int:
-    """How far it knows its log to be committed."""
+    """Return the node's commit index, or 0 if it reports none."""
     sample = world.view.samples.get(name)
     return sample.commit if sample is not None else 0
