@@ -23,10 +23,11 @@ from dkv_harness.disk.operations import Disk, error_of, file_of
 
 MAJOR, MINOR = 7, 31
 WRITE_BYTES_MAX = 128 << 10
-"""The most that the kernel sends in one request, unless it is asked for more."""
+"""The largest write that the kernel sends in one request, unless it is configured for more."""
 FEATURES = 1 << 0 | 1 << 5
-"""ASYNC_READ and BIG_WRITES. Never ASYNC_DIO: with it the kernel asks for no flush after an asynchronous write with
-O_DSYNC."""
+"""The FUSE features that are enabled: ASYNC_READ and BIG_WRITES. Never ASYNC_DIO: with it the kernel asks for no flush
+after an asynchronous write with O_DSYNC.
+"""
 ROOT = 1
 NO_REPLACE, EXCHANGE = 1, 2
 SET_MODE, SET_USER, SET_GROUP, SET_SIZE, SET_ATIME, SET_MTIME, _, ATIME_NOW, MTIME_NOW = (1 << bit for bit in range(9))
@@ -39,7 +40,7 @@ _TRANSFER, _ENTRY = struct.Struct("=QQI20x"), struct.Struct("=QQII")
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request. ``node`` is the file that it is about, or the folder of the name in its ``body``."""
+    """One FUSE request. ``node`` identifies the file that it is about, or the folder of the name in its ``body``."""
 
     number: int
     node: int
@@ -56,21 +57,21 @@ class Request:
 
 @dataclass(slots=True)
 class _Node:
-    """A file that the kernel knows. The open ``handle`` follows renames, and keeps its inode number from reuse."""
+    """A file that the kernel has looked up. The open ``handle`` follows renames, and prevents reuse of its inode."""
 
     handle: int
     key: tuple[int, int]
-    """How many power losses came before its first lookup, and its inode."""
+    """The number of power losses before the file's first lookup, and its inode number."""
     lookups: int = 0
 
 
 class Session:
-    """Serves the mount of the descriptor ``device``. ``root`` is a descriptor of the disk's real folder.
+    """Serves one FUSE mount, reading its requests from the descriptor ``device``.
 
-    ``later`` runs a flush in another thread.
+    ``root`` is a descriptor of the disk's real folder. ``later`` runs a flush in another thread.
 
-    The kernel is told to cache no names and attributes, because the testbed changes files unseen. After a power loss
-    every file is a new node, so nothing stays of the kernel's cached pages either.
+    The kernel is told to cache no names or attributes, because the testbed changes files without going through the
+    mount. After a power loss every file gets a new FUSE node, so none of the kernel's cached pages survive either.
     """
 
     def __init__(self, device: int, disk: Disk, root: int, later: Callable[[Callable[[], None]], None]) -> None:
@@ -114,7 +115,7 @@ class Session:
         """By opcode. A handler returns its reply, or None if none is due now."""
 
     def serve(self) -> None:
-        """Until the file system is unmounted. Any exception is a bug, for which the node must not be blamed."""
+        """Answer requests until the file system is unmounted. Any exception is a bug here, and not in the node."""
         while True:
             try:
                 data = os.read(self._device, 2 * WRITE_BYTES_MAX)
@@ -132,7 +133,7 @@ class Session:
         except OSError as error:
             reply, number = b"", error.errno or errno.EIO
         if reply is not None:
-            with suppress(FileNotFoundError):  # The caller was killed, and the kernel has given the request up.
+            with suppress(FileNotFoundError):  # The caller was killed, and the kernel has dropped the request.
                 os.write(self._device, _REPLY.pack(_REPLY.size + len(reply), -number, request.number) + reply)
 
     def _init(self, request: Request) -> bytes:
@@ -140,7 +141,7 @@ class Session:
         return struct.pack("=IIII4xII36x", MAJOR, MINOR, ahead_bytes, offered & FEATURES, WRITE_BYTES_MAX, 1)
 
     def _interrupt(self, _: Request) -> None:
-        """As on a real disk, a signal does not end the wait for a flush."""
+        """Ignore the interrupt: as on a real disk, a signal does not end the wait for a flush."""
 
     def _ioctl(self, _: Request) -> bytes:
         raise error_of(errno.ENOTTY)
@@ -159,13 +160,13 @@ class Session:
         return f"{path}/{name}"
 
     def _entry(self, path: str) -> bytes:
-        """Counts one lookup of the node at this path."""
+        """Return the lookup reply for this path, and count one more lookup of its node."""
         handle = self._disk.handle(path)
         key = (self._disk.power_losses, os.fstat(handle).st_ino)
         if (number := self._by_key.get(key)) is None:
             number = self._by_key[key] = next(self._numbers)
             self._nodes[number] = _Node(handle, key)
-        else:  # Of several hard links, the name that was used last is the likeliest to be there still.
+        else:  # Of several hard links, the name that was used last is the likeliest to still exist.
             os.close(self._nodes[number].handle)
             self._nodes[number].handle = handle
         self._nodes[number].lookups += 1
@@ -259,7 +260,7 @@ class Session:
         return b""
 
     def _rename2(self, request: Request) -> bytes:
-        """The kernel has refused NO_REPLACE itself if the new name is there."""
+        """Rename with flags. For NO_REPLACE the kernel has already refused the call if the new name exists."""
         (folder, flags), (old, new, _) = request.fields("QI"), request.names(16)
         if flags not in (NO_REPLACE, EXCHANGE):
             raise error_of(errno.EINVAL)
@@ -293,7 +294,7 @@ class Session:
         return b""
 
     def _fsync(self, request: Request) -> None:
-        """The caller keeps the descriptor open until it has the reply."""
+        """Flush and reply in another thread. The descriptor stays open, because the caller waits for the reply."""
         self._later(lambda: self._answer(request, self._flush))
 
     def _flush(self, request: Request) -> bytes:
@@ -310,12 +311,12 @@ class Session:
         return self._release(request)
 
     def _readdir(self, request: Request) -> bytes:
-        """An offset counts entries of the listing, so that removals between two reads make none be skipped."""
+        """Return the next entries of a folder. Offsets index a saved listing, so removals meanwhile skip no entry."""
         descriptor, offset, room_bytes = _TRANSFER.unpack_from(request.body)
         if offset == 0 or descriptor not in self._listings:
             names = map(os.fsencode, os.listdir(descriptor))
             entries = [(name, os.lstat(name, dir_fd=descriptor)) for name in names]
-            own = os.fstat(descriptor)  # For ".." too: the real one may lead into this very mount, and wait for ever.
+            own = os.fstat(descriptor)  # Also for "..": the real parent may lead into this mount, and deadlock.
             self._listings[descriptor] = [(b".", own), (b"..", own), *entries]
         reply = bytearray()
         for after, (name, found) in enumerate(self._listings[descriptor][offset:], offset + 1):
@@ -327,5 +328,5 @@ class Session:
 
 
 def _refuse(_: Request) -> bytes:
-    """The kernel then does the operation by other means, or tells the caller that it is not supported."""
+    """Answer ENOSYS. The kernel then does the operation by other means, or reports it as not supported."""
     raise error_of(errno.ENOSYS)

@@ -1,4 +1,4 @@
-"""A ``Mount`` is the testbed's end of one node's disk: it starts the disk's process, and tells it of faults.
+"""A ``Mount`` is the testbed's handle on one node's disk: it starts the disk's process, and sends it faults.
 
 ``available`` says whether this machine can have such disks. Every call here blocks.
 """
@@ -24,14 +24,14 @@ from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import Refused
 
 ANSWER_S = 30.0
-"""For the process to start, or to undo a full log, on a busy machine."""
+"""How long the disk's process may take to start, or to roll back a full undo log, on a busy machine."""
 REPLY_BYTES_MAX = 1 << 16
 LOG = "disk.log"
-"""Beside the data directory. It stays empty unless the disk's process fails."""
+"""The log of the disk's process, beside the data directory. It stays empty unless that process fails."""
 
 
 class Mount:
-    """Mounts a disk over ``data``, for the programs that ``entry`` starts. Every call raises Refused."""
+    """Mounts a disk over ``data``, visible to programs started through ``entry``. Failed requests raise Refused."""
 
     def __init__(self, data: Path) -> None:
         if not linux.has_networks():
@@ -47,7 +47,7 @@ class Mount:
                 command, stdin=theirs.fileno(), stdout=log, stderr=log, start_new_session=True
             )
         self.entry = (nsenter, *self._exchange(b"")["entry_flags"], "--")
-        """The words before a command line that is to see the disk."""
+        """The prefix for a command line that is to run with the disk mounted."""
 
     @property
     def failure(self) -> str:
@@ -57,7 +57,7 @@ class Mount:
         return (self._log.read_text(errors="replace").strip().splitlines() or ["its process has ended"])[-1]
 
     def set_faults(self, faults: Faults) -> None:
-        """Exactly these from now on, and the power is on."""
+        """Replace the disk's faults by these, and restore its power."""
         self._ask("set_faults", faults=asdict(faults))
 
     def effects(self) -> int:
@@ -68,7 +68,7 @@ class Mount:
         self._ask("flush_all")
 
     def cut_power(self, seed: int | None = None, writeback_s: float = math.inf) -> Loss:
-        """Kill what runs on the disk, and then do as ``Disk.cut_power`` does. With a ``seed`` writes are torn."""
+        """Kill the processes that run on the disk, then call ``Disk.cut_power``. With a ``seed``, writes are torn."""
         return Loss(**self._ask("cut_power", seed=seed, writeback_s=writeback_s))
 
     def close(self) -> None:
@@ -98,7 +98,7 @@ class Mount:
 
 @functools.cache
 def available() -> str | None:
-    """None if a power loss works on this machine, else what is missing. Tried, not guessed: takes 0.3 s."""
+    """Return None if a simulated power loss works on this machine, or else what is missing. The trial takes 0.3 s."""
     with tempfile.TemporaryDirectory(prefix="dkv-disk-") as directory:
         file = Path(directory, "data", "unflushed")
         try:

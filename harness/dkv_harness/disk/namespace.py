@@ -1,6 +1,6 @@
-"""``MountNamespace`` is a mount namespace of this process's own making, in which one node runs on its disk.
+"""``MountNamespace`` is the private mount namespace in which one node runs on its disk.
 
-Nobody outside sees what is mounted in it, and it ends with its last process, so no mount can be left behind.
+Its mounts are invisible from outside, and it ends with its last process, so no mount can be left behind.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from pathlib import Path
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
 _MS_NOSUID, _MS_NODEV, _MS_REC, _MS_PRIVATE = 1 << 1, 1 << 2, 1 << 14, 1 << 18
 ROUNDS_MAX = 100
-"""Of looking for processes to kill: one may have forked between the look and its signal."""
+"""How often ``kill_others`` scans for processes at most. One may have forked between a scan and its signal."""
 
 
 class MountNamespace:
-    """Moves this process, which must have one thread, into a fresh one. Raises OSError where that is not allowed.
+    """Moves this process, which must have one thread, into a new mount namespace. Raises OSError if not allowed.
 
-    Without the right to mount, a user namespace goes around it, in which the user is the same as outside.
+    Without the right to mount, it also makes a user namespace, in which the user is the same as outside.
     """
 
     def __init__(self) -> None:
@@ -47,13 +47,13 @@ class MountNamespace:
         _call("mount", b"dkv-harness", os.fsencode(folder), b"fuse", flags, options.encode())
 
     def entry_flags(self) -> list[str]:
-        """With which ``nsenter`` runs a program in here, in the present working directory."""
+        """Return the flags with which ``nsenter`` runs a program in this namespace, in the current directory."""
         own = _process(os.getpid())
         users = [f"--user={own}/ns/user", "--preserve-credentials"] if self._has_own_users else []
         return [*users, f"--mount={own}/ns/mnt", f"--wd={own}/root{os.getcwd()}"]
 
     def kill_others(self) -> None:
-        """SIGKILL to the node's processes, also to those that have left its process group."""
+        """Send SIGKILL to every other process in the namespace, even those that have left the node's process group."""
         seen = {os.getpid()}
         for _ in range(ROUNDS_MAX):
             pids = {int(path.name) for path in _process().iterdir() if path.name.isdecimal()} - seen

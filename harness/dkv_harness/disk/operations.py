@@ -1,4 +1,4 @@
-"""``Disk`` has the operations of the file system: it passes each on to a real folder, and notes how to undo it.
+"""``Disk`` implements the file system's operations: it passes each on to a real folder, and notes how to undo it.
 
 So the real folder always holds what the node sees, and the testbed reads and damages it there. Nothing is ever flushed
 to the real disk: ``Unflushed`` alone says what is durable. Owners, modes and times are durable at once.
@@ -27,9 +27,11 @@ from dkv_harness.terminal import counted
 
 CHUNK_BYTES = 1 << 20
 FILES_TOLD_MAX = 10
-"""A line of faults.jsonl stays readable, and the reply of the disk's process within its limit."""
+"""How many files a ``Loss`` lists, so that a line of faults.jsonl stays readable and the reply of the disk's process
+stays within its limit.
+"""
 KEEP_SIZE = 1
-"""A mode of ``fallocate``."""
+"""The mode FALLOC_FL_KEEP_SIZE of ``fallocate``."""
 
 Owner = tuple[int, int]
 """The user and the group of the process that makes a file."""
@@ -37,7 +39,7 @@ Owner = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """What is wrong with the disk, in the words of dkv's own fault port. Reads and removals always work."""
+    """The faults that a disk has, named as at dkv's own fault port. Reads and removals always work."""
 
     full: bool = False
     """Every write and every new name fails with ENOSPC, also a write over old bytes, as with copy-on-write."""
@@ -48,7 +50,7 @@ class Faults:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """How many writes and changes of names a power loss has undone, and how many files it has torn."""
+    """The report of a power loss: how many writes and changes of names it undid, and how many files it tore."""
 
     writes: int
     names: int
@@ -56,13 +58,17 @@ class Loss:
     is_used: bool
     """Whether anything was ever written to this disk. If not, the program keeps its data elsewhere, or has none."""
     kept_names: int = 0
-    """How many unflushed changes of names have stayed."""
+    """How many unflushed changes of names have survived."""
     files: Sequence[str] = ()
     """What each of the first FILES_TOLD_MAX files lost, in words, and how many more there are."""
 
 
 class Disk:
-    """``root`` is the real folder. ``removed`` is an empty one on the same file system, for what may come back."""
+    """One node's simulated disk: file operations on a real folder, with injected faults and power losses.
+
+    ``root`` is the real folder. ``removed`` is an empty folder on the same file system, which holds removed and
+    replaced files for as long as a power loss could bring them back.
+    """
 
     def __init__(self, root: str, removed: str) -> None:
         self._root, self._removed = root, removed
@@ -71,7 +77,7 @@ class Disk:
         self._lock = threading.Condition()
         self._faults, self._has_power, self._is_used = Faults(), True, False
         self._inodes: dict[int, int] = {}
-        """By descriptor, of the files that were opened since the last power loss."""
+        """By descriptor, the inode of each open file that was opened since the last power loss."""
         self._written: dict[int, int] = {}
         """By inode, a descriptor of each file with unflushed writes."""
         self._kept_links: Counter[int] = Counter()
@@ -81,23 +87,23 @@ class Disk:
         """How many operations the present faults have refused or delayed."""
         self.power_losses = 0
 
-    # ---- What the testbed does to it
+    # ---- The testbed's controls
 
     def set_faults(self, faults: Faults) -> None:
-        """Exactly these from now on, and the power is on."""
+        """Replace the disk's faults by these, restore its power, and reset ``effects``."""
         with self._lock:
             self._faults, self._has_power, self.effects = faults, True, 0
             self._lock.notify_all()
 
     def flush_all(self) -> None:
-        """Afterwards the real folder may be changed, as long as no node runs."""
+        """Make everything durable. Afterwards the real folder may be changed directly, as long as no node runs."""
         with self._lock:
             self._let_go(self._log.flush_all())
 
     def cut_power(self, tearing: random.Random | None = None, writeback_s: float = math.inf) -> Loss:
         """Undo what was not flushed and is younger than ``writeback_s``.
 
-        The node must have been sent SIGKILL; what it still asks for has no effect.
+        The node must have been sent SIGKILL. Changes that it still requests have no effect.
         """
         with self._lock:
             self._has_power = False
@@ -121,7 +127,7 @@ class Disk:
     # ---- Reading
 
     def handle(self, path: str) -> int:
-        """A new descriptor that stands for the file, folder or link at this path, under any later name too."""
+        """Open a descriptor that identifies the file, folder or link at this path, even after it is renamed."""
         return os.open(self._real(path), os.O_PATH | os.O_NOFOLLOW)
 
     def path_of(self, descriptor: int) -> str | None:
@@ -131,23 +137,26 @@ class Disk:
         return name.removeprefix(self._root_name) if is_there else None
 
     def stat(self, descriptor: int) -> tuple[os.stat_result, int]:
-        """The real attributes, and the number of links that the node can see."""
+        """Return the file's real attributes, and the number of its links that the node can see."""
         with self._lock:
             found = os.fstat(descriptor)
             kept = self._kept_links[found.st_ino]
             return found, 0 if kept and stat.S_ISDIR(found.st_mode) else found.st_nlink - kept
 
     def statfs(self) -> tuple[int, ...]:
-        """Blocks (all, free, available), inodes (all, free), block size, longest name and fragment size."""
+        """Return blocks (all, free, available), inodes (all, free), block size, longest name and fragment size."""
         found = os.statvfs(self._root)
-        self.effects += self._faults.full  # A program that looks first may never try to write.
+        self.effects += self._faults.full  # A program that checks for space first may never try to write.
         free = (0, 0) if self._faults.full else (found.f_bfree, found.f_bavail)
         return found.f_blocks, *free, found.f_files, found.f_ffree, found.f_bsize, found.f_namemax, found.f_frsize
 
     # ---- Contents
 
     def open(self, handle: int, flags: int) -> int:
-        """Other flags are the kernel's business: it truncates, finds the end, and asks for a flush for O_SYNC."""
+        """Open the file, using only the access mode of ``flags``.
+
+        The kernel handles the other flags: it truncates, finds the end, and asks for a flush for O_SYNC.
+        """
         with self._lock:
             access = os.O_RDWR if flags & (os.O_WRONLY | os.O_RDWR) else os.O_RDONLY
             descriptor = os.open(file_of(handle), access)
@@ -161,7 +170,7 @@ class Disk:
 
     def write(self, descriptor: int, data: bytes, offset: int) -> None:
         with self._lock:
-            # A dying process writes its memory maps out. The kernel would tell an error to the node's next life.
+            # A dying process writes back its memory maps. The kernel would report an error to the restarted node.
             if not self._has_power or descriptor not in self._inodes:
                 return
             self._admit(needs_room=True)
@@ -179,7 +188,7 @@ class Disk:
                 os.close(descriptor)
 
     def fallocate(self, descriptor: int, offset: int, size_bytes: int, mode: int) -> None:
-        """The file only gets longer, by a hole."""
+        """Extend the file by a hole if necessary. No space is reserved."""
         if mode not in (0, KEEP_SIZE):
             raise error_of(errno.EOPNOTSUPP)
         with self._lock:
@@ -188,7 +197,7 @@ class Disk:
                 self._resize(descriptor, offset + size_bytes)
 
     def flush(self, descriptor: int) -> None:
-        """Flush a file or a folder. Invariant: a flush that returns is durable; a slow one only at its end."""
+        """Flush a file or a folder. Invariant: it is durable when this returns, and not during an injected delay."""
         with self._lock:
             if (faults := self._faults).fsync_delay_s:
                 self.effects += 1
@@ -212,7 +221,7 @@ class Disk:
         self._make(path, lambda real: os.link(file_of(handle), real, src_dir_fd=handle), None)
 
     def remove(self, path: str) -> None:
-        """A file or an empty folder."""
+        """Remove a file or an empty folder."""
         with self._lock:
             if not self._has_power:
                 raise error_of(errno.EIO)
@@ -236,7 +245,7 @@ class Disk:
             self._named(NameChange(old, new, inodes, kept))
 
     def exchange(self, one: str, other: str) -> None:
-        """Two files or folders swap their names."""
+        """Swap the names of two files or folders."""
         with self._lock:
             self._admit(needs_room=False)
             inodes = frozenset({self._folder(one), self._folder(other), self._inode(one), self._inode(other)})
@@ -253,7 +262,7 @@ class Disk:
         return self._inode(os.path.dirname(path))
 
     def _admit(self, *, needs_room: bool) -> None:
-        """Raises what a change meets now."""
+        """Raise the OSError with which a change fails under the current faults, if there is one."""
         if not self._has_power:
             raise error_of(errno.EIO)
         if self._faults.io_error or (self._faults.full and needs_room):
@@ -269,7 +278,7 @@ class Disk:
         for extent in _extents(descriptor, size_bytes, found.st_size):
             old.append(extent)
             if (room_bytes := room_bytes - len(extent[1])) < 0:
-                break  # The log will not keep so much, and takes the truncation for durable.
+                break  # The undo log cannot hold this much, so it will treat the truncation as durable.
         self._note(descriptor, Write(found.st_ino, found.st_size, tuple(old)))
         os.ftruncate(descriptor, size_bytes)
 
@@ -330,7 +339,10 @@ class Disk:
 
 
 def _in_words(lost: Lost, paths: dict[int, str | None]) -> list[str]:
-    """``paths``: by inode, of the files that had unflushed writes; None for one that is gone for good."""
+    """Describe what each file has lost, for ``Loss.files``.
+
+    ``paths`` has the path of each file with unflushed writes by inode, or None for a file that is gone for good.
+    """
     losses: dict[str, Counter[str]] = {}
     for write in reversed(lost.writes):
         if path := paths[write.inode]:
@@ -356,7 +368,7 @@ def error_of(number: int) -> OSError:
 
 
 def _remove(path: str) -> None:
-    """A folder may hold what somebody else than the node has put there."""
+    """Remove a file, or a folder with its contents: a process other than the node may have put files there."""
     (shutil.rmtree if stat.S_ISDIR(os.lstat(path).st_mode) else os.unlink)(path)
 
 
@@ -367,7 +379,7 @@ def _write_all(descriptor: int, data: bytes, offset: int) -> None:
 
 
 def _extents(descriptor: int, start: int, end: int) -> Iterator[Extent]:
-    """The bytes between two offsets without the holes, of which a preallocated log has many megabytes."""
+    """Yield the data between two offsets, skipping holes, of which a preallocated log has many megabytes."""
     while start < end:
         try:
             start = os.lseek(descriptor, start, os.SEEK_DATA)

@@ -29,9 +29,9 @@ from dkv_harness.disk.operations import Disk, Faults, file_of
 
 DEVICE = "/dev/fuse"
 REMOVED = "data.removed"
-"""The folder beside the data directory for what the node has removed and a power loss would bring back."""
+"""The folder, beside the data directory, that holds removed files which a power loss would bring back."""
 FLUSHES_MAX = 64
-"""Slow flushes that wait at the same time. Further ones queue, and each of those holds up a thread of the node."""
+"""How many slow flushes can wait at the same time. Further ones queue, each holding up a thread of the node."""
 NAMESPACE_ADVICE = (
     "as root it works in most places; on Ubuntu also after "
     "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`"
@@ -39,13 +39,13 @@ NAMESPACE_ADVICE = (
 
 
 class Server:
-    """Mounts a disk over ``data``, and obeys the testbed. Raises OSError if it cannot mount."""
+    """Mounts a disk over ``data``, and serves the kernel and the testbed. Raises OSError if it cannot mount."""
 
     def __init__(self, data: Path, namespace: MountNamespace, device: int) -> None:
         self._aside, self._namespace, self._entry_flags = data.with_name(REMOVED), namespace, namespace.entry_flags()
         self._data = data
         self._aside.mkdir(exist_ok=True)
-        root = os.open(data, os.O_RDONLY | os.O_DIRECTORY)  # From before the mount, so it leads to the real folder.
+        root = os.open(data, os.O_RDONLY | os.O_DIRECTORY)  # Opened before the mount, so it leads to the real folder.
         self._disk = Disk(file_of(root), str(self._aside))
         self._session = Session(device, self._disk, root, self._flush_later)
         self._flushes = ThreadPoolExecutor(FLUSHES_MAX)
@@ -63,7 +63,7 @@ class Server:
             self._end_after(flush.result)
 
     def _end_after(self, work: Callable[[], None]) -> NoReturn:
-        """A bug ends the disk too. The testbed then reports that, and does not blame the node."""
+        """Run ``work``, then kill the node and exit. After a bug the testbed thus blames the disk, not the node."""
         try:
             work()
         finally:
@@ -74,7 +74,8 @@ class Server:
             os._exit(0)
 
     def _obey(self) -> None:
-        self._data.stat()  # Until then the kernel takes the folder for root's, whom a user namespace does not know.
+        # Until this first stat, the kernel takes the folder's owner for root, which a user namespace does not map.
+        self._data.stat()
         with suppress(ConnectionError), socket.socket(fileno=os.dup(0)) as testbed:
             testbed.sendall(json.dumps({"entry_flags": self._entry_flags}).encode() + b"\n")
             for line in testbed.makefile("rb"):
@@ -94,7 +95,7 @@ class Server:
 
 
 def main() -> None:
-    """If it cannot mount, its last line says what the machine lacks."""
+    """Serve the directory given as argument. If it cannot be mounted, the last line of output says what is missing."""
     data = Path(sys.argv[1])
     try:
         namespace = MountNamespace()
@@ -107,7 +108,7 @@ def main() -> None:
             f"{DEVICE} cannot be opened: {error.strerror} (`sudo modprobe fuse` makes it, and this user must be "
             f"allowed to read and write it; a container needs `--device {DEVICE}`)"
         )
-    os.umask(0)  # The kernel has applied the node's own.
+    os.umask(0)  # The kernel has already applied the node's umask.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     try:

@@ -25,11 +25,13 @@ if TYPE_CHECKING:
 SECTOR_BYTES = 512
 LOG_BYTES_MAX = 64 << 20
 ENTRY_BYTES = 256
-"""What an entry counts beside its old bytes. A full log of appends is then undone within a few seconds."""
+"""The bytes that an entry counts for besides its old data. A full log of appends is then undone within a few
+seconds.
+"""
 FILES_MAX = 256
-"""The disk keeps a descriptor open for each file with unflushed writes."""
+"""The limit on files with unflushed writes, because the disk keeps a descriptor open for each."""
 NAMES_MAX = 1000
-"""Each flush looks through the unflushed changes of names."""
+"""The limit on unflushed changes of names, because each flush scans them."""
 
 Extent = tuple[int, bytes]
 """An offset, and the bytes from there on."""
@@ -66,7 +68,7 @@ class NameChange:
     old: str | None
     new: str | None
     flushed_by: frozenset[int]
-    """The inodes whose flush makes it durable: its folders, and what has the new name."""
+    """The inodes whose flush makes the change durable: its folders, and the file that has the new name."""
     kept: str | None = None
     """Where the disk keeps what was removed or replaced, until this is durable."""
     is_exchange: bool = False
@@ -84,7 +86,7 @@ class NameChange:
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """What can no longer be lost, so that the disk may let go of it."""
+    """The files and changes of names that have just become durable, so that the disk can release their undo data."""
 
     files: Sequence[int] = ()
     names: Sequence[NameChange] = ()
@@ -92,7 +94,7 @@ class Durable:
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """What a power loss takes, in the order in which to undo it."""
+    """The changes that a power loss discards, in the order in which to undo them."""
 
     writes: Sequence[Write]
     names: Sequence[NameChange]
@@ -155,8 +157,11 @@ class Unflushed:
         return durable
 
     def lose(self, tearing: random.Random | None = None) -> Lost:
-        """The power fails. With ``tearing``, each file that can be torn keeps its changes up to a drawn place, which
-        lies within a write or behind a truncation, and the changes of names stay up to a drawn one."""
+        """Empty the log for a power loss, and return what to undo.
+
+        With ``tearing``, each file that can be torn keeps its changes up to a random place, which lies within a write
+        or after a truncation. The changes of names are kept up to a random one.
+        """
         writes: list[Write] = []
         torn = 0
         for its in self._writes.values():
@@ -172,7 +177,10 @@ class Unflushed:
         return Lost(writes, names[kept:][::-1], torn, names[:kept])
 
     def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
-        """Changes whose paths are unrelated commute, so those that stay can still be undone, newest first."""
+        """Remove and return the changes of names that ``is_flushed`` selects, with the earlier ones they build on.
+
+        Changes whose paths are unrelated commute, so those that stay can still be undone, newest first.
+        """
         if not any(map(is_flushed, self._names)):
             return []
         taken, left = list[NameChange](), list[NameChange]()
