@@ -1,7 +1,7 @@
-"""Names the setting of an adapter that would answer a violation.
+"""Suggests the adapter setting that may explain a violation.
 
-A new adapter's first violations often come from a default that does not fit its system. So a violated check says which
-setting to look at, where what the run saw fits that explanation. The verdict stays invalid. Pure.
+A new adapter's first violations often come from a default that does not fit its system. So a violated check names the
+setting to look at, if what the run observed fits that explanation. The verdict stays invalid. No I/O.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ LINEARIZABILITY = "linearizability"
 
 @dataclass(frozen=True, slots=True)
 class Circumstances:
-    """What a run saw that one of the settings explains."""
+    """Observations of a run that point to one of the adapter's settings."""
 
     restarted_without_files: bool = False
-    """A node was started again, and no node has written to its data directory."""
+    """Whether a node was restarted although no node has written to its data directory."""
     lost_old_writes: bool = False
-    """The power failed on disks where time makes nothing durable."""
+    """Whether a power loss hit disks that never write unflushed data back by themselves."""
     cas_never_created: bool = False
     has_transactions: bool = False
 
@@ -39,7 +39,7 @@ def cas_never_created(events: Iterable[Event]) -> bool:
 
 
 def advised(check: Check, seen: Circumstances) -> Check:
-    """The same check, with the settings behind its sentence if it is violated."""
+    """Return the check, with the suggested settings appended to its sentence if it is violated."""
     if check.validity is not Validity.INVALID or not (advice := "; ".join(_advice(check.name, seen))):
         return check
     return replace(check, sentence=f"{check.sentence} ({advice})")

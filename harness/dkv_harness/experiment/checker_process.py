@@ -1,7 +1,7 @@
-"""This is the online checker's process, which ``SubprocessChecker`` starts beside an experiment.
+"""The online checker's process, which ``SubprocessChecker`` starts beside an experiment.
 
-An argument names a weaker promise. It reads history lines on stdin and writes a ``CheckerReport`` a line on stdout.
-When its input ends, it writes the last one.
+It reads history lines on stdin and writes one ``CheckerReport`` per line on stdout. When its input ends, it writes the
+final report. An optional argument names the promise to check, which is linearizability by default.
 """
 
 from __future__ import annotations
@@ -27,16 +27,18 @@ from dkv_harness.history.records import Check, Validity
 
 NAME = "linearizability"
 LOOK_S = 0.3
-"""Between two judgments: a violation is to be told within two seconds."""
+"""The pause between two reports. A violation should be reported within two seconds."""
 LOOK_STEPS = 100_000
-"""Of a key, at each look, some tenths of a second; a key that takes more is looked at again, and in full at the end."""
+"""The search steps allowed per key and report, which take some tenths of a second. A key that needs more is tried again
+later, and checked in full at the end.
+"""
 READ_BYTES = 1 << 20
 NICE = 5
-"""Nodes and clients go first; a checker that is a little late is still in time."""
+"""Lowers this process's priority below that of nodes and clients, since a slightly late report does no harm."""
 
 
 class HistoryChecker:
-    """A checker and its reports. ``workload``: the name of the model.
+    """Checks a growing history and produces ``CheckerReport``s. ``workload`` is the name of the model.
 
     A weaker ``promise`` is decided only for the keys that are not linearizable, since the others keep every promise.
     """
@@ -44,7 +46,7 @@ class HistoryChecker:
     def __init__(self, workload: str, promise: Promise = Promise.LINEARIZABLE) -> None:
         self._promise = promise
         self._standings: dict[str | None, PromiseVerdict] = {}
-        """Of those keys, unless they were touched since."""
+        """The cached results of the weaker promise, by key. A new event on a key drops its entry."""
         self._model = MODELS[workload]
         self._checker = Checker(workload)
         self._judged = self._fed = 0
@@ -52,7 +54,7 @@ class HistoryChecker:
         self._explained: Check | None = None
 
     def feed(self, event: Event) -> None:
-        """The next event of the history."""
+        """Add the next event of the history."""
         self._fed += 1
         self._standings.pop(event.key, None)
         if self._trouble:
@@ -64,11 +66,11 @@ class HistoryChecker:
 
     @property
     def behind(self) -> int:
-        """Events that were fed and not judged."""
+        """The number of events fed since the last report."""
         return self._fed - self._judged
 
     def report(self, *, last: bool = False) -> CheckerReport:
-        """On everything fed so far; with the reason once it is invalid, and in the last report."""
+        """Report on everything fed so far. The ``Check`` is included only if it is invalid, or with ``last``."""
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else LOOK_STEPS)
         except HistoryError as error:
@@ -105,7 +107,7 @@ class HistoryChecker:
         return Check(name=name, validity=Validity.VALID, detail=detail)
 
     def _explain(self, judgement: Judgement) -> Check:
-        """The key that broke first, in a sentence and its smallest part."""
+        """Explain the key that was violated first, with a sentence and a minimal sub-history."""
         keys = [verdict.key for verdict in judgement.refuted]
         explanations = [explain(self._model, key, self._checker.history(key)) for key in keys[:EXPLAINED_MAX]]
         return _violation(NAME, min(explanations, key=lambda explanation: explanation.time_s), {"keys": keys})
@@ -124,7 +126,7 @@ def _violation(name: str, told: Explanation, detail: dict[str, Any]) -> Check:
 
 
 def _undecided(judgement: Judgement) -> Check:
-    """Valid, or unknown with the keys that could not be decided."""
+    """Return the check for a history without violations: valid, or unknown with the keys that were not decided."""
     detail = {"keys": len(judgement.keys), "width": max((v.width for v in judgement.keys.values()), default=0)}
     if judgement.validity is Validity.VALID:
         return Check(name=NAME, validity=Validity.VALID, detail=detail)
@@ -134,7 +136,7 @@ def _undecided(judgement: Judgement) -> Check:
 
 
 def main() -> None:
-    """Read, judge, tell; the end of the input asks for the last report."""
+    """Read events and report on them periodically. Write the last report when the input ends."""
     os.nice(NICE)
     promise = Promise(sys.argv[1]) if sys.argv[1:] else Promise.LINEARIZABLE
     checker: HistoryChecker | None = None
@@ -160,7 +162,7 @@ def main() -> None:
 
 
 def tell(report: CheckerReport) -> None:
-    """Write the report as a line."""
+    """Write the report to stdout as one line of JSON."""
     sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
     sys.stdout.buffer.flush()
 

@@ -1,4 +1,8 @@
-"""These functions turn what an ``Experiment`` has seen into checks, assumptions, figures and the verdict. Pure."""
+"""Pure functions that turn an ``Experiment``'s observations into checks, assumptions, statistics and the verdict.
+
+A *check* decides the verdict. An *assumption* is a condition for the run to be meaningful: it is reported beside the
+verdict and does not change it.
+"""
 
 from __future__ import annotations
 
@@ -34,16 +38,21 @@ MENDED, AWAKE, FAILOVER = "damage mended", "testbed awake", "failover seen"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
-"""One operation in so many has to succeed. Of the 378 valid runs in results/zoo, two on a badly overloaded machine had
-less; the next had one in 60. A cluster that serves only until the first fault of a minute's run may have one in 120."""
+"""At least one operation in this many must succeed. Of the 378 valid runs in results/zoo, two on a badly overloaded
+machine had fewer; the next had one in 60. A cluster that serves only until the first fault of a one-minute run may have
+one in 120.
+"""
 SUCCESSES_MIN = 10
-"""A short run needs so many all the same, or a quarter of its operations if that is less."""
+"""The successes that even a short run needs, or a quarter of its operations if that is less."""
 SUCCESSES_ENOUGH = 1000
-"""So many are a test, however far the planned rate lies beyond the machine."""
+"""This many successes always suffice, however far the planned rate exceeds what the machine can do."""
 
 
 def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statistics: Mapping[str, Any]) -> Verdict:
-    """Invalid if any check is; else unknown if any is; else valid. Assumptions are told, and change nothing."""
+    """Combine the checks into a verdict: invalid if any check is, else unknown if any is, else valid.
+
+    Assumptions that did not hold are added to the sentence, but do not change the validity.
+    """
     for validity in (Validity.INVALID, Validity.UNKNOWN):
         found = [check for check in checks if check.validity is validity]
         if found:
@@ -65,15 +74,19 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
 
 
 def not_applicable(name: str, why: str) -> Check:
-    """A check that was not run. The reports name it, and the verdict does not count it."""
+    """Return a placeholder for a check that was not run. The reports name it, and the verdict does not count it."""
     return Check(name=name, validity=Validity.VALID, detail={NOT_APPLICABLE: why})
 
 
 def progress(
     first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float, advice: str = ""
 ) -> Check:
-    """``first_write_s``: from healing to the first acknowledged write, None if there was none. ``unread``: node → keys
-    that it could not read until the bound. ``advice`` is given if one node alone could read them all."""
+    """Check that the cluster served writes and reads again within ``bound_s`` after healing.
+
+    ``first_write_s`` is the time from healing to the first acknowledged write, or None if there was none. ``unread``
+    maps each node to the keys that it could not read in time. ``advice`` is added if exactly one node could read them
+    all.
+    """
     wrong = []
     if first_write_s is None:
         wrong.append(f"no write was acknowledged within {bound_s:g} s after everything was healed")
@@ -91,7 +104,10 @@ def progress(
 
 
 def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
-    """The nodes' last samples, when nothing is written any more; None for a system that tells no digests."""
+    """Check that all nodes have applied the same index and have the same digest. None if no node reports a digest.
+
+    ``last`` holds the nodes' final samples, taken after all writes have ended.
+    """
     told = [sample for sample in last if sample.digest]
     if not told:
         return None
@@ -112,7 +128,7 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
 
 
 def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: float) -> Check:
-    """The same of a foreign system, by what its adapter says of each node ``after_s`` after healing."""
+    """Check that a foreign system's nodes hold equal data, by its adapter's digests ``after_s`` after healing."""
     holders: dict[str, list[str]] = {}
     for node, digest in digests.items():
         if digest is not None:
@@ -128,7 +144,7 @@ def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: floa
 
 
 def crashes(sentences: Sequence[str]) -> Check:
-    """What the system says of ends and logs."""
+    """Check that no node crashed. ``sentences`` describes the crashes that the system found in exits and logs."""
     return Check(
         name=CRASHES,
         validity=Validity.INVALID if sentences else Validity.VALID,
@@ -138,7 +154,10 @@ def crashes(sentences: Sequence[str]) -> Check:
 
 
 def mended(unmended: Mapping[str, str], samples: Mapping[str, NodeSample], bound_s: float) -> Check:
-    """``unmended``: node → what was done to its files, of those that do not vote again ``bound_s`` after healing."""
+    """Check that every node with damaged files was a voter again ``bound_s`` after healing.
+
+    ``unmended`` maps each node that was not to a description of the damage.
+    """
     wrong = []
     for name, what in unmended.items():
         sample = samples.get(name) or NodeSample(time_s=0.0, node=name, process="dead")
@@ -152,8 +171,10 @@ def mended(unmended: Mapping[str, str], samples: Mapping[str, NodeSample], bound
 
 
 def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
-    """A history in which next to nothing succeeded shows nothing. The numbers leave out the testbed's own final write
-    and reads, which succeed on any healed cluster."""
+    """Check that enough operations succeeded for the history to test anything. If not, the result is unknown.
+
+    The counts exclude the testbed's own final write and reads, which succeed on any healed cluster.
+    """
     needed = max(least, min(math.ceil(asked / ASKED_PER_SUCCESS_MAX), SUCCESSES_ENOUGH))
     if succeeded >= needed:
         return Check(name=WORK, validity=Validity.VALID, detail={"operations": succeeded})
@@ -166,7 +187,10 @@ def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
 
 
 def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
-    """The same check for the testbed's own clients, which ask for much. ``events`` end where those clients stopped."""
+    """Apply ``acknowledged`` to the testbed's own clients, with a higher minimum and at least one successful write.
+
+    These clients send many operations, so more can be required of them. ``events`` ends where they stopped.
+    """
     check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
     changed = any(event.type is EventType.OK and not _only_reads(event) for event in events)
     if check.validity is Validity.VALID and not changed:
@@ -182,8 +206,10 @@ def _only_reads(event: Event) -> bool:
 
 
 def harmed(due: int, fired: int) -> Check:
-    """A few faults that nobody was free for are an assumption that did not hold; most of them, and the run was another
-    one than it says."""
+    """Check that at least half of the faults that were due fired. If not, the result is unknown.
+
+    A few faults that found no free node only fail an assumption. If most did not fire, the run did not test its plan.
+    """
     if 2 * fired >= due:
         return Check(name=HARM, validity=Validity.VALID, detail={"due": due, "fired": fired})
     sentence = f"only {fired} of {due} faults fired, so what they were to test was not tested"
@@ -197,14 +223,14 @@ def figures(
     records: Sequence[FaultRecord],
     terms: Sequence[int],
 ) -> dict[str, Any]:
-    """What a person wants to see at the end. ``terms``: those that had a leader."""
+    """Compute the statistics shown at the end of a run. ``terms`` are the terms that had a leader."""
     done = counts.get(EventType.OK, 0) + counts.get(EventType.FAIL, 0)
     return {
         "elapsed_s": round(elapsed_s, 2),
         "operations": counts.get(EventType.INVOKE, 0),
         "ok": counts.get(EventType.OK, 0),
         "fail": counts.get(EventType.FAIL, 0),
-        "info": counts.get(EventType.INVOKE, 0) - done,  # with those that a stopped run left open
+        "info": counts.get(EventType.INVOKE, 0) - done,  # includes those that a stopped run left open
         "operations_per_s": round(done / elapsed_s, 1) if elapsed_s > 0 else 0.0,
         "latency_ms": {f: _percentiles(values) for f, values in sorted(latencies_s.items())},
         "faults": dict(Counter(record.kind for record in records if record.phase is Phase.INJECT)),
@@ -224,10 +250,7 @@ def _some(names: Sequence[str]) -> str:
     return ", ".join(names[:SHOWN_MAX]) + more
 
 
-# Every acknowledged write is there exactly once, by the final reads. Pure: events → check.
-#
-# For lists, sets and counters, which show what was done to them. A register shows only its last value: there the
-# final reads are a part of the history, and linearizability says whether it is the right one.
+# The check that every acknowledged write appears exactly once in the final reads.
 
 
 NAME = "acknowledged exactly once"
@@ -236,7 +259,7 @@ CHANGES = ("append", "add", "increment")
 
 @dataclass
 class _Key:
-    """What was done to one key: elements (or amounts) that certainly, or perhaps, are in it."""
+    """The elements (or amounts) written to one key: ``certain`` if acknowledged, ``perhaps`` if of unknown outcome."""
 
     certain: list[Any] = field(default_factory=list)
     perhaps: list[Any] = field(default_factory=list)
@@ -245,7 +268,14 @@ class _Key:
 def presence(
     events: Sequence[Event], finals: Sequence[Event], workload: str, leaders: Iterable[tuple[str, float]] = ()
 ) -> Check:
-    """``finals``: completed reads after which nothing was written. ``leaders``: each, and when it was first seen."""
+    """Check that every acknowledged write appears exactly once in the final reads.
+
+    This applies to lists, sets and counters, whose value shows every change. A register shows only its last value: its
+    final reads are part of the history, and the linearizability check decides whether they are right.
+
+    ``finals`` are completed reads after which nothing was written. ``leaders`` pairs each leader with the time when it
+    was first seen.
+    """
     if workload in ("register", "store", "bank"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
     keys = _done(events)
@@ -261,7 +291,10 @@ def presence(
 
 
 def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tuple[str, float]]) -> str:
-    """How many elements no node has any more, who had acknowledged them, and who took over; "" if none."""
+    """Describe the elements that no final read has: how many, which nodes acknowledged them, and which took over.
+
+    Returns "" if none was lost.
+    """
     left: dict[str | None, set[Any]] = {}
     for final in finals:
         left.setdefault(final.key, set()).update(final.value or ())
@@ -326,23 +359,24 @@ def _counter(final: Event, key: _Key) -> str:
     )
 
 
-# What must hold for a run to mean anything, judged apart from the verdict. Pure.
+# Assumptions: conditions for a run to be meaningful, which are reported apart from the verdict.
 
 
 RATE_SHARE_MIN = 0.2
-"""Of the planned rate: below it the cluster was down most of the time, or too slow."""
+"""The share of the planned rate that must succeed. Below it the cluster was down most of the time, or too slow."""
 FAULTS_SHOWN_MAX = 5
 NOT_BEGUN = "it was not begun"
 
 
 Due = list[tuple[Fault, str]]
-"""Faults, and why each of them did nothing; "" if it did."""
+"""Faults, each with the reason why it had no effect, or with "" if it fired."""
 
 
 def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
-    """Those that were begun, or were to be over by ``until_s``. They are judged by the bands that a report shows.
+    """Return the faults that were begun or should have ended by ``until_s``, each with the reason if it did not fire.
 
-    A fault that was still on when the run stopped had no probe, and is not held against the run.
+    They are judged by the same bands that a report shows. A fault that was still active when the run stopped was never
+    probed, and is not held against the run.
     """
     probed = {record.fault for record in records if record.phase is Phase.PROBE}
     words = {band.fault: _idleness(band, band.fault in probed) for band in bands(records)}
@@ -357,7 +391,7 @@ def _idleness(band: Band, was_probed: bool) -> str:
 
 
 def not_begun(due: Due) -> list[FaultRecord]:
-    """A record for each of them that has none, so that the report lists all that are counted."""
+    """Make a record for each due fault that was never begun, so that the report lists every fault that is counted."""
     return [
         FaultRecord(
             fault=fault.number,
@@ -374,7 +408,7 @@ def not_begun(due: Due) -> list[FaultRecord]:
 
 
 def fired(due: Due) -> Assumption:
-    """Each of them was done."""
+    """Return the assumption that every due fault fired."""
     idle = [(fault, word) for fault, word in due if word]
     told = "; ".join(f"{fault.kind} at {fault.start_s:g} s: {word}" for fault, word in idle[:FAULTS_SHOWN_MAX])
     more = f"; and {len(idle) - FAULTS_SHOWN_MAX} more" if len(idle) > FAULTS_SHOWN_MAX else ""
@@ -383,7 +417,10 @@ def fired(due: Due) -> Assumption:
 
 
 def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
-    """Whether the leadership ever changed hands, if a fault may have taken a leader away. ``leaders``: all seen."""
+    """Return the assumption that the leader changed at least once, if a fault that fired could have removed a leader.
+
+    ``leaders`` are all nodes that were seen leading.
+    """
     families = (Family.KILL, Family.PAUSE, Family.PARTITION)
     able = (fault for fault, idle in due if not idle and fault.kind in KINDS and KINDS[fault.kind].family in families)
     if not any({"leader", "any"}.intersection(fault.targets) for fault in able):
@@ -396,7 +433,7 @@ def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
 
 
 def pace(planned: int, begun: int) -> Assumption:
-    """Of a steady plan, whose faults wait until all nodes are back from the one before."""
+    """Return the assumption that a steady plan began all its faults. Each waits for the nodes to recover first."""
     sentence = f"the nodes were back in time for {begun} of {planned} faults"
     return Assumption(name="pace kept", held=begun == planned, sentence=sentence)
 
@@ -406,14 +443,14 @@ def per_s(done: int, elapsed_s: float) -> float:
 
 
 def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
-    """``done``: operations of the plan that succeeded."""
+    """Return the assumption that the minimum rate was reached. ``done`` counts the plan's successful operations."""
     reached = per_s(done, elapsed_s)
     sentence = f"{reached:.0f} operations a second succeeded, of {planned:.0f} planned"
     return Assumption(name="minimum rate", held=reached >= planned * RATE_SHARE_MIN, sentence=sentence)
 
 
 def awake(lost_s: float) -> Assumption:
-    """``lost_s``: of the testbed itself (dkv_harness.cluster.awake_clock)."""
+    """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``cluster.awake_clock``."""
     sentence = (
         f"the testbed stood still for {lost_s:.1f} s, and its nodes with it"
         if lost_s
@@ -423,7 +460,7 @@ def awake(lost_s: float) -> Assumption:
 
 
 def disk_model(writeback_s: float) -> Assumption:
-    """What the testbed's disks keep through a power loss. It always holds, and tells how to read the verdict."""
+    """State what the testbed's disks keep through a power loss. This always holds, and helps to read the verdict."""
     sentence = f"a power loss keeps what was flushed, is {writeback_s:g} s old, or was written before the load"
     if writeback_s == math.inf:
         sentence = "a power loss keeps only what was flushed; `--writeback`, or `writeback_s`, lets old writes stay"
@@ -431,7 +468,7 @@ def disk_model(writeback_s: float) -> Assumption:
 
 
 def sequential(events: Iterable[Event]) -> Assumption:
-    """Each process did one thing at a time, and nothing after an unknown outcome."""
+    """Return the assumption that each process ran one operation at a time, and none after an unknown outcome."""
     busy: set[int] = set()
     gone: set[int] = set()
     for event in events:
@@ -447,7 +484,7 @@ def sequential(events: Iterable[Event]) -> Assumption:
 
 
 def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
-    """Everybody answers, votes and follows one leader."""
+    """Return the assumption that all nodes answer and are voters, and one leads. Without roles, answering suffices."""
     leaders = [sample.node for sample in samples if sample.role == "leader"]
     silent = [sample.node for sample in samples if not sample.role]
     everybody = {sample.node for sample in samples}
@@ -463,7 +500,7 @@ def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
 
 
 def empty(found: Sequence[str]) -> Assumption:
-    """``found``: keys that were there before anything was written."""
+    """Return the assumption that the store began empty. ``found`` are the keys that existed before any write."""
     sentence = (
         f"these keys existed already: {', '.join(found[:FAULTS_SHOWN_MAX])}" if found else "none of the keys was there"
     )

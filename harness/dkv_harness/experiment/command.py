@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 def run_to_end(work: Coroutine[Any, Any, T]) -> T:
-    """Run it on a new event loop, and raise what went wrong without the task groups around it."""
+    """Run ``work`` on a new event loop. A failure is raised without the exception groups that wrap it."""
 
     async def main() -> T:
         asyncio.get_running_loop().set_exception_handler(_unhandled)
@@ -35,11 +35,14 @@ def run_to_end(work: Coroutine[Any, Any, T]) -> T:
     except BaseExceptionGroup as group:
         raise _cause(group) from group
     finally:
-        work.close()  # An early signal keeps it from ever starting.
+        work.close()  # After an early signal the coroutine was never started.
 
 
 def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """A node that dies under a TLS connection has the loop print tracebacks. The client gets its error anyway."""
+    """Handle the loop's exceptions, dropping the tracebacks caused by a node that dies during a TLS connection.
+
+    The client still gets its error.
+    """
     message, error = context.get("message"), context.get("exception")
     is_closed = message == "Fatal error on SSL protocol" and "the handler is closed" in str(error)
     is_reset = message == "Future exception was never retrieved" and isinstance(error, ConnectionError)
@@ -48,7 +51,7 @@ def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
 
 
 def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The one thing that went wrong: task groups wrap it once for every level."""
+    """Return the first exception inside the group. Each level of task groups wraps it once."""
     inner = group.exceptions[0]
     return _cause(inner) if isinstance(inner, BaseExceptionGroup) else inner
 
@@ -68,7 +71,7 @@ def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool)
 
 
 def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequence[str]) -> None:
-    """Print the checks, the figures, the verdict and the commands to type next."""
+    """Print the checks, the statistics, the verdict and the commands to type next."""
     from rich import box
     from rich.console import Console
     from rich.table import Table
@@ -96,7 +99,7 @@ def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequenc
 
 
 def figures(statistics: dict[str, Any]) -> str:
-    """Two lines of numbers."""
+    """Format the statistics as two lines: operations and latencies, then leaders and faults."""
     latency = " · ".join(
         f"{f} p50 {numbers['p50']:g} ms p99 {numbers['p99']:g} ms" for f, numbers in statistics["latency_ms"].items()
     )
@@ -111,6 +114,6 @@ def figures(statistics: dict[str, Any]) -> str:
 
 
 def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any]:
-    """The verdict for ``-o json``."""
+    """Return the verdict as the object that ``-o json`` prints."""
     told: dict[str, Any] = msgspec.to_builtins(verdict)
     return {"ok": verdict.validity is Validity.VALID, "run": str(path), "report": report and str(report), **told}

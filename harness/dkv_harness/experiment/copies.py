@@ -1,10 +1,10 @@
-"""``check`` judges a copy of the store, such as a restored backup, by the writes of a history. Pure.
+"""Checks a copy of the store, such as a restored backup, against the writes of a history. No I/O.
 
 Chaos runs use it on their backups, and scenarios on a restored or recovered cluster.
 
-A value can be a key's current one from the moment its write began until another write, which began after the first was
-acknowledged, is acknowledged itself. A copy is right only if one moment, while it was made, lies in that span for all
-keys. Only the clients' own times are used: nothing that the system says of its revisions is trusted.
+A value may be a key's current one from the moment its write began until a later write is acknowledged, where "later"
+means begun after the first was acknowledged. A copy is correct only if one moment during its making lies in that span
+for all keys. Only the clients' own times are used: the system's revisions are not trusted.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from dkv_harness.history.records import Check, Validity
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A delete has the ``value`` None. A write of unknown outcome is never acknowledged."""
+    """One write to a key. A delete has the ``value`` None, and an unknown outcome has ``acknowledged_s`` infinity."""
 
     value: str | None
     began_s: float
@@ -29,7 +29,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """What the store is said to have held at one moment between two times. ``title`` names it in a sentence."""
+    """The store's claimed contents at one moment between two times. ``title`` names the copy in messages."""
 
     title: str
     began_s: float
@@ -39,11 +39,11 @@ class Copy:
 
 Writes = Mapping[str, Sequence[Write]]
 BEGINNING = Write(None, -inf, -inf)
-"""Every key is absent at first."""
+"""The implicit first write of every key, which makes it absent."""
 
 
 def writes_of(events: Iterable[Event]) -> dict[str, list[Write]]:
-    """The writes of a history of registers that took effect or may have, for every key that it names."""
+    """Return, for every key of a register history, the writes that took effect or may have."""
     found: dict[str, list[Write]] = {}
     for operation in pair(events):
         writes = found.setdefault(str(operation.key), [])
@@ -56,7 +56,7 @@ def writes_of(events: Iterable[Event]) -> dict[str, list[Write]]:
 
 
 def check(name: str, copy: Copy, writes: Writes) -> Check:
-    """Whether the copy has all that was acknowledged before it began, and is one state of the keys of ``writes``."""
+    """Check that the copy has every write acknowledged before it began, and is one state of the keys in ``writes``."""
 
     def wrong(key: str, what: str) -> Check:
         sentence = f"{copy.title} {what}"
@@ -85,5 +85,5 @@ def check(name: str, copy: Copy, writes: Writes) -> Check:
 
 
 def _replaced_s(write: Write, writes: Sequence[Write]) -> float:
-    """When the value of this write was certainly gone."""
+    """Return the time by which this write was certainly overwritten, or infinity."""
     return min((other.acknowledged_s for other in writes if other.began_s > write.acknowledged_s), default=inf)

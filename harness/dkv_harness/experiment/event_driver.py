@@ -1,4 +1,4 @@
-"""``EventDriver`` carries out the events of a list while a load runs, and gives each a window of its own."""
+"""``EventDriver`` carries out a list of events while a load runs, and gives each its own measurement window."""
 
 from __future__ import annotations
 
@@ -12,19 +12,25 @@ from dkv_harness.experiment.event_operators import Operator
 from dkv_harness.measures.event_costs import EventWindow
 
 WARM_S = 1.0
-"""Before the quiet window, while clients connect."""
+"""The warm-up before the quiet window, while clients connect."""
 LEAD_S = 0.25
-"""A window opens so long before its command, so that it has the requests that the event catches on their way."""
+"""How long before its command a window opens, so that it includes the requests in flight when the event hits."""
 WINDOW_S = 4.0
-"""The quiet window, and how long a window lasts after its command is over: an election, and time to see whether
-latency has recovered."""
+"""The length of the quiet window, and of an event's window after its command ends. It covers an election, and time to
+see whether latency has recovered.
+"""
 TAIL_S = 1.25
-"""Load after the last window, so that a request of that window which is still open has waited for over a second."""
+"""How long the load continues after the last window, so that a request of that window which is still open has waited
+for over a second.
+"""
 
 
 class EventDriver:
-    """``windows`` has the quiet window and one for each event from the start, so that a test that ends early tells
-    which events it has missed. The caller calls the operator's ``restore`` in the end."""
+    """Carries out the events in order, and records the time window of each.
+
+    From the start, ``windows`` holds the quiet window (the baseline before any event) and one per event, so that a test
+    that ends early can report which events it missed. The caller must call the operator's ``restore`` at the end.
+    """
 
     def __init__(
         self,
@@ -35,14 +41,14 @@ class EventDriver:
         healed_s: float | None = None,
     ) -> None:
         self._healed_s = window_s if healed_s is None else healed_s
-        """The window of a command that only ends a fault."""
+        """The length of the window after a command that only ends a fault."""
         self._events, self._operator, self._say, self._window_s = events, operator, say, window_s
         reasons = left_out(events, operator.lacks)
         self.windows = [EventWindow("quiet")]
         self.windows += [EventWindow(event.command, left_out=why) for event, why in zip(events, reasons, strict=True)]
 
     def run(self) -> None:
-        """Block from the start of the load until it may stop."""
+        """Carry out all events. Call it when the load starts; it returns when the load may stop."""
         began_s, before = time.time(), self.windows[0]
         before.from_s = before.at_s = began_s + min(WARM_S, (self._events[0].at_s or WINDOW_S) / 4)
         until_s = before.from_s + self._window_s
@@ -61,8 +67,11 @@ class EventDriver:
         time.sleep(TAIL_S)
 
     def _carry_out(self, event: Event, window: EventWindow, before: EventWindow) -> str:
-        """Close the window ``before``, and open the event's. A fault lasts until the command that ends it is over, so
-        the requests until then stay in the fault's window."""
+        """Run the event's command, closing the window ``before`` and opening the event's. Return what was done.
+
+        A fault lasts until the command that ends it has finished, so the requests until then stay in the fault's
+        window.
+        """
         if not event.ends_a_fault:
             before.to_s = window.from_s = time.time()
             time.sleep(LEAD_S)
@@ -89,6 +98,6 @@ def _sleep_until(time_s: float) -> None:
 
 
 def _nodes_in(sentences: Sequence[str]) -> tuple[str, ...]:
-    """A verb's sentence names the nodes that it acted upon before any detail in brackets or behind a colon."""
+    """Return the nodes that a command acted on. Its sentences name them before any bracket or colon."""
     subjects = " ".join(re.split(r"[(:]", sentence)[0] for sentence in sentences)
     return tuple(dict.fromkeys(re.findall(r"\bn\d+\b", subjects)))

@@ -11,7 +11,7 @@ from dkv_harness.cluster import partitions, selectors
 from dkv_harness.errors import UsageError
 
 EVENTS_MAX, AT_S_MAX, FILE_BYTES_MAX = 200, 3_600, 64 * 1024
-"""Each request of a test with events is kept until its end, so the test has to be short."""
+"""Limits on a list. A test with events keeps every request in memory until its end, so it has to be short."""
 
 _ROLES = ("leader", "follower")
 _CHURN = [
@@ -51,7 +51,10 @@ _AT = re.compile(r"at (\d{1,9}(?:\.\d+)?)(s|m) (.*)")
 
 
 class Event(NamedTuple):
-    """One command. ``at_s`` counts from the start of the load; None is after the window before."""
+    """One command of a list of events.
+
+    ``at_s`` counts from the start of the load. With None, the command follows the previous event's window.
+    """
 
     command: str
     at_s: float | None = None
@@ -65,17 +68,17 @@ class Event(NamedTuple):
 
     @property
     def words(self) -> list[str]:
-        """What follows the verb."""
+        """The words after the verb."""
         return self.command.split()[1:]
 
     @property
     def ends_a_fault(self) -> bool:
-        """Whether the command does nothing but end a fault, at the moment when it is over."""
+        """Whether the command only ends a fault. The fault is over when the command has finished."""
         return self.verb in ("heal", "resume")
 
 
 def parse_events(text: str) -> tuple[Event, ...]:
-    """Commands and names of lists, with semicolons or line ends between them; or ``@FILE``. Raises ValueError."""
+    """Parse commands and names of lists, separated by semicolons or newlines, or ``@FILE``. Raises ValueError."""
     lines = (_read(text.strip()[1:]) if text.strip().startswith("@") else text).splitlines()
     parts = [" ".join(part.split()) for line in lines for part in line.partition("#")[0].split(";")]
     events = tuple(_event(each) for part in parts if part for each in NAMED.get(part, [part]))
@@ -122,7 +125,7 @@ def _fits(kind: str, word: str) -> bool:
 
 
 def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
-    """Raises ValueError for a node that is not among ``nodes`` and that no earlier event can have added."""
+    """Raise ValueError if an event names a node that is not in ``nodes`` and that no earlier event can have added."""
     for event in events:
         if event.command == "add":
             return
@@ -131,8 +134,11 @@ def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
 
 
 def left_out(events: Sequence[Event], lacks: Callable[[Event], str]) -> list[str]:
-    """For each event, why it is left out; "" if it is not. ``lacks`` tells why a cluster cannot have an event. A
-    command that would only end faults which were left out is left out too."""
+    """Return for each event the reason why it is left out, or "" if it is carried out.
+
+    ``lacks`` gives the reason why the cluster does not support an event. A command that would only end faults which
+    were left out is left out too.
+    """
     reasons: list[str] = []
     open_faults: dict[str, list[str]] = {}
     for event in events:

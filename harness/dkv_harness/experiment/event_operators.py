@@ -32,11 +32,11 @@ class Operator(Protocol):
     """What ``EventDriver`` needs of a cluster."""
 
     def lacks(self, event: Event) -> str:
-        """Why this cluster cannot have the event; "" if it can."""
+        """Return the reason why this cluster does not support the event, or "" if it does."""
         ...
 
     def carry_out(self, event: Event) -> list[str]:
-        """Give the command, and return its sentences when it is over. Raises HarnessError."""
+        """Run the event's command to its end, and return the sentences that report it. Raises HarnessError."""
         ...
 
     def wait_for_election(self) -> None:
@@ -44,7 +44,7 @@ class Operator(Protocol):
         ...
 
     def restore(self) -> None:
-        """Leave nothing paused, cut or slowed. Stopped nodes stay stopped."""
+        """Undo all pauses, cuts and slowdowns. Stopped nodes stay stopped."""
         ...
 
 
@@ -72,11 +72,11 @@ VERBS: Mapping[str, Callable[..., list[str]]] = {
     "throttle": partitions.throttle,
     "heal": lambda cluster, *ends: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster),
 }
-"""The code behind each verb of ``dkv-harness``. It takes the cluster and the words after the verb."""
+"""The function behind each verb of ``dkv-harness``. It takes the cluster and the words after the verb."""
 
 
 class ClusterOperator:
-    """The operator of a dkv cluster in a run directory. It runs the very code of the ``dkv-harness`` verbs."""
+    """The operator of a dkv cluster in a run directory. It runs the same code as the ``dkv-harness`` verbs."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -105,10 +105,10 @@ class ClusterOperator:
 
 
 class SystemOperator:
-    """The operator of any started ``Target``, by the means that ``chaos`` has for it.
+    """The operator of any started ``Target``. It injects faults by the same mechanisms as ``chaos``.
 
-    ``wait`` runs a coroutine in the target's event loop and returns its result. From another thread that is
-    ``lambda work: asyncio.run_coroutine_threadsafe(work, loop).result()``.
+    ``wait`` runs a coroutine in the target's event loop and returns its result. From another thread that is ``lambda
+    work: asyncio.run_coroutine_threadsafe(work, loop).result()``.
     """
 
     _OWNER = 0
@@ -218,7 +218,7 @@ class SystemOperator:
         await asyncio.to_thread(ask, self._run_dir, "throttle", names=list(names), share=share)
 
     async def _select(self, selector: str, process: str) -> list[str]:
-        """The nodes that a selector means. Roles are drawn from the nodes whose process is in this state."""
+        """Return the nodes that a selector matches. Roles are drawn from the nodes in the state ``process``."""
         view = await (self._elected() if selectors.asks_who_leads(selector, self._system.nodes) else self._view())
         able = [name for name, sample in view.samples.items() if sample.process == process]
         return selectors.select(selector, view.nodes, view.leader or None, self._rng, able, view.group_leaders or None)
@@ -228,7 +228,7 @@ class SystemOperator:
         return View(tuple(samples), samples)
 
     async def _elected(self) -> View:
-        """The first view with a leader; or one without, if no majority runs or the election takes too long."""
+        """Poll until there is a leader, and return that view. Give up if no majority runs, or after ``ELECTION_S``."""
         until_s = time.monotonic() + ELECTION_S
         while True:
             view = await self._view()

@@ -8,7 +8,7 @@ Chaos runs, sweeps, scenarios and the pytest fixtures each make one, and supply 
             await experiment.finish()
         verdict = experiment.verdict()
 
-``finish`` is all that happens between the last fault and the verdict; ``final_phase`` has its steps. Every check that
+``finish`` does everything between the last fault and the verdict; ``final_phase`` has its steps. Every check that
 applies is run, unless the caller names it in ``left_out``. Invariant: no process of the system outlives ``running``.
 """
 
@@ -42,21 +42,24 @@ from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import ORDER, Order, Recorder
 
 READY_S, READY_POLL_S = 30.0, 0.2
-"""For all nodes to vote and follow one leader before the workload begins."""
+"""How long to wait, and how often to poll, for all nodes to be voters under one leader before the workload begins."""
 READ_S = 5.0
-"""The time-out of one read at one node."""
+"""The timeout of one read at one node."""
 BUSY_KEYS = 3
-"""Faults aim at so many of the keys that were used last."""
+"""How many of the most recently used keys the faults target."""
 CRASHES_EVERY = 4
-"""Looks, about a second: to search all logs costs some milliseconds a minute of logs."""
+"""The number of polls between two searches for crashes, about a second. Searching all logs costs some milliseconds per
+minute of logs.
+"""
 OPTIONAL = frozenset({gossip_checks.NAME, ORDER, checks.AWAKE})
-"""What a caller may leave out."""
+"""The checks and assumptions that a caller may leave out."""
 
 
 class Experiment:
-    """``checker`` judges the history while it grows. Without one, the caller writes the history and judges it.
+    """Runs one cluster under test, records its history, observes its nodes and produces the verdict.
 
-    ``left_out`` maps the name of a check or an assumption to the reason. ``now`` gives seconds, monotonic.
+    ``checker`` judges the history while it grows. Without one, the caller writes the history and judges it.
+    ``left_out`` maps the name of a skipped check or assumption to the reason. ``now`` is a monotonic clock in seconds.
     """
 
     def __init__(
@@ -77,20 +80,20 @@ class Experiment:
         self.events: list[Event] = []
         self.faults: list[FaultRecord] = []
         self.keys: dict[str, None] = {}
-        """Those that clients have used, the newest last. The final phase reads them all."""
+        """The keys that clients have used, the most recent last. The final phase reads them all."""
         self.checks: list[Check] = []
-        """Those that are decided. The first one that fails gives the verdict its sentence."""
+        """The checks decided so far. The first one that fails gives the verdict its sentence."""
         self.work = checks.acknowledged(0)
-        """Whether enough succeeded. A caller that knows better than ``run_workload`` what was asked for sets it."""
+        """The check that enough operations succeeded. A caller with better counts than ``run_workload`` sets it."""
         self.elapsed_s = 0.0
         """How long the workload ran."""
         self.is_stopped = False
         """Whether a violation has cut the workload short, so that there is no final phase."""
         self.phase = ""
         self.on_progress: Callable[[], None] = lambda: None
-        """Called after each look at the nodes, and when the phase changes."""
+        """Called after each poll of the nodes, and when the phase changes."""
         self.own_violations: Callable[[], Sequence[Check]] = tuple
-        """What the caller's own checks have found so far."""
+        """Returns the violations that the caller's own checks have found so far."""
         self.order = Order(self.clock, target.ordered_tokens)
         self.known = Known(order=self.order, cas_creates=target.cas_creates)
         online = (files.event, checker.feed) if checker else ()
@@ -107,15 +110,15 @@ class Experiment:
         self._violated_at_s: float | None = None
 
     def clock(self) -> float:
-        """Seconds since the workload began, without those in which the testbed stood still."""
+        """Return the seconds since the workload began, excluding any time in which the testbed was suspended."""
         return self._now() - self._origin_s
 
     def reset_clock(self) -> None:
-        """The workload begins now. Nothing may have been recorded yet."""
+        """Set the clock to zero as the workload begins. Call it before anything is recorded."""
         self._origin_s = self._now()
 
     def node_reads(self, timeout_s: float) -> NodeReads:
-        """Recorded reads, each at one node."""
+        """Return a ``NodeReads``, which sends recorded reads to single nodes with this timeout."""
         return NodeReads(
             self.recorder, self.plan.model, lambda node: self.target.client_at(node, timeout_s), self.known
         )
@@ -128,7 +131,7 @@ class Experiment:
         self.files.fault(record)
 
     def announce(self, phase: str) -> None:
-        """Say in words what is done from now on."""
+        """Set the description of the current phase, and call ``on_progress``."""
         self.phase = phase
         self.on_progress()
 
@@ -144,17 +147,17 @@ class Experiment:
                 break
             await asyncio.sleep(READY_POLL_S)
         if self.target.disks is not None and self.target.disks.writeback_s < math.inf:
-            await self.target.disks.flush_disks()  # As if the cluster had been idle for so long.
+            await self.target.disks.flush_disks()  # As if the cluster had been idle for ``writeback_s``.
         self.reset_clock()
 
     async def stop(self) -> None:
-        """End every process. The files stay."""
+        """Close the run's files and end every process. The files are kept."""
         self.files.close()
         await self.target.system.stop()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """From ``start`` to ``stop``."""
+        """Call ``start`` on entry and ``stop`` on exit, also if the start fails."""
         try:
             await self.start()
             yield
@@ -163,7 +166,7 @@ class Experiment:
 
     @asynccontextmanager
     async def observing(self) -> AsyncIterator[None]:
-        """Inside, the observer and the online checker are at work. At the end the checker judges the whole history."""
+        """Run the observer and the online checker during the block. On exit the checker judges the whole history."""
         async with asyncio.TaskGroup() as group:
             self._observing = group.create_task(self.observer.run())
             tasks = [group.create_task(self._now.beat()), group.create_task(self._logs.run())]
@@ -178,7 +181,7 @@ class Experiment:
                 task.cancel()
 
     async def run_workload(self, workload: Coroutine[Any, Any, None], *, keep_going: bool = False) -> None:
-        """Run the caller's faults and clients. The first violation cancels them, unless they are to ``keep_going``."""
+        """Run the caller's faults and clients. The first violation cancels them, unless ``keep_going`` is set."""
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(workload), *([] if keep_going else [group.create_task(self._violated.wait())])]
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -189,7 +192,7 @@ class Experiment:
         self.work = checks.worked(self.events, counts[EventType.OK], counts[EventType.INVOKE])
 
     async def finish(self, after_reads: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Run the final phase; or freeze every process if the workload was stopped, so that the data stay as they are.
+        """Run the final phase. If a violation stopped the workload, pause every process instead, to preserve the data.
 
         ``after_reads`` is the caller's own step before the nodes are compared. It is skipped if a key was unreadable.
         """
@@ -202,7 +205,7 @@ class Experiment:
         final = FinalPhase(self.target, self.plan, self.reads, self.observer, self.announce)
         self.checks += await final.recover(self.keys, self.events)
         self._health["after"] = final.health
-        self._observing.cancel()  # The steps that follow look at the nodes themselves.
+        self._observing.cancel()  # The remaining steps poll the nodes themselves.
         if after_reads is not None and final.has_read_all:
             await after_reads()
         self.checks += await final.compare()
@@ -215,7 +218,7 @@ class Experiment:
         own_assumptions: Sequence[Assumption] = (),
         statistics: Mapping[str, Any] | None = None,
     ) -> Verdict:
-        """Put all checks together and write the verdict. ``statistics`` are ``figures()`` unless they are given."""
+        """Combine all checks into the verdict, write it and return it. ``statistics`` defaults to ``figures()``."""
         found = [
             *self.checks,
             *self.observer.invariants.checks(),
@@ -254,18 +257,18 @@ class Experiment:
         )
 
     def figures(self) -> dict[str, Any]:
-        """Counts and latencies of the operations, the faults, and the leaders that were seen."""
+        """Return the statistics: counts and latencies of the operations, the faults, and the leaders seen."""
         recorder, terms = self.recorder, [term for term, _ in self.observer.invariants.leaders]
         return checks.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
 
     def violations(self) -> list[Check]:
-        """What was found so far, in the history and beside it."""
+        """Return the violations found so far by the online checker, the caller, the invariants and ``Order``."""
         judged = self._checker.report.checks if self._checker else ()
         found = (*judged, *self.own_violations(), *self.observer.invariants.violations.values(), self.order.violation)
         return [check for check in found if check is not None and check.validity is Validity.INVALID]
 
     def note_violation(self) -> None:
-        """A violation was seen just now, which ends ``run_workload``."""
+        """Record that a violation was just seen. This ends ``run_workload``, unless it has ``keep_going``."""
         if self._violated_at_s is None:
             self._violated_at_s = self.clock()
         self._violated.set()
@@ -278,7 +281,7 @@ class Experiment:
         self.files.flush()
         if self._checker is not None:  # Otherwise nothing is judged before the end.
             has_crashed = self.observer.looks % CRASHES_EVERY == 0 and self.target.system.crashes()
-            # That a damaged disk forgot something is a violation, and the run goes on to show what is lost by it.
+            # Lost durable state on a damaged disk is a violation, but the run continues to show which data it costs.
             excepted = DURABLE if self.world.damaged.hit else ""
             if has_crashed or any(check.name != excepted for check in self.violations()):
                 self.note_violation()

@@ -1,4 +1,4 @@
-"""``RunFiles`` writes an experiment's directory: the plan before, the records as they come, the verdict after.
+"""``RunFiles`` writes an experiment's directory: first the plan, then the records as they arrive, last the verdict.
 
 ``chaos --replay``, ``--shrink`` and ``--seeds`` read it back with the ``load_`` functions.
 """
@@ -32,10 +32,11 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Manifest:
-    """Where a run comes from. ``network``: kernel or hook. ``versions``: of what took part.
+    """The contents of manifest.json: how, where and with which software a run was started.
 
-    ``node_command``: what nodes were started by, if not by the usual. ``again``: what is typed to repeat it, if not
-    ``chaos --replay``. ``tls``, ``tokens`` and ``backups`` stand here and not in the plan, which a seed alone decides.
+    ``network`` is "kernel" or "hook". ``versions`` has the version of each program involved. ``node_command`` is the
+    command that started the nodes, if not the default. ``again`` is the command that repeats the run, if not ``chaos
+    --replay``. ``tls``, ``tokens`` and ``backups`` are kept here because the plan depends on the seed alone.
     """
 
     versions: dict[str, str]
@@ -50,22 +51,22 @@ class Manifest:
     node_command: str | None = None
     again: str = ""
     promise: str | None = None
-    """What the run is judged by, if the user named it."""
+    """The promise that the run is checked against, if the user named one."""
     tls: bool = False
     tokens: bool = False
     backups: int = 0
     groups: int | str = 1
     replicas: int | None = None
     fuse: bool = False
-    """Whether the testbed's own disks were asked for. Another system also has them if its plan has disk faults."""
+    """Whether the testbed's FUSE disks were requested. A foreign system also gets them if its plan has disk faults."""
     writeback_s: float | None = None
     """The age at which unflushed changes survive a power loss; None if they never do."""
     started_in: str | None = None
-    """The current folder, if a node command or an adapter of the user's may be relative to it."""
+    """The working directory, if the user's node command or adapter may be relative to it."""
 
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:
-    """The manifest of a run that this process begins now. ``versions`` and ``fields`` are added to the usual ones."""
+    """Return the manifest of a run that begins now. ``versions`` and ``fields`` are added to the defaults."""
     return Manifest(
         versions={"dkv": dkv.BUILD, "python": platform.python_version(), **(versions or {})},
         seed=plan.seed,
@@ -76,7 +77,11 @@ def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields
 
 
 class RunFiles:
-    """Lines are buffered and flushed by ``flush``, once a look: a run that is killed leaves at most a torn end."""
+    """Writes the files of one run's directory.
+
+    Lines are buffered until ``flush``, which is called after each poll of the nodes. A run that is killed leaves at
+    most a torn last line.
+    """
 
     def __init__(self, path: Path, manifest: Manifest, plan: Plan, operations: list[Operation]) -> None:
         self.path = path
@@ -120,12 +125,12 @@ class RunFiles:
         self._logs.flush()
 
     def verdict(self, verdict: Verdict) -> None:
-        """Write the verdict so far, and flush everything that it is about."""
+        """Write the verdict so far, and flush the records that it is based on."""
         (self.path / VERDICT).write_bytes(_pretty(verdict))
         self.flush()
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the files. Idempotent."""
         self._history.close()
         self._faults.close()
         self._nodes.close()
@@ -133,7 +138,7 @@ class RunFiles:
 
 
 def load_plan(path: Path) -> tuple[Plan, list[Operation]]:
-    """Of a run's directory, the very list that was run. Raises UsageError."""
+    """Load the plan and the exact list of operations from a run's directory. Raises UsageError."""
     try:
         plan = plans.from_json((path / PLAN).read_bytes())
         return plan, plans.from_lines((path / OPERATIONS).read_bytes(), plan.operations)
@@ -142,17 +147,17 @@ def load_plan(path: Path) -> tuple[Plan, list[Operation]]:
 
 
 def load_verdict(path: Path) -> Verdict | None:
-    """None if the run was never judged."""
+    """Load a run's verdict, or return None if the run was never judged."""
     return _document(path / VERDICT, Verdict)
 
 
 def load_manifest(path: Path) -> Manifest | None:
-    """None where there is none."""
+    """Load a run's manifest, or return None if it has none."""
     return _document(path / MANIFEST, Manifest)
 
 
 def _document(path: Path, kind: type[T]) -> T | None:
-    """However it was saved. Raises UsageError."""
+    """Decode a JSON file in any supported encoding. None if it is missing; raises UsageError if it is malformed."""
     try:
         return msgspec.json.decode(clean(path.read_bytes()), type=kind, strict=False)
     except FileNotFoundError:

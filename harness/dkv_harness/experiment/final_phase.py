@@ -36,26 +36,28 @@ from dkv_harness.workloads.clients import NodeReads
 from dkv_harness.workloads.operations import perform
 
 BOUND_S = 20.0
-"""From healing to equal data at all nodes, by way of a first write and of every key read at every node: five seconds on
-an idle machine."""
+"""The time allowed from healing to equal data at all nodes, including a first write and a read of every key at every
+node. That takes five seconds on an idle machine.
+"""
 GOSSIP_BOUND_S = 75.0
-"""From healing until gossip converges. A node that was taken for dead refutes that within a second or two. The slow
-paths of Serf's ``local`` profile add up to 63 s: a node that failed long ago is dialled every 30 s, one that does not
-answer is given up after 18 s, and missed news comes with the exchange of states, every 15 s."""
+"""The time allowed from healing until gossip converges. A node that was declared dead refutes that within a second or
+two. The slow paths of Serf's ``local`` profile add up to 63 s: a node that failed long ago is dialled every 30 s, one
+that does not answer is given up after 18 s, and missed updates arrive with the state exchange, every 15 s.
+"""
 GROUPS_BOUND_S = 120.0
-"""From healing until the groups are at rest, if their table changes all the while: things move one after the other."""
+"""The time allowed from healing until the groups are at rest, if their table keeps changing: moves run one by one."""
 MEND_BOUND_S = 60.0
-"""From healing until every damaged node votes again: it joins anew and fetches its groups one after the other."""
+"""The time allowed from healing until every damaged node votes again. It rejoins and fetches its groups one by one."""
 DRAINED_S = 60.0
-"""dkv keeps a node empty for so long after a request to remove it has failed."""
+"""How long dkv keeps a node empty after a request to remove it has failed."""
 LEAST_S = 2.0
-"""For each of these steps, though those before it took all the time."""
+"""The minimum time for each step, even if the earlier steps used up the bound."""
 POLL_S = 0.1
 COMPARE_S = 0.5
-"""Between two comparisons, each of which reads all data of all nodes."""
+"""The pause between two comparisons, each of which reads all data of all nodes."""
 HEALED_KEY = "healed"
 ANY_NODE = "the cluster"
-"""Stands for the node in reads that go wherever they are served."""
+"""The node name used for reads that go to any node that serves them."""
 PRIMARY_ONLY = "if only the primary is meant to serve reads, give the adapter `reads_at_followers = False`"
 MUTATIONS = {
     "register": "write",
@@ -69,7 +71,7 @@ MUTATIONS = {
 
 
 class FinalPhase:
-    """``announce`` is told in words what is done next."""
+    """Runs the steps that the module's docstring lists. ``announce`` receives a description of each next step."""
 
     def __init__(
         self, target: Target, plan: Plan, reads: NodeReads, observer: Observer, announce: Callable[[str], None]
@@ -84,12 +86,15 @@ class FinalPhase:
         self.has_read_all = False
 
     async def recover(self, keys: Collection[str], events: Sequence[Event]) -> list[Check]:
-        """Steps 1 to 4. ``keys`` and ``events`` are the experiment's, and grow meanwhile."""
+        """Heal, write, wait for health and read everything (steps 1 to 4).
+
+        ``keys`` and ``events`` are the experiment's own collections, and grow during the call.
+        """
         self._announce("healing")
         await self._heal()
         first_write_s = await self._wait_write()
         mended = await self._wait_mended()
-        # Before the reads: a former primary of another system may serve, until it is demoted, what is about to be lost.
+        # Wait before reading: until it is demoted, a foreign system's former primary may serve data about to be lost.
         await self._wait_healthy()
         self._announce("reading everything at every node")
         nodes = self._target.system.nodes if self._target.reads_at_followers else (ANY_NODE,)
@@ -100,7 +105,7 @@ class FinalPhase:
         return [*mended, checks.progress(first_write_s, unread, self._bound_s, advice), self._presence(events, from_s)]
 
     def _presence(self, events: Sequence[Event], from_s: float) -> Check:
-        """By the reads since ``from_s``."""
+        """Check that the reads since ``from_s`` show every acknowledged write exactly once."""
         model = self._plan.model
         if model == "transactions":
             events, model = [*list_append.by_list(events)], "append"
@@ -112,7 +117,7 @@ class FinalPhase:
         return checks.presence(events, finals, model, self._observer.invariants.leaders.values())
 
     async def compare(self) -> list[Check]:
-        """Steps 5 and 6."""
+        """Wait until the cluster is at rest, then check the placement and the digests (steps 5 and 6)."""
         self._announce("comparing the nodes")
         groups = await self._settle_groups()
         last = await self._settle()
@@ -120,7 +125,7 @@ class FinalPhase:
         return await self._equal_data(last) + groups
 
     async def wait_gossip(self) -> Check:
-        """Step 7."""
+        """Wait until gossip converges, and return that check (step 7)."""
         if self._target.gossip is None:
             return checks.not_applicable(gossip_checks.NAME, f"{self._plan.system} has no gossip")
         self._announce("waiting until gossip converges")
@@ -134,7 +139,7 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _heal(self) -> None:
-        """Take back what any fault may have left. The bound begins here."""
+        """Undo whatever any fault may have left, in up to three attempts. The bounds count from here."""
         self._healing_s = self._clock()
         for attempts_left in (2, 1, 0):
             try:
@@ -146,11 +151,11 @@ class FinalPhase:
                 await asyncio.sleep(POLL_S)
 
     def _give_up(self) -> float:
-        """When a step that begins now has taken too long."""
+        """Return the deadline for a step that begins now."""
         return max(self._healing_s + self._bound_s, self._clock() + LEAST_S)
 
     async def _wait_write(self) -> float | None:
-        """Seconds until a write was acknowledged; None if that took longer than the bound."""
+        """Write until a write is acknowledged. Return the seconds that took, or None if the bound passed first."""
         began, f = self._clock(), MUTATIONS[self._plan.model]
         client, actor = self._target.client(self._plan.timeout_s), self._reads.recorder.actor()
         attempt, give_up = 0, self._give_up()
@@ -167,7 +172,10 @@ class FinalPhase:
         return None
 
     async def _wait_mended(self) -> list[Check]:
-        """Wait until every damaged node is back; no check if none was damaged. Later bounds begin afterwards."""
+        """Wait until every damaged node votes again. Return that check, or no check if no node was damaged.
+
+        The bounds of the later steps count from the end of this wait.
+        """
         damaged, bound_s = self._world.damaged, max(MEND_BOUND_S, self._bound_s)
         give_up = self._healing_s + bound_s
         while damaged.unmended and self._clock() < give_up:
@@ -189,8 +197,10 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _forget_gone(self) -> None:
-        """Forget each node that was asked to leave and is no voter any more, though its answer was lost: a node that
-        is killed while it leaves comes back as no member, and ends at once."""
+        """Remove each node that was asked to leave and is no longer a voter, although its reply was lost.
+
+        A node that is killed while it leaves restarts as a non-member, and exits at once.
+        """
         voters = agreed_voters(self._world)
         for name in sorted(self._world.leaving.intersection(self._target.system.nodes)):
             if voters and name not in voters:
@@ -198,7 +208,7 @@ class FinalPhase:
                     await self._world.changes.remove(name)
 
     async def _read_at(self, node: str, keys: Sequence[str]) -> list[str]:
-        """Returns the keys that could not be read there until the bound."""
+        """Read the keys at one node, with retries. Return those that could not be read before the deadline."""
         give_up = self._give_up()
         left = list(keys)
         while left:
@@ -211,7 +221,7 @@ class FinalPhase:
         return left
 
     async def _settle_groups(self) -> list[Check]:
-        """The checks of a sharded cluster at rest, asked until all hold or their bound is reached."""
+        """Repeat the checks of a sharded cluster at rest until all hold or their bound is reached."""
         system, found = self._target.shards, list[Check]()
         may_drain = not {fault.kind for fault in self._plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
         give_up, version = self._clock() + self._bound_s + may_drain * DRAINED_S, 0
@@ -233,7 +243,7 @@ class FinalPhase:
         return found
 
     async def _settle(self) -> Sequence[NodeSample]:
-        """Samples with digests, all of one index unless the bound was reached."""
+        """Poll until all nodes have applied the same index or the deadline passes. Return the samples, with digests."""
         give_up = self._give_up()
         while True:
             samples = await self._observer.look(digests=True)
@@ -243,7 +253,7 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _equal_data(self, last: Sequence[NodeSample]) -> list[Check]:
-        """Whether all nodes hold the same data at rest. There is no such check of a system without digests."""
+        """Check that all nodes hold the same data at rest. A system without digests gets no such check."""
         if self._target.digests is None:
             check = checks.equal_digests(last, self._bound_s)
             return [check] if check else []

@@ -1,7 +1,7 @@
-"""The check "gossip converges": after healing, every member is alive to all others, and a node that is gone to none.
+"""The check "gossip converges": after healing, every member sees all members as alive, and no departed node.
 
-The final phase asks it again and again. Pure. Each node's view counts by itself. A node that runs but has no role, or
-was removed, is not asked and may be seen in any way: the check "progress" and the assumptions tell of it.
+The final phase polls it. No I/O. Each node's view is checked separately. A node that runs but has no role, or was
+removed, is not asked and may have any status: the check "progress" and the assumptions report it.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from dkv_harness.history.records import Check, NodeSample, Validity
 NAME = "gossip converges"
 ALIVE, GONE = "alive", ("left", "failed")
 OUTSIDERS = ("", "removed")
-"""Roles of nodes that are no members just now: they say nothing, or that they were let go."""
+"""The roles of nodes that are currently not members: they do not answer, or report that they were removed."""
 SHOWN_MAX = 3
 
 Views = Mapping[str, Mapping[str, str]]
-"""By the node that was asked: each member, and its status."""
+"""For each node that was asked, the status of every member in its view."""
 
 
 def differences(samples: Sequence[NodeSample], views: Views) -> list[str]:
-    """Where a view is not what it should be, in words. ``samples``: of the same moment."""
+    """Describe each error in the nodes' views. ``samples`` must be from the same moment as ``views``."""
     running = {sample.node for sample in samples if sample.process != "dead"}
     present = [sample.node for sample in samples if sample.node in running and sample.role not in OUTSIDERS]
     found = []
@@ -41,7 +41,7 @@ def _missed(seer: str, name: str, view: Mapping[str, str]) -> str:
 
 
 def convergence(found: Sequence[str], after_s: float, bound_s: float) -> Check:
-    """``found``: the last differences, ``after_s`` after everything was healed."""
+    """Return the check for ``found``, the differences that remained ``after_s`` after everything was healed."""
     if not found:
         return Check(name=NAME, validity=Validity.VALID, detail={"after_s": round(after_s, 1)})
     more = f" and {len(found) - SHOWN_MAX} more" if len(found) > SHOWN_MAX else ""

@@ -1,17 +1,17 @@
-"""``Invariants`` checks Raft's safety properties on the samples that the ``Observer`` takes of the nodes. Pure.
+"""``Invariants`` checks Raft's safety properties on the samples that the ``Observer`` takes of the nodes. No I/O.
 
 - election safety: at most one leader in a term (Raft §5.2);
-- leader completeness: who leads has every entry that was committed in an earlier term (§5.4.3);
+- leader completeness: a leader has every entry that was committed in an earlier term (§5.4.3);
 - a node's commit index never falls while its process lives;
-- the committed prefix never changes: one applied index has one digest, at all nodes, in all their lives;
-- it never shrinks: at the end every node has applied what anybody ever called committed;
-- what is on a disk stays there, through all lives of a node: its term never falls, it has one vote in a term, and its
-  log never ends before what the node itself once called committed (Raft figure 2: persistent state).
+- the committed prefix never changes: one applied index has one digest, at all nodes and across restarts;
+- it never shrinks: at the end every node has applied all that any node ever reported as committed;
+- persistent state survives restarts (Raft figure 2): a node's term never falls, it has one vote in a term, and its log
+  never ends before an index that the node itself once reported as committed.
 
-A node that comes back under a new identity has a new disk, also where its process is the same.
+A node that returns under a new identity counts as having a new disk, even if its process is the same.
 
-Each group of a sharded cluster is judged for itself. A node may close its replica of any group but the first and get a
-new one, so there its own commit index and log may begin again.
+Each group of a sharded cluster is checked separately. A node may close its replica of any group but the first and get a
+new one, so in those groups its own commit index and log may start again.
 """
 
 from __future__ import annotations
@@ -31,22 +31,25 @@ PREFIX = "committed prefix"
 PRESERVED = "commits preserved"
 DURABLE = "durable state"
 DIGESTS_MAX = 200_000
-"""Remembered digests: of a sample of five nodes twice a second, five hours."""
+"""The most digests that are remembered: five hours' worth, for five nodes sampled twice a second."""
 
 
 @dataclass
 class Invariants:
-    """``violations``: the first of each kind. ``exact_terms``: see ``dkv_harness.experiment.target``; without it
-    neither elections nor leaders' logs nor disks are judged. Without ``log_indexes`` nothing is, and leaders are only
-    noted."""
+    """Checks the samples of one Raft group as they arrive. ``groups`` has an instance for each further group.
+
+    ``violations`` keeps the first violation of each kind. Without ``exact_terms`` (see ``Target``), election safety,
+    leader completeness and durable state are not checked. Without ``log_indexes`` no check is reported, and leaders are
+    only recorded.
+    """
 
     exact_terms: bool = True
     log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
     leaders: dict[tuple[int, int], tuple[str, float]] = field(default_factory=dict)
-    """Each leader and when it was first seen, by its term and a number that tells apart those without a term."""
+    """Each leader and when it was first seen. The key is its term, and a number that separates leaders without one."""
     leading: set[tuple[str, int]] = field(default_factory=set)
-    """The nodes, with their lives, that last said that they lead."""
+    """The pairs of node and ``life`` whose latest sample had the role of leader."""
     elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
@@ -60,7 +63,7 @@ class Invariants:
     groups: dict[int, Invariants] = field(default_factory=dict)
 
     def feed(self, sample: NodeSample, life: int) -> None:
-        """``life``: which of the node's processes it was that said so."""
+        """Check one sample. ``life`` identifies the process that gave it, and changes when the node restarts."""
         if not sample.role:
             return
         self.samples += 1
@@ -78,7 +81,7 @@ class Invariants:
             self.furthest = sample
 
     def finish(self, last: Sequence[NodeSample]) -> None:
-        """``last``: every node after healing, when nothing is being written any more."""
+        """Check that no committed entry is gone. ``last`` samples every node after healing, when writes have ended."""
         if self.furthest is None:
             return
         for sample in last:
@@ -94,7 +97,7 @@ class Invariants:
                 )
 
     def checks(self) -> list[Check]:
-        """One of each kind, valid or not; unknown if no node ever said anything."""
+        """Return one check per invariant. They are unknown if no node ever reported its status."""
         if not self.log_indexes:
             return []
         seen = Validity.VALID if self.samples else Validity.UNKNOWN
@@ -128,7 +131,10 @@ class Invariants:
             )
 
     def _see_completeness(self, sample: NodeSample) -> None:
-        """Each term's furthest commit against the first sight of each later term's leader, whichever is seen first."""
+        """Check leader completeness: compare each term's highest commit with each later leader's first sample.
+
+        Either of the two may be observed first.
+        """
         if not self.exact_terms:
             return
         known = self.by_term.setdefault(sample.term, sample)
@@ -212,5 +218,5 @@ class Invariants:
 
 
 def _disk(sample: NodeSample) -> str:
-    """Neither names nor identities are ever used again, so each stands for one disk."""
+    """Return a name for the node's disk. Node names and identities are never reused, so each stands for one disk."""
     return sample.identity or sample.node

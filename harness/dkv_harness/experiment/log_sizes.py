@@ -1,7 +1,8 @@
-"""``LogFollower`` notes how long the nodes' logs are, many times a second, which puts their lines on the run's clock.
+"""``LogFollower`` records the sizes of the nodes' log files many times a second, to date their lines by the run's
+clock.
 
-A log's own times would not do: many programs write none, and faults set the nodes' clocks. Only sizes are noted, so
-a node that logs much costs the testbed nothing more. ``report.logs`` reads the lines.
+The logs' own timestamps would not do: many programs write none, and faults change the nodes' clocks. Only sizes are
+recorded, so a node that logs a lot costs the testbed nothing extra. ``report.logs`` reads the lines.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dkv_harness.history.records import LOG_LOOK_S, LOG_NAMES, LogSizes
 
 
 class LogFollower:
-    """``nodes`` is the folder that has a folder for each node. ``clock`` is the run's."""
+    """Polls the sizes of the log files. ``nodes`` has one folder for each node, and ``clock`` is the run's clock."""
 
     def __init__(self, nodes: Path, clock: Callable[[], float], record: Callable[[LogSizes], None]) -> None:
         self._nodes, self._clock, self._record = nodes, clock, record
@@ -24,7 +25,7 @@ class LogFollower:
         self._looked_wall_s = time.time()
 
     async def run(self) -> None:
-        """Until it is cancelled. It returns at once for a system without processes."""
+        """Poll until cancelled. Returns at once for a system without processes."""
         while self._nodes.is_dir():
             self.look()
             await asyncio.sleep(LOG_LOOK_S)

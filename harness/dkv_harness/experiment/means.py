@@ -1,4 +1,4 @@
-"""``Means`` says which faults a system can suffer on this machine, and why not the others, for chaos and pytest."""
+"""``Means`` tells chaos runs and pytest which faults a system supports on this machine, and why not the others."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ RELAYED = (Ability.SHAPE, Ability.CLIENTS)
 
 @dataclass(frozen=True)
 class Means:
-    """``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses, ``on_request`` the others.
+    """The abilities to inject faults that one system has on this machine.
 
-    ``reasons``: why this machine lacks an ability. ``limits``: the same for those that ``everything`` does without.
+    ``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses, ``on_request`` the others.
+    ``reasons`` says why this machine lacks an ability. ``limits`` says the same for the abilities that ``--faults
+    everything`` does without.
     """
 
     adapter: type[Adapter] | None
@@ -33,23 +35,26 @@ class Means:
     limits: Mapping[Ability, str]
 
     def kinds(self, faults: str, nodes: int, layout: Layout, seed: int) -> tuple[str, ...]:
-        """``--faults`` as it is typed → the kinds that a plan of this seed may have. Raises UsageError."""
+        """Return the fault kinds that a plan of this seed may have, given the text of ``--faults``.
+
+        Raises UsageError.
+        """
         kinds = asked(
             faults, self.usual, nodes, layout, on_request=self.on_request, reasons=self.reasons, limits=self.limits
         )
         if self.adapter is None:
             return kinds
         words = {word.strip() for word in faults.split(",")}
-        if issubclass(self.adapter, Maelstrom) and Duplicate.name not in words:  # Its network doubles no message.
+        if issubclass(self.adapter, Maelstrom) and Duplicate.name not in words:  # Its network never duplicates.
             kinds = tuple(kind for kind in kinds if kind != Duplicate.name)
         if self.adapter.clocks is None and Family.CLOCK not in words:
             kinds = tuple(kind for kind in kinds if kind in words or not clocks_of([kind]))
-        if len(clocks := clocks_of(kinds)) > 1:  # libfaketime cannot move them apart.
+        if len(clocks := clocks_of(kinds)) > 1:  # libfaketime cannot set the two clocks independently.
             kinds = tuple(kind for kind in kinds if clocks_of([kind]) != [clocks[seed % 2]])
         return kinds if self.adapter.survives_restarts else _without_unasked_restarts(kinds, words)
 
     def require(self, kind: str, what: str) -> None:
-        """Raises UsageError, which begins with ``what``, unless the system can suffer this kind."""
+        """Raise a UsageError that begins with ``what``, unless the system supports this kind of fault."""
         if kind not in KINDS:
             raise UsageError(what)
         if missing := sorted(KINDS[kind].needs - self.usual - self.on_request):
@@ -58,7 +63,10 @@ class Means:
 
 
 def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
-    """``no_kernel``: why the nodes are not in the kernel's network, None if they are. Raises UsageError."""
+    """Return the ``Means`` of a system on this machine. Raises UsageError.
+
+    ``no_kernel`` is the reason why the nodes are not in the kernel's network, or None if they are.
+    """
     no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.available()
     if system == "dkv":
         lacks = {Ability.CLIENTS: no_relay} if no_relay else {}
@@ -80,18 +88,19 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
 
 
 def clocks_of(kinds: Iterable[str]) -> list[str]:
-    """The clocks that these kinds set. A controller's own kinds set none."""
+    """Return the clocks that these fault kinds set. Kinds outside the catalog, such as a controller's, set none."""
     needs = {ability for kind in kinds if kind in KINDS for ability in KINDS[kind].needs}
     return [which for which, ability in CLOCKS.items() if ability in needs]
 
 
 def _without_unasked_restarts(kinds: Sequence[str], named: set[str]) -> tuple[str, ...]:
-    """For a system that keeps nothing on disk: leave out the kinds that end a process, unless they are ``named``.
+    """Leave out the kinds that end a process, unless they are ``named``. For a system that keeps nothing on disk.
 
-    A family names its kinds only if all of them end one: some partitions come with a kill.
+    Naming a family counts only if all its kinds end a process: only some partitions come with a kill.
     """
     words = named - {Family.PARTITION, Family.MESSAGES}
     lasting = (Family.PAUSE, Family.SLOW)
     ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family not in lasting}
-    ending |= {name for name in kinds if KINDS[name].family is Family.DISK}  # Healing restarts who met an error.
+    # Healing restarts a node after disk errors.
+    ending |= {name for name in kinds if KINDS[name].family is Family.DISK}
     return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))

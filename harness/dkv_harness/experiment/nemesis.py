@@ -1,7 +1,7 @@
 """The ``Nemesis`` injects, probes, heals and records each fault of a plan at its time, for chaos runs and fixtures.
 
-A fault that cannot be done (nobody is free for it, the cluster refuses) is recorded as one that did not fire; the run
-goes on. Invariant: what a fault did is undone by itself or, if the run was stopped, by ``World.heal_all``.
+A fault that cannot be injected (no node is free, or the cluster refuses) is recorded as not fired, and the run
+continues. Invariant: each fault is undone by its own ``heal`` or, if the run was stopped, by ``World.heal_all``.
 """
 
 from __future__ import annotations
@@ -22,23 +22,29 @@ from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.systems.adapter import Role
 
 WHOLE_S = 12.0
-"""For all to be back after an outage: processes start, then elect; longer than that, and the plan goes on."""
+"""How long to wait for all nodes to restart and elect a leader after an outage. After that the plan continues."""
 FREE_S = 8.0
-"""For a node that no other fault has: changes of members, and starts on a busy machine, take longer than planned."""
+"""How long to wait for a node that no other fault uses. Membership changes, and starts on a busy machine, take longer
+than planned.
+"""
 TURN_S = 20.0
-"""For damaged nodes to be mended and for changes of members to end, where a fault must not meet them."""
+"""How long a fault waits for the repairs of damaged nodes and the membership changes that it must not overlap."""
 BOTH_LEAD_S = 1.0
-"""After a failover that a fault has waited for, so that clients meet the old leader and the new one."""
+"""How long a fault lasts after the failover it waited for, so that clients reach the old and the new leader."""
 POLL_S = 0.1
 TICK_S = 0.001
-"""Plans tell times to a millisecond. What rounding leaves of one no clock moves on by, and a wait for it never ends."""
+"""The resolution of a plan's times. Shorter waits are skipped: a rounding remainder may be too small to advance the
+clock, and waiting for it would never end.
+"""
 
 
 @dataclass
 class Nemesis:
-    """``clock``: the run's. ``record`` gets the lines of faults.jsonl. ``active``: what is on just now, in words.
+    """Runs the faults of a plan against a ``World``.
 
-    ``own_kinds`` are those that the catalog lacks. A fault whose time is over stays until ``prolong`` returns.
+    ``clock`` is the run's clock. ``record`` receives the lines of faults.jsonl. ``active`` describes the current
+    faults, by number. ``own_kinds`` are the caller's kinds, which the catalog lacks. A fault whose time is over stays
+    active until ``prolong`` returns.
     """
 
     world: World
@@ -50,18 +56,19 @@ class Nemesis:
     active: dict[int, str] = field(default_factory=dict)
     skipped: set[int] = field(default_factory=set)
     _begun: dict[int, Kind] = field(default_factory=dict, init=False)
-    """The faults that are on or wait for their turn, in the order of their beginnings."""
+    """The faults that are active or waiting for their turn, in the order in which they began."""
 
     async def run(self, faults: Sequence[Fault]) -> None:
-        """All of them; returns when the last one is healed."""
+        """Run every fault at its planned time, and return when the last one is healed."""
         async with asyncio.TaskGroup() as group:
             for fault in faults:
                 group.create_task(self._live(fault))
 
     async def run_steadily(self, faults: Sequence[Fault], end_s: float) -> None:
-        """One at a time, each when all nodes are back. One whose turn is over by then is noted in ``skipped``.
+        """Run the faults one at a time, each once all nodes have recovered from the one before.
 
-        On a slow machine dense faults would otherwise hit nodes that are still starting, and leave no load to lose.
+        A fault whose turn is over by then is left in ``skipped``. Without this wait, dense faults on a slow machine
+        would hit nodes that are still starting, and there would be no acknowledged writes to lose.
         """
         self.skipped = {fault.number for fault in faults}
         healed_s = -inf
@@ -101,12 +108,18 @@ class Nemesis:
                 self.world.members_changed_s = self.world.clock()
 
     async def _until(self, time_s: float) -> None:
-        """By the run's clock, which stands still with the testbed: what was missed would else come all at once."""
-        while (early_s := time_s - self.clock()) > TICK_S:  # noqa: ASYNC110 - nobody sets a clock's hands
+        """Sleep until ``time_s`` on the run's clock.
+
+        That clock stops while the testbed is suspended. Otherwise all missed faults would come at once afterwards.
+        """
+        while (early_s := time_s - self.clock()) > TICK_S:  # noqa: ASYNC110 - a clock has no event to await
             await asyncio.sleep(early_s)
 
     async def _until_failover(self, fault: Fault, injection: Injection) -> None:
-        """A system that tells no roles is not waited for, since no failover could be seen."""
+        """Keep the fault active until a node that it did not hit leads, within its ``FAILOVER_S`` parameter.
+
+        Returns at once for a system that reports no roles, since no failover could be seen.
+        """
         give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
         while self.clock() < give_up:
             view = self.world.view
@@ -134,14 +147,17 @@ class Nemesis:
             injection = await kind.inject(self.world, fault, nodes, rng)
         except (HarnessError, NotImplementedError) as refusal:
             self._tell(fault, Phase.INJECT, began, fired=False, nodes=nodes, detail=str(refusal))
-            # It may have been done in part, or be done yet.
+            # The fault may have been injected in part, or may still take effect.
             await self._heal(kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None
         self._tell(fault, Phase.INJECT, began, injection=injection)
         return injection
 
     async def _wait_turn(self, kind: Kind, fault: Fault) -> str:
-        """Keeps damage and changes of voters apart. Returns what is still in the way after TURN_S, or ""."""
+        """Wait until the fault would not overlap with damage or a change of voters that it must avoid.
+
+        Returns what is still in the way after ``TURN_S``, or "".
+        """
         give_up = self.clock() + TURN_S
         while (obstacle := self._obstacle(kind, fault)) and self.clock() < give_up:
             await self.world.sleep(POLL_S)
@@ -158,10 +174,10 @@ class Nemesis:
         return ""
 
     async def _chosen(self, kind: Kind, fault: Fault, rng: random.Random) -> tuple[str, ...]:
-        """Whom it hits; if every node is another fault's, it waits a little for one of them to end late.
+        """Choose the nodes that the fault hits. If other faults use every node, wait up to ``FREE_S`` for one.
 
-        Before everything is taken away it waits for all of them, and for all nodes to be back: an outage on the heels
-        of another would find nothing to lose.
+        A fault that causes an outage waits until no node is in use and all have recovered: right after another outage
+        there would be no new writes to lose.
         """
         cluster = ClusterShape(len(self.world.view.nodes))
         outage = kind.lost(fault, cluster) > cluster.spare
@@ -175,7 +191,7 @@ class Nemesis:
             await self.world.sleep(POLL_S)
 
     def _is_whole(self) -> bool:
-        """All have started, and somebody leads if the system has leaders."""
+        """Whether all nodes have started and, if the system has leaders, one of them leads."""
         roles = {sample.role for sample in self.world.view.samples.values()}
         return roles == {Role.MEMBER} or (Role.LEADER in roles and "" not in roles)
 

@@ -17,12 +17,15 @@ from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import NodeSample
 
 LOOK_S = 0.25
-"""Between two looks: elections take longer."""
+"""The pause between two polls. It is shorter than an election."""
 
 
 @dataclass
 class Observer:
-    """``clock``: the run's. ``record`` takes the lines of nodes.jsonl, ``looked`` is called after each look."""
+    """Polls the status of all nodes, and passes the samples on.
+
+    ``clock`` is the run's clock. ``record`` receives the lines of nodes.jsonl. ``looked`` is called after each poll.
+    """
 
     world: World
     clock: Callable[[], float]
@@ -33,14 +36,14 @@ class Observer:
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Poll the nodes and tend the damaged ones, until cancelled."""
         while True:
             await self.look(digests=True)
             await self.world.tend_damaged()
             await asyncio.sleep(LOOK_S)
 
     async def look(self, *, digests: bool) -> Sequence[NodeSample]:
-        """Once, now. Looks follow each other: what a node said earlier must not be heard later."""
+        """Poll all nodes once. Polls never overlap, so that a node's samples are processed in the order taken."""
         async with self._one_at_a_time:
             return await self._look(digests=digests)
 
@@ -51,13 +54,13 @@ class Observer:
         try:
             seen = await self.world.system.observe(digests=digests)
         except HarnessError:
-            return ()  # the supervisor is busy ending or starting; the next look is soon
+            return ()  # The supervisor is busy stopping or starting nodes. The next poll follows soon.
         now = self.clock()
         samples = [msgspec.structs.replace(sample, time_s=now) for sample in seen]
         for sample in samples:
             self.record(sample)
-            if self.world.lives[sample.node] == lives[sample.node]:  # else nobody knows which process said so
-                self.invariants.feed(sample, sample.pid or lives[sample.node])  # others than faults restart nodes, too
+            if self.world.lives[sample.node] == lives[sample.node]:  # Otherwise either process may have answered.
+                self.invariants.feed(sample, sample.pid or lives[sample.node])  # Not only faults restart nodes.
         if self.world.view.at_s <= at_s:
             self.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
         assert now >= began, "the run's clock went backwards"

@@ -1,7 +1,7 @@
 """The online checker judges an ``Experiment``'s history while it grows, so that a violation can end the run at once.
 
-It is a process of its own, because checking takes processor time that the clients' loop must not wait for. It checks
-only the keys that were touched since its last report (``dkv_harness.checker``), so it keeps up however long the run.
+It runs in its own process, because checking takes CPU time that would delay the clients' event loop. It checks only the
+keys that were touched since its last report (``dkv_harness.checker``), so it keeps up however long the run.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from dkv_harness.history.events import Event, Header
 from dkv_harness.history.records import Check, Validity
 
 FEED_S = 0.05
-"""How long events gather before they are sent."""
+"""How long events are buffered before they are sent to the checker's process."""
 FINISH_S = 60.0
-"""For the last judgment and the smallest sub-history: seconds, for histories that are as wide as ours."""
+"""The timeout for the last report and its minimal sub-history, which take seconds at our histories' concurrency."""
 LINE_BYTES_MAX = 16 << 20
-"""The longest report: a check with its operations."""
+"""The size limit of one report, which may hold a check with its operations."""
 
 
 class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,12 +34,12 @@ class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
     """How many events it has taken into account."""
     validity: Validity
     checks: tuple[Check, ...] = ()
-    """They come only with the last report, and with those that say invalid."""
+    """Present only in the last report and in reports of a violation."""
     last: bool = False
 
 
 class OnlineChecker(Protocol):
-    """``violated`` is set as soon as the history so far cannot be valid."""
+    """Checks a history while it grows. ``violated`` is set as soon as the history so far cannot be valid."""
 
     violated: asyncio.Event
     report: CheckerReport
@@ -47,17 +47,17 @@ class OnlineChecker(Protocol):
     def feed(self, event: Event) -> None: ...
 
     async def run(self, header: Header) -> None:
-        """Judges until cancelled."""
+        """Check the events that are fed, until cancelled."""
         ...
 
     async def finish(self) -> Sequence[Check]:
-        """The verdict on everything that was fed, with reasons."""
+        """Return the final checks on everything that was fed, with their explanations."""
         ...
 
 
 @dataclass
 class SubprocessChecker:
-    """The checker of real runs: ``python -m dkv_harness.experiment.checker_process``."""
+    """The ``OnlineChecker`` of real runs. It starts ``python -m dkv_harness.experiment.checker_process``."""
 
     promise: str = Promise.LINEARIZABLE
     violated: asyncio.Event = field(default_factory=asyncio.Event)

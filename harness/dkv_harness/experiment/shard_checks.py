@@ -1,6 +1,6 @@
-"""These checks say what must hold of a sharded cluster: of its tables at any time, and of its groups at rest.
+"""Checks of a sharded cluster: of its tables at any time (``Epochs``), and of its groups at rest (``at_rest``).
 
-``ShardAudit`` uses the first during a chaos run, and the final phase the second. Pure.
+``ShardAudit`` uses the first during a chaos run, and the final phase the second. No I/O.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ PREPARED, REPLICAS = "no transaction left", "equal replicas"
 SHOWN_MAX = 3
 
 Replicas = Mapping[int, Mapping[str, ReplicaSample]]
-"""By group and by node."""
+"""The samples of all replicas, by group and then by node."""
 
 
 @dataclass
 class Epochs:
-    """In every copy of the table a slot has one group in an epoch, and no later version has a lower epoch."""
+    """Checks that all copies of the table give a slot one group per epoch, and that epochs never fall."""
 
     violation: Check | None = None
     first: Table | None = None
@@ -55,7 +55,11 @@ class Epochs:
 
 
 def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_zones: bool = False) -> list[Check]:
-    """``after_s`` is the time since everything was healed. Zones go before an even spread over the nodes."""
+    """Check a sharded cluster at rest: prepared transactions, slot owners, placement and equal replicas.
+
+    ``after_s`` is the time since everything was healed. Zones take precedence over an even spread, so with
+    ``has_zones`` replicas and leaderships need not be even across the nodes.
+    """
     replicas: dict[int, dict[str, ReplicaSample]] = {group.id: {} for group in table.groups}
     for sample in samples:
         for replica in sample.replicas:
@@ -88,7 +92,7 @@ def _prepared(replicas: Replicas) -> Iterator[str]:
 
 def _owners(table: Table, replicas: Replicas) -> Iterator[str]:
     if table.move is not None:
-        return  # The placement is invalid then, and says what still moves.
+        return  # The placement check fails in this case, and reports what is still moving.
     for _, leader in _leaders(replicas):
         if leader.slots != (given := table.slots.count(leader.group)):
             yield f"group {leader.group} owns {counted(leader.slots, 'slot')}, and the table gives it {given}"

@@ -54,18 +54,22 @@ ADVICE_CHARS_MAX = 400
 
 @dataclass(frozen=True)
 class Target:
-    """A part that the system lacks is None. The fields from ``log_indexes`` on are as an ``Adapter`` has them."""
+    """The system under test, with the interfaces through which an ``Experiment`` acts on it.
+
+    An interface that the system lacks is None. The fields from ``log_indexes`` on mean the same as in ``Adapter``.
+    """
 
     system: System
     client_at: Callable[[str, float], Client]
-    """Makes a client of this node alone, with this time-out."""
+    """Makes a client that talks only to the given node, with the given timeout."""
     network: Network | None = None
     hooks: FaultHooks | None = None
     members: Members | None = None
     gossip: Gossip | None = None
     exact_terms: bool = True
-    """Whether a node's role and term are of one moment. etcd tells the term of the last entry that it applied, so two
-    of its leaders may seem to share one."""
+    """Whether a node reports its role and its term as of the same moment. etcd reports the term of the last entry that
+    it applied, so two of its leaders may seem to share a term.
+    """
     watch: Watches | None = None
     pipeliner: MakePipeliner | None = None
     backups: Backups | None = None
@@ -78,13 +82,13 @@ class Target:
     kernel: Kernel | None = None
     default_clients: Callable[[], DefaultClients] | None = None
     own_system: AdaptedSystem | None = None
-    """The system again, if its adapter is the user's own. The verdict then names settings of that adapter."""
+    """The same object as ``system``, if its adapter is the user's own. The verdict then suggests adapter settings."""
     for_workload: Callable[[Client], Client] = lambda client: client
-    """Makes the workload's client of one of the system's. ``client_at`` has done that already."""
+    """Wraps one of the system's clients for the workload. The clients from ``client_at`` are wrapped already."""
     hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
-    """Takes a function that is told now and then what a slow start waits for."""
+    """Registers a callback that is told periodically what a slow start is waiting for."""
     promise: str = Promise.LINEARIZABLE
-    """What the history is judged by."""
+    """The consistency promise that the history is checked against."""
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
@@ -93,11 +97,11 @@ class Target:
     cas_creates: bool = True
 
     def client(self, timeout_s: float) -> Client:
-        """One for the workload, which talks to all nodes."""
+        """Make a client for the workload, which talks to all nodes."""
         return self.for_workload(self.system.client(timeout_s))
 
     def world(self, clock: Callable[[], float]) -> World:
-        """What faults act upon."""
+        """Make the ``World`` that faults act on."""
         return World(
             self.system,
             Links(self.network),
@@ -131,12 +135,14 @@ def build(
     kinds: Collection[str] = (),
     writeback_s: float | None = None,
 ) -> Target:
-    """A real one under ``path``, not started. ``kernel``: the network to live in, if any. Raises HarnessError.
+    """Make the ``Target`` of a real system under ``path``, without starting it. Raises HarnessError.
 
-    ``settings``: of dkv's nodes (``[raft_options]``), with names as theirs. ``workload``: what its clients are for.
-    ``fuse``: the nodes' data lie on the testbed's own disks. ``kinds``: of the faults that are planned, for which
-    another system's nodes get such disks too, and clocks that can be set. ``writeback_s``: see ``Disks``; by
-    default as the adapter asks.
+    - ``kernel``: the network that the nodes run in, if any.
+    - ``settings``: the nodes' settings, under the system's own names. For dkv they are ``[raft_options]``.
+    - ``workload``: the workload that the clients are made for.
+    - ``fuse``: whether the nodes' data are on the testbed's FUSE disks.
+    - ``kinds``: the planned fault kinds. A foreign system gets FUSE disks and settable clocks if these need them.
+    - ``writeback_s``: see ``Disks``. The default is the adapter's.
     """
     fuse = fuse or (system != "dkv" and needs_disks(kinds))
     if fuse:
@@ -181,7 +187,10 @@ def adapter_for(
     node_command: str | None,
     settings: Mapping[str, int | str] | None = None,
 ) -> Adapter:
-    """Raises UsageError if it cannot do the workload or lacks a setting, and Refused if the system is not installed."""
+    """Make the system's adapter for this workload.
+
+    Raises UsageError if it cannot run the workload or lacks a setting, and Refused if the system is not installed.
+    """
     kind, name = registry.find(system), registry.name_of(system)
     if workload in DKV_ONLY:
         raise UsageError(f"the workload {workload} is for dkv; {name} has {_workloads(kind)}")
@@ -202,12 +211,12 @@ def _workloads(adapter: type[Adapter]) -> str:
 
 
 def lacking(adapter: type[Adapter], workload: str) -> set[str]:
-    """The operations that a plan for it must not have. An adapter's transactions do not delete."""
+    """Return the operations that a plan for this adapter must not have. An adapter's transactions cannot delete."""
     return set(registry.OPERATIONS) - set(adapter.operations) if workload != "txn" else {"delete"}
 
 
 def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Promise:
-    """What a run is judged by: what was ``asked`` for, or else what the adapter promises. Raises UsageError."""
+    """Return the promise to check: the one ``asked`` for, or else the adapter's. Raises UsageError."""
     if workload not in BY_TRANSACTIONS:
         if asked is not None:
             raise UsageError(f"--promise is for the workloads {', '.join(BY_TRANSACTIONS)}, not for {workload}")
@@ -242,7 +251,7 @@ def _maker(workload: str) -> MakeClient:
 
 
 def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
-    """The command, with a configuration file of these settings if there are any."""
+    """Write the settings, if any, to a configuration file, and return the command with ``--config`` added for it."""
     if not settings:
         return command
     path.mkdir(parents=True, exist_ok=True)
@@ -253,7 +262,7 @@ def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> 
 
 
 def dkv_target(system: DkvSystem) -> Target:
-    """The target of a dkv cluster."""
+    """Make the ``Target`` of a dkv cluster."""
 
     def client_at(node: str, timeout_s: float) -> Client:
         return system.make_client([_rest(system.run_dir, node)], timeout_s, lambda _: node, system.user)
@@ -279,7 +288,7 @@ def dkv_target(system: DkvSystem) -> Target:
 
 
 def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workload: str = "register") -> Target:
-    """The target of a foreign system. Only what its adapter promises is judged."""
+    """Make the ``Target`` of a foreign system. Only what its adapter promises is checked."""
     adapter, registers = system.adapter, FencedRegisters()
 
     links: Network | None = network
