@@ -1,1 +1,1 @@
-"""Clients at work: what an operation of a plan does with a system's client, and what the history says of it."""
+"""The workloads: how each operation of a plan is run with a system's client, and recorded in the history."""

@@ -17,21 +17,21 @@ from dkv_harness.systems.dkv_txn import TxnClient
 ACCOUNTS = ("a", "b", "c", "d", "e")
 OPENING_BALANCE = 1000
 AMOUNT_MAX = 300
-"""Amounts that seldom repeat let a read tell which of the transfers with an unknown outcome happened."""
+"""The largest transfer. Amounts seldom repeat, so a read shows which transfers of unknown outcome happened."""
 ATTEMPTS_MAX = 3
-"""A transfer that loses so many races is given up."""
+"""A transfer is given up after losing this many races."""
 INSUFFICIENT_FUNDS = "INSUFFICIENT_FUNDS"
 
 
 def draw(operation: Operation) -> dict[str, Any]:
-    """A transfer as the history writes it. A replay draws the same."""
+    """Draw a transfer, in the form that the history records. A replay draws the same."""
     rng = random.Random(repr(operation))
     source, target = rng.sample(ACCOUNTS, 2)
     return {"from": source, "to": target, "amount": rng.randint(1, AMOUNT_MAX)}
 
 
 async def balances(client: Client, bank: str) -> dict[str, int]:
-    """All accounts as of one moment."""
+    """Read the balances of all accounts as of one moment."""
     assert isinstance(client, Transactor), "the bank workload is planned only for a system with transactions"
     keys = [f"{bank}/{account}" for account in ACCOUNTS]
 
@@ -65,7 +65,7 @@ async def transfer(client: Client, bank: str, asked: Mapping[str, Any]) -> Mappi
 
 
 async def _compare_and_transfer(client: TxnClient, keys: Sequence[str], amount: int) -> None:
-    """As dkv's users do it: one batch reads both accounts, and one transaction writes them if neither has changed."""
+    """Transfer as dkv's users do: one batch reads both accounts, and one transaction writes them if neither changed."""
     for _ in range(ATTEMPTS_MAX):
         try:
             source, target = await client.versions(keys)

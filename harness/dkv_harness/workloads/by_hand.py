@@ -1,4 +1,4 @@
-"""Recorded clients of a foreign system, for a test that is its own workload."""
+"""Recorded clients of a foreign system, for a test that issues its own operations instead of running a workload."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ T = TypeVar("T")
 
 
 class AsyncStoreClient:
-    """For any number of tasks. Every operation may raise NotApplied, and a write also Unknown."""
+    """An asyncio client that records its operations in the history. Any number of tasks may share it.
+
+    Every operation may raise NotApplied, and a write may also raise Unknown.
+    """
 
     def __init__(self, make: Callable[[], Client], recorder: Recorder) -> None:
         self._make, self._recorder = make, recorder
         self._idle: list[tuple[Client, Actor]] = []
 
     async def get(self, key: str) -> str | None:
-        """None if the key is absent."""
+        """Return the key's value, or None if it is absent."""
 
         async def read(client: Client) -> str | None:
             return (await client.read(key)).value
@@ -31,17 +34,17 @@ class AsyncStoreClient:
         return await self._recorded("read", key, None, read)
 
     async def set(self, key: str, value: str) -> None:
-        """Returns when it is acknowledged."""
+        """Set the key, and return when the write is acknowledged."""
         await self._recorded("write", key, value, lambda client: client.write(key, value))
 
     async def cas(self, key: str, expected: str | None, value: str) -> bool:
-        """Set the key if it has the value ``expected``. Returns whether it had."""
+        """Set the key if it has the value ``expected``. Return whether it had."""
 
         async def swap(client: Client) -> None:
             for _ in range(ATTEMPTS_MAX):
                 if (seen := await client.read(key)).value != expected:
                     raise Mismatch
-                # A test may write the same value again, so another token does not yet mean another value.
+                # A test may write the same value again, so a changed token does not imply a changed value.
                 with suppress(Mismatch):
                     await client.cas(key, seen, value)
                     return
@@ -54,11 +57,11 @@ class AsyncStoreClient:
         return True
 
     async def delete(self, key: str) -> bool | None:
-        """Whether it was there, or None if the system does not tell."""
+        """Delete the key. Return whether it existed, or None if the system does not report that."""
         return await self._recorded("delete", key, None, lambda client: client.delete(key))
 
     async def close(self) -> None:
-        """Hang up."""
+        """Close the idle connections."""
         while self._idle:
             await self._idle.pop()[0].close()
 
@@ -85,10 +88,10 @@ class AsyncStoreClient:
 
 
 class StoreClient:
-    """The same for one thread without an event loop."""
+    """A blocking wrapper of ``AsyncStoreClient``, for one thread without an event loop."""
 
     def __init__(self, client: AsyncStoreClient) -> None:
-        # With a factory the runner leaves the thread's current loop, which may be pytest-asyncio's, alone.
+        # With a factory, the runner does not replace the thread's current loop, which may be pytest-asyncio's.
         self._client, self._runner = client, asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._is_closed = False
 
@@ -117,5 +120,5 @@ class StoreClient:
         self.close()
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        self._runner.run(asyncio.sleep(0))  # The loop stood still, and must first see which nodes have hung up.
+        self._runner.run(asyncio.sleep(0))  # The loop was not running, and must first notice closed connections.
         return self._runner.run(work)

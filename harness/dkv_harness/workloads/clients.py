@@ -1,7 +1,8 @@
-"""The clients of a plan: each does its own operations at their times, one after the other.
+"""The clients of a plan, and the reads at single nodes and large writes that accompany them.
 
-Open loop: a client that is late does the next one at once and skips nothing; how late is counted. What is not begun
-when the clients' time is over stays undone, and is counted too.
+Each client runs its own operations one after the other, at their planned times. The load is an open loop: a late client
+starts its next operation at once and skips nothing, and the delay is counted. Operations not begun when the clients'
+time is over are left undone, and are counted too.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
 
 LATE_S = 0.1
-"""From here on an operation counts as late."""
+"""The delay beyond which an operation counts as late."""
 IMPATIENT_EVERY, IMPATIENT_S = 3, 0.3
-"""Every third client gives up long before an election is over, and finds the new leader while others wait."""
+"""Every third client has a timeout far shorter than an election, so it finds the new leader while others still wait."""
 NODE_READ_EVERY_S, NODE_READ_PATIENCE_S = 0.1, 0.1
-"""Between two reads at a node: a rest, and then until the next write is acknowledged, but no longer than this."""
+"""The two waits between reads at a node: a fixed pause, then at most this long for the next acknowledged write."""
 NODE_READ_KEYS = 3
-"""Every second read is of the key that was just written, the others of those that were used last."""
+"""How many recently used keys the reads at a node cycle through. Every second read is of the key just written."""
 
 
 @dataclass
 class Punctuality:
-    """How well the plan's times were kept."""
+    """Counts how well the clients kept to the plan's times."""
 
     begun: int = 0
     succeeded: int = 0
@@ -41,7 +42,10 @@ class Punctuality:
 
 @dataclass
 class Clients:
-    """``client``: makes one of this patience, which talks to all nodes. ``end_s``: nothing is begun after it."""
+    """Runs a plan's operations, with one task for each of its clients.
+
+    ``client`` takes a timeout and makes a client that talks to all nodes. No operation begins after ``end_s``.
+    """
 
     recorder: Recorder
     workload: str
@@ -51,10 +55,10 @@ class Clients:
     known: Known = field(default_factory=Known)
     punctuality: Punctuality = field(default_factory=Punctuality)
     own_client: Callable[[int], Client | None] = lambda _: None
-    """Makes the client of this number, if it is not to be one of ``client``."""
+    """Makes a special client for the given client number, or returns None to have ``client`` make it."""
 
     async def run(self, operations: Sequence[Operation]) -> None:
-        """All clients, until every one has done its list or the time is over."""
+        """Run all clients until each has finished its operations or ``end_s`` is reached."""
         lists: dict[int, list[Operation]] = {}
         for operation in operations:
             lists.setdefault(operation.client, []).append(operation)
@@ -89,7 +93,7 @@ class Clients:
 
 @dataclass
 class LastWrite:
-    """A listener of the history: ``key`` is the one whose change was acknowledged last; who waits is told at once."""
+    """A listener of the history that tracks the last acknowledged write. ``key`` is that write's key."""
 
     key: str = ""
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -97,11 +101,11 @@ class LastWrite:
     def __call__(self, event: Event) -> None:
         if event.type is EventType.OK and event.f not in ("read", "scan") and event.key is not None:
             self.key = event.key
-            self._changed.set()  # who waits goes on, though
-            self._changed.clear()  # nobody who comes later finds it set
+            self._changed.set()  # Wakes the current waiters.
+            self._changed.clear()  # Later waiters wait for the next write.
 
     async def wait(self, seconds: float) -> None:
-        """Until the next one, no longer than ``seconds``."""
+        """Wait for the next acknowledged write, for at most ``seconds``."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._changed.wait()
@@ -109,7 +113,7 @@ class LastWrite:
 
 @dataclass
 class NodeReads:
-    """Reads at one node each, recorded: when a paused node wakes, and of every key everywhere at the end."""
+    """Sends recorded reads to single nodes, such as to a paused node as it resumes, and to every node at the end."""
 
     recorder: Recorder
     workload: str
@@ -119,7 +123,7 @@ class NodeReads:
     async def read(self, node: str, keys: Sequence[str], give_up_s: float = inf) -> list[str]:
         """Read each of ``keys`` at ``node``, and return those that could not be read.
 
-        After ``give_up_s`` it goes on only until a read fails: that many keys take long is no fault of the node's.
+        After ``give_up_s`` it continues only until a read fails: the node is not at fault if many keys take long.
         """
         client, actor = self.client_at(node), self.recorder.actor()
         unread: list[str] = []
@@ -140,7 +144,7 @@ class NodeReads:
         end_s: float,
         last_write: LastWrite | None = None,
     ) -> None:
-        """At every node, one read after the other, until ``end_s``: whoever is cut off, or wakes, is asked too."""
+        """Keep reading at every node until ``end_s``, so that partitioned and just resumed nodes are asked too."""
         known, last_write = set[str](), last_write or LastWrite()
         async with asyncio.TaskGroup() as group:
             while self.recorder.clock() < end_s:
@@ -176,21 +180,22 @@ class NodeReads:
         return await perform(operation, self.workload, client, actor, self.known) is EventType.OK
 
 
-# Large writes to one node at a time, beside the plan's operations: what makes logs long in a moment.
-#
-# They stand in no history, and nobody waits for them: the node that gets them is cut off, or about to be. Their key
-# is one that no client of a plan touches.
+# Pressure: large writes to one node, in addition to the plan's operations, which make its log grow quickly.
 
 
 KEY = "pressure"
 PATIENCE_S = 0.3
-"""For one of them, which is not to be done in time."""
+"""The timeout of one such write, which is expected to expire."""
 APART_S = 0.02
-"""Between two of them: each becomes an entry of its own."""
+"""The interval between two such writes, so that each becomes a log entry of its own."""
 
 
 async def press(client: Callable[[float], Client], writes: int, size_bytes: int) -> None:
-    """So many writes of so many bytes. ``client``: makes one of this patience, which talks to the node."""
+    """Send ``writes`` writes of ``size_bytes`` each to one node. ``client`` takes a timeout and makes its client.
+
+    The writes are not recorded in the history and need not succeed: the node is cut off, or about to be. No client of a
+    plan uses their key.
+    """
 
     async def write(number: int) -> None:
         await asyncio.sleep(number * APART_S)
@@ -198,7 +203,7 @@ async def press(client: Callable[[float], Client], writes: int, size_bytes: int)
         try:
             await one.write(KEY, f"{number}".ljust(size_bytes, "."))
         except (NotApplied, Unknown):
-            pass  # as it was meant to be
+            pass  # Expected, since the node is cut off.
         finally:
             await one.close()
 

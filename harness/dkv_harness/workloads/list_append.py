@@ -1,6 +1,6 @@
-"""The list-append workload, as Elle has it: transactions read and append to the lists under one key of the plan.
+"""Elle's list-append workload: transactions read and append to the lists under one key of the plan.
 
-Each element is appended once, so a list that is read tells the order of its writes. That lets the checker decide every
+Each element is appended once, so a list that is read shows the order of its writes. That lets the checker decide every
 isolation level, and name the anomaly.
 """
 
@@ -21,13 +21,18 @@ from dkv_harness.systems.adapter import Transaction, Transactor
 LISTS = ("a", "b", "c", "d")
 STEPS_MAX = 4
 SLOW_SHARE, PAUSE_S_MAX = 0.3, 0.06
-"""Some transactions pause before their last step. Many anomalies need one that outlasts two others."""
+"""The share of appending transactions that pause before their last step, and the longest pause. Many anomalies need one
+transaction that outlasts two others.
+"""
 Step = list[Any]
 """``["r", key, the list or None]`` or ``["append", key, element]``, as a history writes it."""
 
 
 def draw(operation: Operation) -> list[Step]:
-    """A plan's read is of all lists. Any other transaction appends at least once. A replay draws the same."""
+    """Draw the steps of a transaction. A replay draws the same.
+
+    A plan's read reads all lists. Any other transaction appends at least once.
+    """
     rng, keys = random.Random(repr(operation)), [f"{operation.key}/{name}" for name in LISTS]
     if operation.f == "read":
         return [["r", key, None] for key in keys]
@@ -45,7 +50,10 @@ def mutates(steps: Sequence[Step]) -> bool:
 
 
 async def transact(client: Client, steps: Sequence[Step]) -> list[Step]:
-    """Returns the steps with what they read. A list is stored as its elements, each after a space."""
+    """Run the steps in one transaction, and return them with the lists that were read.
+
+    A list is stored as its elements, each after a space.
+    """
     assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
     rng = random.Random(repr(steps))
     pause_s = rng.uniform(0, PAUSE_S_MAX) if mutates(steps) and rng.random() < SLOW_SHARE else 0.0
@@ -64,7 +72,7 @@ async def transact(client: Client, steps: Sequence[Step]) -> list[Step]:
 
 
 def by_list(events: Iterable[Event]) -> Iterator[Event]:
-    """Each step as an event of the append workload, for the check that no acknowledged element is lost."""
+    """Yield each step as an event of the append workload, for the check that no acknowledged element is lost."""
     for event in events:
         for place, (f, key, value) in enumerate(event.value):
             if f == "append" or event.type is EventType.OK:

@@ -18,7 +18,7 @@ from dkv_harness.workloads import bank, list_append, transactions
 from dkv_harness.workloads.recorder import Actor, Order
 
 ATTEMPTS_MAX = 20
-"""Of a read–cas loop; one that lost so many races ends as CONTENTION, certainly not applied."""
+"""The most attempts of a read–cas loop. After losing this many races it ends as CONTENTION, certainly not applied."""
 CONTENTION = "CONTENTION"
 CAS_MISMATCH = "CAS_MISMATCH"
 ABSENT: Final = Version(None, 0)
@@ -26,9 +26,10 @@ ABSENT: Final = Version(None, 0)
 
 @dataclass
 class Known:
-    """The version of each key that any client saw last: what a cas expects. Shared, so that some of them succeed.
+    """The version of each key that any client saw last, which the next cas expects.
 
-    ``order``: of all writes' numbers, in real time. Without ``cas_creates``, a key that is taken for absent is written.
+    All clients share it, so that some of their cas operations succeed. ``order`` checks the writes' revisions against
+    real time. Without ``cas_creates``, a cas on a key that is believed absent becomes a plain write.
     """
 
     versions: dict[str, Version] = field(default_factory=dict)
@@ -41,14 +42,18 @@ class Known:
 
 
 class Call:
-    """``invoked``: the history's value of the invocation; ``run`` gives that of the completion."""
+    """An operation that is ready to run.
+
+    ``invoked`` is the value that the history records for the invocation, and ``run`` returns the value for the
+    completion. ``effect`` is whether the operation may change the store.
+    """
 
     def __init__(self, invoked: Any, run: Callable[[], Awaitable[Any]], effect: bool = True) -> None:
         self.invoked, self.run, self.effect = invoked, run, effect
 
 
 async def perform(operation: Operation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
-    """Do it and record it; how it ended. Only what the system raises as its own answer is caught."""
+    """Run one operation, record it, and return how it ended. Only ``NotApplied`` and ``Unknown`` are caught."""
     f, key = operation.f, operation.key
     if workload == "store":
         f, call = _store_call(operation, client, known)
@@ -67,7 +72,7 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
         code = CAS_MISMATCH if isinstance(error, Mismatch) else error.code
         return actor.end(EventType.FAIL, f, key, call.invoked, error.node or client.node, code)
     except Unknown as error:
-        # A read changes nothing, whatever it would have told.
+        # A read changes nothing, so one without an answer can be recorded as failed.
         end = EventType.INFO if call.effect else EventType.FAIL
         return actor.end(end, f, key, call.invoked, error.node or client.node, error.code)
     return actor.end(EventType.OK, f, key, value, client.node)
@@ -154,7 +159,7 @@ async def _cas(client: Client, key: str, expected: Version, value: str, known: K
         known.order.acknowledged(before, key, version.token, client.node)
         known.saw(key, version)
         return [expected.value, value]
-    if known.versions.get(key, ABSENT) == expected:  # whoever tries next would be refused as well
+    if known.versions.get(key, ABSENT) == expected:  # Refresh the version, or the next cas would fail too.
         known.saw(key, await _seen(client, key, expected))
     raise mismatch
 
@@ -177,7 +182,7 @@ async def _loop(client: Client, key: str, value: Any, change: Callable[[str | No
         before = known.order.before(key)
         try:
             version = await client.read(key)
-        except Unknown as error:  # nothing was written yet
+        except Unknown as error:  # Nothing was written yet.
             raise NotApplied(error.code, error.node) from error
         try:
             written = await client.cas(key, version, change(version.value, value))
@@ -204,7 +209,7 @@ _CHANGES: dict[str, Callable[[str | None, Any], str]] = {
 
 
 def shown(text: str | None, workload: str) -> Any:
-    """A stored value as the history's models have it: a list, a number, or the text itself."""
+    """Convert a stored value to the form that the checker's models use: a list, a number, or the text itself."""
     if workload in ("append", "set"):
         return json.loads(text) if text else []
     return int(text or 0) if workload == "counter" else text

@@ -1,7 +1,7 @@
-"""``Pipelines`` are the clients of ``chaos --workload pipeline`` that send requests ahead of their replies.
+"""``Pipelines`` are the clients of ``chaos --workload pipeline``, which send requests without waiting for replies.
 
-Some write pipelines of sets and gets to a connection, while a reader looks at their keys. Others are tasks
-that share one client of the system. ``dkv_harness.checker.pipelines`` judges all of them.
+Some write pipelines of sets and gets to a connection, while a reader polls their keys. Others are tasks that share one
+client of the system. ``dkv_harness.checker.pipelines`` checks all of them.
 """
 
 from __future__ import annotations
@@ -16,33 +16,34 @@ from dkv_harness.checker.pipelines import Sender, Step, judge
 from dkv_harness.history.records import Check
 
 CONNECTIONS, TASKS = 2, 12
-"""The tasks are more than a client gives connections of their own."""
+"""The numbers of the two kinds of senders. There are more tasks than a client gives connections of their own."""
 STEPS_MAX = 32
-"""Of a pipeline."""
+"""The most requests in one pipeline."""
 PAIR_SHARE = 0.7
-"""Of the pipelines: two sets of different tags. A reader waits for the second and then looks for the first, which is
-the surest way to see one overtake the other."""
+"""The share of pipelines that are two sets with different tags. A reader waits for the second and then reads the first,
+which is the surest way to see one overtake the other.
+"""
 TAGS, KEYS_A_TAG = 4, 2
-"""Keys of one tag are in one group, so pipelines have runs within a group and changes between groups."""
+"""Keys with one tag are in one group, so a pipeline has both runs within a group and switches between groups."""
 PAUSE_S = 0.1
-"""Between two pipelines, and two steps of the tasks: together some 400 requests a second."""
+"""The pause between two pipelines, and between two steps of a task. Together they send some 400 requests a second."""
 
 
 class Pipeliner(Protocol):
-    """The methods fill in how the steps ended, and raise nothing."""
+    """Sends steps to the system. The methods store each outcome in its ``Step``, and raise nothing."""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
-        """On one connection, without waiting for replies."""
+        """Send the steps on one connection, without waiting for replies."""
 
     async def call(self, step: Step) -> None:
-        """By the client that all calls share."""
+        """Send one step through the client that all calls share."""
 
 
 MakePipeliner = Callable[[], AbstractAsyncContextManager[Pipeliner]]
 
 
 def draw_steps(rng: random.Random, name: str, last_number: int, count: int) -> list[Step]:
-    """The next ones of a sender, whose last set had this number."""
+    """Draw a sender's next ``count`` steps. Its sets are numbered consecutively after ``last_number``."""
     steps, set_share, tag = [], rng.uniform(0.3, 0.9), rng.randrange(TAGS)
     for _ in range(count):
         tag = rng.randrange(TAGS) if rng.random() < 0.25 else tag
@@ -62,7 +63,7 @@ def _draw_key(rng: random.Random, name: str, tag: int) -> str:
 
 
 class Pipelines:
-    """``clock``: the history's."""
+    """Runs the senders until ``duration_s``, and checks what they saw. ``clock`` is the history's clock."""
 
     def __init__(self, make: MakePipeliner, seed: int, clock: Callable[[], float], duration_s: float) -> None:
         self._make, self._seed, self._clock, self._duration_s = make, seed, clock, duration_s

@@ -1,4 +1,4 @@
-"""``RandomClients`` draw operations on registers and do them, for as long as a sweep or a scenario needs load.
+"""``RandomClients`` run random operations on registers, for as long as a sweep or a scenario needs load.
 
 They are a closed loop without a plan. The clients of a chaos run, which follow a plan, are in ``clients``.
 """
@@ -22,23 +22,23 @@ WORKLOAD, CLIENTS = "register", 6
 
 @dataclass
 class RandomClients:
-    """No value is written twice, however often they are ``running``."""
+    """Closed-loop clients with random operations. No value is written twice, even across several ``running`` blocks."""
 
     recorder: Recorder
     known: Known
     client: Callable[[float], Client]
-    """Makes a client of all nodes with this time-out."""
+    """Makes a client that talks to all nodes, with the given timeout."""
     key: Callable[[int, random.Random], str]
-    """Chooses the key for the operation of this number."""
+    """Chooses the key for the operation with the given number."""
     shares: Mapping[str, float]
-    """Of each kind of operation."""
+    """The relative frequency of each kind of operation."""
     pause_s: float
-    """Between two operations of a client."""
+    """The pause between two operations of a client."""
     _numbers: itertools.count[int] = field(default_factory=itertools.count)
 
     @asynccontextmanager
     async def running(self, timeouts_s: Sequence[float]) -> AsyncIterator[None]:
-        """Inside, the clients work; they take the time-outs in turn. At the end each finishes its last operation."""
+        """Run the clients during the block, taking ``timeouts_s`` in turn. On exit each finishes its operation."""
         over = asyncio.Event()
         async with asyncio.TaskGroup() as group:
             for process, timeout_s in zip(range(CLIENTS), itertools.cycle(timeouts_s)):

@@ -1,8 +1,8 @@
 """``RecordedClient`` gives a user's test the clients of ``dkv.client``, and records what they do in the history.
 
-A cas names a revision, and the checker's model a value. A client that has seen the revision has recorded its value; a
-cas on any other revision cannot be judged, and is refused. Invariant: a process number is never used again after an
-unknown outcome.
+dkv's cas expects a revision, but the checker's model expects a value. If a recorded client has seen the revision, its
+value is known; a cas on any other revision cannot be checked, and is refused. Invariant: a process number is never used
+again after an unknown outcome.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ UNRECORDED = (
 
 
 class RecordedClient:
-    """Makes the clients. ``name_of`` gives the name of the node at ``host:port``."""
+    """Makes dkv clients whose operations are recorded. ``name_of`` gives the name of the node at ``host:port``."""
 
     def __init__(self, recorder: Recorder, name_of: Callable[[str], str]) -> None:
         self._recorder, self._name_of = recorder, name_of
@@ -36,7 +36,7 @@ class RecordedClient:
     def client(
         self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
     ) -> Client:
-        """One more client, for one thread, whose reads are linearizable and whose operations are recorded."""
+        """Make a client for one thread. Its reads are linearizable and its operations are recorded."""
         made: Client
 
         def hear(event: users.Event) -> None:
@@ -52,7 +52,7 @@ class RecordedClient:
     def async_client(
         self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
     ) -> AsyncClient:
-        """The same for asyncio. Tasks may share it, so each operation is a process of its own."""
+        """Make a recorded client for asyncio. Tasks may share it, so each operation gets its own process number."""
         made: AsyncClient
 
         def hear(event: users.Event) -> None:
@@ -66,7 +66,7 @@ class RecordedClient:
         return made
 
     def hear(self, told: users.Event) -> None:
-        """The next event of a client, from any thread. Raises UsageError for what no model judges."""
+        """Record a client's event, from any thread. Raises UsageError for an operation that no model can check."""
         with self._lock:
             self._recorder.tell(self._translated(told))
 
@@ -103,9 +103,9 @@ class RecordedClient:
 
 
 def unrecorded_writer(events: Sequence[Event], key: str | None, *, addresses_known: bool) -> str:
-    """A sentence if the violation on ``key`` may be the work of a client that is not in ``events``, else "".
+    """Return a hint if the violation on ``key`` may be caused by a client that is not in ``events``, else "".
 
-    ``addresses_known``: the test has asked for the nodes' addresses. An unrecorded delete leaves no other trace.
+    ``addresses_known`` is whether the test asked for the nodes' addresses. An unrecorded delete leaves no other trace.
     """
     own = [event for event in events if event.key == key]
     written = [event.value[1] if event.f == "cas" else event.value for event in own if event.type is EventType.INVOKE]

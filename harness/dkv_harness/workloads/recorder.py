@@ -1,7 +1,7 @@
-"""The ``Recorder`` stamps the events of an experiment's history with times and process numbers, and passes them on.
+"""``Recorder`` records the events of an experiment's history, and ``Order`` checks the revisions of its writes.
 
-Invariant: an invoke is recorded before anything is sent, and an end after the answer came. A process does one thing at
-a time, and nothing after an ``info``.
+Invariant: an invoke is recorded before anything is sent, and an end after the answer came. A process runs one operation
+at a time, and none after an ``info`` (an unknown outcome).
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from dkv_harness.system import Record, Token, acting_process
 
 @dataclass
 class Recorder:
-    """``clock``: seconds since the run's start. ``listeners`` get every event, in order."""
+    """Hands out process numbers, counts the history's events, and passes each to all ``listeners`` in order.
+
+    ``clock`` gives the seconds since the run's start.
+    """
 
     clock: Callable[[], float]
     listeners: Sequence[Record]
@@ -28,7 +31,7 @@ class Recorder:
     processes: itertools.count[int] = field(default_factory=itertools.count)
 
     def actor(self) -> Actor:
-        """A client of the history, under a number that nobody had."""
+        """Make an ``Actor`` with an unused process number."""
         return Actor(self, next(self.processes))
 
     def tell(self, event: Event) -> None:
@@ -38,7 +41,7 @@ class Recorder:
 
 
 class Actor:
-    """Who acts, under a process number; after an unknown outcome under a new one."""
+    """Records one client's operations under a process number, and takes a new number after an unknown outcome."""
 
     def __init__(self, recorder: Recorder, process: int) -> None:
         self._recorder, self.process = recorder, process
@@ -54,7 +57,7 @@ class Actor:
     def end(
         self, type: EventType, f: str, key: str, value: Any, node: str | None, error: str | None = None
     ) -> EventType:
-        """What became of it; returns ``type``."""
+        """Record how the current operation ended, and return ``type``."""
         now = self._recorder.clock()
         acting_process.set(None)
         self._recorder.tell(
@@ -67,18 +70,14 @@ class Actor:
         return type
 
 
-# Real time and revisions: a write that begins after another one was acknowledged gets a higher number. Pure.
-#
-# A system that numbers its writes (dkv by their place in the log, etcd by its revision) tells by that what no value
-# can: an acknowledged write that was lost, and written over before anybody had read the key again. The next write
-# that is acknowledged takes a number that was given already.
+# The check of revisions against real time. ``Order`` explains it.
 
 
 ORDER = "revision order"
 
 
 class Numbered:
-    """A write that was acknowledged. ``node``: by whom."""
+    """An acknowledged write with its revision. ``node`` is the node that acknowledged it."""
 
     def __init__(self, revision: Token, key: str, node: str, time_s: float) -> None:
         self.revision, self.key, self.node, self.time_s = revision, key, node, time_s
@@ -91,10 +90,15 @@ NOTHING: Final = Numbered(0, "", "", 0.0)
 
 
 class Order:
-    """``newest``: the highest that was acknowledged. ``violation``: the first. ``clock``: the run's.
+    """Checks that a write which begins after another one was acknowledged gets a higher revision. No I/O.
 
-    ``is_promised`` is false for a system whose tokens have no order. With ``by_key`` only the revisions of one key
-    are compared, as in a sharded cluster.
+    In a system that numbers its writes (dkv by log position, etcd by revision), this finds what values cannot show: an
+    acknowledged write that was lost, and overwritten before the key was read again. The next acknowledged write then
+    reuses a number.
+
+    ``newest`` is the acknowledged write with the highest revision, ``violation`` the first one found, and ``clock`` the
+    run's clock. ``is_promised`` is false for a system whose tokens have no order. With ``by_key`` only the revisions of
+    one key are compared, as in a sharded cluster.
     """
 
     def __init__(
@@ -103,18 +107,18 @@ class Order:
         self.clock, self.is_promised, self.by_key = clock, is_promised, by_key
         self.newest = NOTHING
         self.floor = NOTHING
-        """Below every write from now on, whatever its key: the newest of a cluster that this one took over from."""
+        """A write that all later writes to any key must exceed: the newest of a cluster that this one replaced."""
         self.violation: Check | None = None
         self.writes = 0
         self._newest_of: dict[str, Numbered] = {}
 
     def before(self, key: str) -> Numbered:
-        """What a write of this key that begins now has to exceed."""
+        """Return the write whose revision a write of this key must exceed if it begins now."""
         newest = self._newest_of.get(key, NOTHING) if self.by_key else self.newest
         return self.floor if self.floor.revision > newest.revision else newest
 
     def acknowledged(self, before: Numbered, key: str, revision: Token, node: str | None) -> None:
-        """``before``: what ``before`` gave when this write began."""
+        """Record and check an acknowledged write. ``before`` is what the method ``before`` returned when it began."""
         self.writes += 1
         write = Numbered(revision, key, node or "", self.clock())
         if self.is_promised and self.violation is None and revision <= before.revision:
@@ -132,5 +136,5 @@ class Order:
             self._newest_of[key] = write
 
     def check(self) -> Check:
-        """Of all writes so far."""
+        """Return the check for all writes so far."""
         return self.violation or Check(name=ORDER, validity=Validity.VALID, detail={"writes": self.writes})

@@ -1,7 +1,7 @@
-"""What the store workload sends: transactions, pages and prefix deletions on the four keys under a key of the plan.
+"""Draws the store workload's requests: transactions, scans and prefix deletions on four keys under a key of the plan.
 
-Keys and commands are drawn from the plan's operation, so a replay sends the same ones. What a comparison expects is a
-fact of the run: it is the version that any client saw last, so that both branches are taken often.
+Keys and commands are drawn from the plan's operation, so a replay sends the same ones. What a comparison expects
+depends on the run: it is the version that any client saw last, so that both branches are taken often.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PREFIXES = ("", "a/", "b/")
 
 
 def draw(operation: Operation, seen: Mapping[str, Version]) -> tuple[str, Any, dict[str, int]]:
-    """The ``f`` and ``value`` of the history, and the revisions by which keys are compared in place of their values.
+    """Draw a request. Return the history's ``f`` and ``value``, and the revisions to compare instead of values, by key.
 
     A value is written to a key once, so comparing its revision for equality means the same as comparing the value.
     """
@@ -52,7 +52,10 @@ def draw(operation: Operation, seen: Mapping[str, Version]) -> tuple[str, Any, d
 
 
 def _branch(rng: random.Random, keys: list[str], value: str) -> list[list[Any]]:
-    """No key is changed twice, which dkv and etcd refuse. A read may come before or after a change of its key."""
+    """Draw the commands of one branch of a transaction.
+
+    No key is changed twice, which dkv and etcd refuse. A read may come before or after a change of its key.
+    """
     changed = rng.sample(keys, rng.randint(0, 3))
     commands = [["d", key] if rng.random() < 0.3 else ["w", key, value] for key in changed]
     commands += [["r", key] for key in rng.sample(keys, rng.randint(0 if changed else 1, 2))]

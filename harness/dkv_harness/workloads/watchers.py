@@ -14,23 +14,26 @@ from dkv_harness.history.records import Check, Validity
 from dkv_harness.system import Change, Client, NotApplied, Unknown
 
 PREFIX = "k"
-"""Of the plan's keys."""
+"""The prefix of all keys of the plan."""
 LAST_KEY = "k-last"
-"""Set when nothing else is written any more: who has heard of it has heard of everything."""
+"""The key that is set after all other writes. A watcher that has received it should have received every change."""
 COUNT_MIN = 3
-"""There is one watcher for each node, so that a node that is cut off has one."""
+"""The fewest watchers. Otherwise there is one for each node, so that any node that is cut off has one."""
 BOUND_S = 20.0
-"""For all of them to hear of the last key, on nodes that are well again."""
+"""The time allowed for all watchers to receive the last key, once the nodes are healthy again."""
 POLL_S = 0.1
 
 Watch = Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]
-"""prefix → its changes, wherever the system's own client finds them."""
+"""Opens a watch on a prefix, at whichever node the system's own client chooses, and yields its changes."""
 Watches = Callable[[], AbstractAsyncContextManager[Watch]]
-"""One client of all present nodes, whose watches begin at these nodes in turn."""
+"""Opens one client of all current nodes. Its watches start at these nodes in turn."""
 
 
 class Watchers:
-    """``nodes``: the names of the system's nodes at this moment. ``clock``: the history's."""
+    """Runs the watchers, and checks the changes that they received.
+
+    ``nodes`` returns the current names of the system's nodes. ``clock`` is the history's clock.
+    """
 
     def __init__(self, watches: Watches, nodes: Callable[[], Sequence[str]], clock: Callable[[], float]) -> None:
         self._watches, self._nodes, self._clock = watches, nodes, clock
@@ -39,7 +42,7 @@ class Watchers:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def begin(self, group: asyncio.TaskGroup) -> None:
-        """Returns when all of them are connected."""
+        """Start the watchers in ``group``, and return when each has connected or failed."""
         self._reached = tuple(self._nodes())
         count = max(COUNT_MIN, len(self._reached))
         self._watchers = [Watcher(f"watcher {number}") for number in range(1, count + 1)]
@@ -67,7 +70,7 @@ class Watchers:
             began.set()
 
     async def finish(self, client: Client, operations: Sequence[Operation], *, is_sharded: bool) -> Check:
-        """Nothing is written any more; what they heard, judged."""
+        """Write ``LAST_KEY``, wait for the watchers, and check what they received. Call it after all other writes."""
         give_up = self._clock() + BOUND_S
         while self._clock() < give_up:
             try:
@@ -91,6 +94,6 @@ class Watchers:
         return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)
 
     def stop(self) -> None:
-        """Nobody listens any more."""
+        """Cancel all watchers."""
         for task in self._tasks:
             task.cancel()

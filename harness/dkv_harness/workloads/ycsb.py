@@ -1,8 +1,8 @@
-"""YCSB's core workloads A to F, as ``bench`` and the Locust users both run them. Pure.
+"""YCSB's core workloads A to F, which both ``bench`` and the Locust users run. No I/O.
 
 The shares and the lengths of scans are YCSB's defaults (Cooper et al., SoCC 2010). A record is one value here, not ten
-fields. ``Workload.record`` places ranks that were drawn among the records; YCSB's own, milder skew is in ``zipfian``.
-Every draw is of the ``random.Random`` that is given.
+fields. ``Workload.record`` maps a drawn rank to a record; YCSB's own, milder skew is in ``zipfian``. All randomness
+comes from the ``random.Random`` that is passed in.
 """
 
 from __future__ import annotations
@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 THETA = 0.99
 """YCSB's exponent of Zipf's law."""
 SCAN_KEYS_MAX = 100
-"""A scan asks for 1 to so many keys, each length as often."""
+"""The longest scan. Lengths are uniform from 1 to this."""
 _STRIDE = 2_654_435_761
 """A prime above any number of records, so that its multiples reach each record once."""
 
 
 class Operation(StrEnum):
-    """An update writes a key that is there, an insert a new one. The last is a read and then an update of that key."""
+    """The kinds of YCSB operation.
+
+    An update writes an existing key, an insert a new one. A read-modify-write reads a key and then updates it.
+    """
 
     READ = "read"
     UPDATE = "update"
@@ -34,7 +37,7 @@ class Operation(StrEnum):
 
 
 class Distribution(StrEnum):
-    """Which records are popular. Both follow Zipf's law with ``THETA``; ``record`` has the difference."""
+    """Which records are popular. Both follow Zipf's law with ``THETA``; ``Workload.record`` explains the difference."""
 
     ZIPFIAN = "zipfian"
     LATEST = "latest"
@@ -49,7 +52,7 @@ class Workload:
     distribution: Distribution = Distribution.ZIPFIAN
 
     def operation(self, rng: random.Random) -> Operation:
-        """The next one."""
+        """Draw the kind of the next operation."""
         place = rng.random() * 100
         for operation, per_cent in self.per_cent.items():
             if (place := place - per_cent) < 0:
@@ -57,10 +60,10 @@ class Workload:
         raise AssertionError(f"the shares of {self.title} do not add up to 100")
 
     def record(self, rank: int, loaded: int, inserted: int = 0) -> int:
-        """The number of the record with that rank of popularity, where 0 is the most popular.
+        """Return the number of the record with that rank of popularity, where 0 is the most popular.
 
-        Records 0 to ``loaded - 1`` were there before the run, and ``inserted`` more are surely there by now. Popular
-        records are the newest (latest), or lie scattered among the loaded ones, so that no scan finds them all.
+        Records 0 to ``loaded - 1`` existed before the run, and ``inserted`` more certainly exist by now. Popular
+        records are the newest (``LATEST``), or are scattered among the loaded ones, so that no scan finds them all.
         """
         assert 0 <= rank < loaded, f"rank {rank} of {loaded} records"
         if self.distribution is Distribution.LATEST:
@@ -69,7 +72,7 @@ class Workload:
 
 
 def scan_keys(rng: random.Random) -> int:
-    """How many keys the next scan asks for."""
+    """Draw the number of keys for the next scan."""
     return rng.randint(1, SCAN_KEYS_MAX)
 
 

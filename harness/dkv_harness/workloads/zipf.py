@@ -16,6 +16,6 @@ class Zipf:
         self._cumulated = list(accumulate((rank + 1) ** -exponent for rank in range(count)))
 
     def draw(self, rng: random.Random) -> int:
-        """A rank; 0 is the most likely."""
+        """Draw a rank; 0 is the most likely."""
         cumulated = self._cumulated
         return min(bisect_left(cumulated, rng.random() * cumulated[-1]), len(cumulated) - 1)

@@ -1,7 +1,8 @@
-"""YCSB's own way of drawing records, so that ``--dkv-workload`` is as skewed as YCSB is. Pure.
+"""YCSB's own way of drawing records, so that ``--dkv-workload`` is as skewed as YCSB is. No I/O.
 
-The method is that of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). It needs no
-table as ``Zipf`` does, so the number of ranks may be huge or grow. It is exact for the first two ranks, close beyond.
+The method is that of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). Unlike
+``Zipf`` it needs no table, so the number of ranks may be huge or grow. It is exact for the first two ranks, and
+approximate for the rest.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ if TYPE_CHECKING:
     import random
 
 SCRAMBLED_RANKS = 10**10
-"""YCSB draws among so many ranks whatever the number of records, and hashes the rank onto a record. So its most popular
-record gets about 4 % of the requests, where Zipf's law over 1,000 records would give it 13 %."""
+"""The number of ranks that YCSB draws from, whatever the number of records. It hashes the rank onto a record, so its
+most popular record gets about 4 % of the requests, where Zipf's law over 1,000 records would give it 13 %.
+"""
 SUMMED = 50
-"""Terms of zeta that are added one by one; the Euler-Maclaurin formula gives the rest to seven digits."""
+"""How many terms of zeta are summed directly. The Euler-Maclaurin formula gives the rest to seven digits."""
 _FNV_BASIS, _FNV_PRIME, _BITS = 0xCBF29CE484222325, 0x100000001B3, 2**64
 
 
@@ -32,7 +34,7 @@ def zeta(count: int) -> float:
 
 
 def rank(count: int, rng: random.Random) -> int:
-    """One of ``count`` ranks; 0 is the most likely."""
+    """Draw one of ``count`` ranks; 0 is the most likely."""
     place, total = rng.random(), zeta(count)
     if place * total < 1:
         return 0
@@ -43,7 +45,7 @@ def rank(count: int, rng: random.Random) -> int:
 
 
 def scrambled(number: int) -> int:
-    """FNV-1a of the number's eight bytes, the lowest first, as the magnitude of a signed number of 64 bits."""
+    """Hash the number's eight little-endian bytes with FNV-1a, and return the signed 64-bit result's magnitude."""
     hashed = _FNV_BASIS
     for byte in number.to_bytes(8, "little"):
         hashed = (hashed ^ byte) * _FNV_PRIME % _BITS
