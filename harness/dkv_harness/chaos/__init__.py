@@ -1,1 +1,1 @@
-"""A run from a plan to a verdict, the same run again, and a smaller plan that still fails."""
+"""Chaos runs: execute a plan of operations and faults and judge it, replay a run, or shrink a failing plan."""

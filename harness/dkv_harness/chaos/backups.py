@@ -1,4 +1,4 @@
-"""Takes backups while faults are on, and judges each at the end by what a cluster holds that was restored from it."""
+"""Takes backups while faults are active. At the end it restores each into a new cluster and checks the contents."""
 
 from __future__ import annotations
 
@@ -21,23 +21,28 @@ from dkv_harness.workloads.recorder import Recorder
 
 NAME = FOLDER = "backups"
 EVERY_S, USUAL_MAX = 20.0, 10
-"""To restore one and read it takes about two seconds, so they make a run a tenth longer at most."""
+"""The default number of backups: one per ``EVERY_S`` of the run, up to ``USUAL_MAX``. Restoring and reading one takes
+about two seconds, so they make a run a tenth longer at most.
+"""
 AGAIN_S = 0.2
-"""After a refusal, before the next node is asked."""
+"""The pause after a node has refused a backup, before the next node is asked."""
 PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client")
-"""Their histories say what each key of the store holds. Beside any other, marks are written to judge backups by."""
+"""The workloads whose histories show what each key of the store holds. With any other workload, an extra client writes
+a few keys (*marks*), and the backups are checked against those writes.
+"""
 MARKS, MARK_EVERY_S = 8, 0.02
 
 
 def backups_for(duration_s: float) -> int:
-    """How many backups a run takes unless it is told."""
+    """Return the default number of backups for a run of this length."""
     return min(USUAL_MAX, int(duration_s / EVERY_S))
 
 
 def moments(plan: Plan, count: int) -> list[float]:
-    """One time in each of ``count`` parts of the run: in the second half of a fault, if that part has one.
+    """Choose when to take backups: one time in each of ``count`` equal parts of the run before its quiet end.
 
-    They have random numbers of their own, so a seed's plan is the same with any number of backups.
+    The time lies in the second half of a fault if the part has one, and otherwise in the middle of the part. The choice
+    has its own random generator, so a seed's plan is the same with any number of backups.
     """
     rng, part_s = random.Random(f"backups {plan.seed}"), (plan.duration_s - plan.quiet_s) / count
     in_faults = [fault.start_s + fault.duration_s * rng.uniform(0.5, 0.9) for fault in plan.faults]
@@ -49,7 +54,7 @@ def moments(plan: Plan, count: int) -> list[float]:
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """A backup that came whole."""
+    """A backup that was received completely."""
 
     file: Path
     node: str
@@ -59,7 +64,10 @@ class Taken:
 
 @dataclass
 class BackupTaker:
-    """``path`` is the run's directory, and ``clock`` the run's."""
+    """Takes ``count`` backups during a run and checks them afterwards.
+
+    ``path`` is the run's directory, and ``clock`` is the run's clock.
+    """
 
     backups: Backups
     world: World
@@ -72,7 +80,7 @@ class BackupTaker:
     _marks: list[Event] = field(default_factory=list)
 
     async def run(self) -> None:
-        """Until all are taken, or the clients' time is over."""
+        """Take the backups at their planned times, until all are taken or the plan's duration is over."""
         (self.path / FOLDER).mkdir(exist_ok=True)
         async with asyncio.TaskGroup() as group:
             if self.plan.workload not in PLAIN_WORKLOADS:
@@ -82,14 +90,14 @@ class BackupTaker:
                 await self._take(number)
 
     def assumption(self) -> Assumption:
-        """A node may refuse a backup, but a run without any says nothing of them."""
+        """Report whether all backups were taken. A node may refuse one, but the run has then tested less."""
         sentence, held = f"{len(self._taken)} of {self.count} were taken", len(self._taken) == self.count
         if self._refusals and not held:
             sentence += f"; the last refusal: {self._refusals[-1]}"
         return Assumption(name="backups taken", held=held, sentence=sentence)
 
     async def checks(self, events: Sequence[Event]) -> list[Check]:
-        """Restore one after the other, up to the first that is wrong. There is no check if none was taken."""
+        """Restore and check the backups in order, up to the first that is not valid. Empty if none was taken."""
         writes = copies.writes_of(events if self.plan.workload in PLAIN_WORKLOADS else self._marks)
         restored = []
         for taken in self._taken:
@@ -112,7 +120,10 @@ class BackupTaker:
         return copies.check(NAME, copies.Copy(title, taken.began_s, taken.ended_s, values), writes)
 
     async def _take(self, number: int) -> None:
-        """The node that is furthest behind is asked first, because it has the best chance to be wrong."""
+        """Ask the nodes in turn for a backup, until one delivers it or the plan's duration is over.
+
+        The node that is furthest behind is asked first, because its backup is the most likely to be wrong.
+        """
         file, samples = self.path / FOLDER / f"{number}.backup", self.world.view.samples
         applied = {name: sample.applied for name, sample in samples.items() if sample.role}
         nodes = sorted(self.world.system.nodes, key=lambda name: (name not in applied, applied.get(name, 0)))

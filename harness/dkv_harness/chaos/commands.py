@@ -1,4 +1,7 @@
-"""``chaos`` is the command ``dkv-harness chaos``: one run, many seeds, a replay, or the shrinking of a failed run."""
+"""Implements ``dkv-harness chaos``: one run, many seeds, a replay, or the shrinking of a failed run.
+
+Progress is shown as a few lines that update in place on a terminal, and as an occasional line elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -61,18 +64,17 @@ from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
 from dkv_harness.terminal import clean, counted
 
-# What people see while a run goes on: a few lines that renew themselves on a terminal, a line now and then elsewhere;
-# and at the end a table, the sentence and where everything lies.
-
-
 LINE_EVERY_S = 5.0
-"""Where no terminal is: often enough for somebody who reads a CI log."""
+"""The interval between progress lines when stderr is not a terminal; frequent enough for a CI log."""
 
 Watch = Callable[[Progress], None]
 
 
 def opening(plan: Plan, path: Path) -> str:
-    """Before anything is started: what will be done, and where it can be read, whatever becomes of the run."""
+    """Return the line that announces a run: what it will do, and its directory.
+
+    It is printed before the nodes start, so that the directory is known however the run ends.
+    """
     families = Counter(KINDS[fault.kind].family for fault in plan.faults)
     faults = ", ".join(f"{count} {family}" for family, count in sorted(families.items())) or "none"
     return (
@@ -82,7 +84,7 @@ def opening(plan: Plan, path: Path) -> str:
 
 
 def line(progress: Progress) -> str:
-    """One line."""
+    """Format the progress as one line."""
     counts = progress.counts
     done = counts["ok"] + counts["fail"]
     rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0
@@ -103,7 +105,7 @@ def _judged(progress: Progress) -> str:
 
 @contextmanager
 def watching(*, as_json: bool) -> Iterator[Watch]:
-    """While inside: a function that shows the progress. Nothing is shown where a program reads."""
+    """Yield a function that shows the progress on stderr. With ``as_json`` it shows nothing."""
     if as_json:
         yield lambda _: None
     elif sys.stderr.isatty():
@@ -117,7 +119,7 @@ def watching(*, as_json: bool) -> Iterator[Watch]:
 
 
 class _Sparse:
-    """A line when the phase changes, and every LINE_EVERY_S."""
+    """Prints a progress line whenever the phase changes, and every ``LINE_EVERY_S``."""
 
     def __init__(self) -> None:
         self._phase, self._due_s = "", 0.0
@@ -151,20 +153,20 @@ def _lines(progress: Progress) -> Any:
 NODES = 5
 REFUSED_SETTING = "--setting names something that the nodes refuse"
 REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
-"""How etcd, NATS, PostgreSQL and Redis say so."""
+"""Matches the log line in which etcd, NATS, PostgreSQL or Redis refuses a setting."""
 REFUSAL_LINES = 500
-"""A program may print its whole help after that line."""
+"""How many of a log's last lines are searched for a refusal. A program may print its whole help after that line."""
 SEEDS = 2**31
 REPEATED = (
     *("promise", "network", "node_command", "tls", "tokens"),
     *("backups", "groups", "replicas", "fuse", "writeback_s"),
 )
-"""What must be equal beside the plan for two runs to be the same."""
+"""The fields of ``Setting`` that must be equal, in addition to the plan, for two runs to count as the same."""
 
 
 @dataclass(frozen=True)
 class Setting:
-    """What all runs of a command share."""
+    """The options that all runs of one command share."""
 
     kernel: KernelNetwork | None
     network: str
@@ -188,7 +190,7 @@ class Setting:
 
 
 def chaos(*, as_json: bool, **options: Any) -> int:
-    """The exit code. Raises HarnessError for trouble that is not the system's."""
+    """Run the command and return its exit code. Raises HarnessError for trouble other than a finding in the system."""
     given = options["replay"] or options["shrink"]
     former = load_manifest(given) if given else None
     setting = _setting(options, former, as_json)
@@ -210,7 +212,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
         verdict = execute(pair, out, setting)
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
         return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
-    except NodeDied as death:  # only the nodes know their settings
+    except NodeDied as death:  # Only the nodes can tell whether a setting is valid.
         if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
             raise UsageError(f"{REFUSED_SETTING}: {death.log_lines[-1]}") from death
         raise
@@ -221,8 +223,11 @@ def chaos(*, as_json: bool, **options: Any) -> int:
 
 
 def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path | None:
-    """Where to repeat the run, unless here. A ``node_command`` typed now is relative to here, so then only the run's
-    adapter is imported from that folder."""
+    """Return the folder to change into for repeating ``run``, or None to stay in the current one.
+
+    A ``node_command`` given now is relative to the current folder. In that case the run's folder is only added to
+    ``sys.path``, so that its adapter can be imported.
+    """
     names = origin.relative_names(former.system, None if node_command else former.node_command)
     folder = origin.folder_for(names, Path.cwd(), former.started_in, run)
     if folder != Path.cwd() and node_command:
@@ -231,7 +236,10 @@ def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path |
 
 
 def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
-    """The nodes of built-in systems without ``setting_names`` refuse a wrong name. Of others nobody knows."""
+    """Warn if settings are given for a user's adapter that has no ``setting_names`` to check them against.
+
+    Built-in systems need no warning: where they lack ``setting_names``, their nodes refuse a wrong name.
+    """
     is_own = system != "dkv" and system not in registry.BUILT_IN
     if settings and is_own and registry.find(system).setting_names is Adapter.setting_names:
         print(f"WARNING: {system} has no setting_names(), so a misspelt --setting may go unnoticed", file=sys.stderr)
@@ -239,7 +247,7 @@ def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
 
 @contextmanager
 def _blaming_settings(cluster: Path, settings: Collection[str]) -> Iterator[None]:
-    """Inside, a node of another system that ends at its start over one of these settings is a UsageError."""
+    """Turn NodeDied into UsageError if the node's log shows that it refused one of ``settings``."""
     try:
         yield
     except NodeDied as death:
@@ -249,14 +257,17 @@ def _blaming_settings(cluster: Path, settings: Collection[str]) -> Iterator[None
 
 
 def _refusal(log: Sequence[str], settings: Collection[str]) -> str:
-    """The line that refuses one of the settings, or ""."""
+    """Return the log line that refuses one of the settings, or ""."""
     spellings = {spelling for name in settings for spelling in (name, name.replace("_", "-"))}
     refusals = (line for line in log if REFUSAL.search(line))
     return next((line for line in refusals if spellings.intersection(re.findall(r"\w[\w-]*", line))), "")
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
-    """As ``former``, where nothing is asked for. Enters the kernel's network if it is wanted, or available."""
+    """Build the ``Setting`` from the options. What they leave open comes from ``former``, a repeated run's manifest.
+
+    If the kernel network is requested, or is available under ``auto``, this enters its namespace.
+    """
     system = former.system if former else options["system"]
     if system != "dkv" and (
         flags := [f"--{name}" for name in ("tls", "tokens", "backups", "groups", "replicas") if options[name]]
@@ -292,7 +303,10 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
 
 
 def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fuse: bool) -> float | None:
-    """None for never. A run that is repeated keeps its model, whatever its adapter asks for by now."""
+    """Return the write-back interval of the testbed's file system, or None for never.
+
+    A repeated run keeps its recorded interval unless ``asked_s`` is given, even if its adapter's has changed since.
+    """
     usual_s = former.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
     if asked_s is not None and system == "dkv" and not fuse:
         raise UsageError("--writeback is about the testbed's file system, which dkv's nodes have only with --fuse")
@@ -300,7 +314,7 @@ def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fu
 
 
 def _known(run: Path, setting: Setting) -> Pair:
-    """The plan of an earlier run. UsageError if it cannot be done here."""
+    """Load the plan of an earlier run. Raises UsageError if one of its faults cannot be injected here."""
     pair = load_plan(run)
     system, means = pair[0].system, _means(pair[0].system, setting)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
@@ -313,7 +327,7 @@ def _means(system: str, setting: Setting) -> Means:
 
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
-    """A new plan. A seed that nobody gave is drawn."""
+    """Draw a new plan from the options, with a random seed if none was given."""
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
     nodes = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
@@ -339,7 +353,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
 
 
 def _settings(typed: Sequence[str], system: str) -> dict[str, int | str]:
-    """Each is ``NAME=VALUE``, and dkv's values are whole numbers. Raises UsageError."""
+    """Parse ``--setting NAME=VALUE`` options. For dkv the values must be whole numbers. Raises UsageError."""
     form = "NAME=NUMBER, as keep_entries=1000" if system == "dkv" else "NAME=VALUE, as sync_interval=always"
     settings: dict[str, int | str] = {}
     for setting in typed:
@@ -354,7 +368,7 @@ def _settings(typed: Sequence[str], system: str) -> dict[str, int | str]:
 def execute(
     pair: Pair, out: Path, setting: Setting, make_controller: Callable[[Target], Controller] | None = None
 ) -> Verdict:
-    """One run into ``out``, with its reports. ``make_controller`` makes its controller, if it is to have one."""
+    """Run one plan, record it in ``out`` and return its verdict. ``make_controller`` builds an optional controller."""
     plan, operations = pair
     is_dkv = plan.system == "dkv"
     adapter = None if is_dkv else adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
@@ -362,7 +376,7 @@ def execute(
     promise = promise_for(plan.workload, adapter, setting.promise)
     kinds = {fault.kind for fault in plan.faults}
     if setting.fuse or (not is_dkv and needs_disks(kinds)):
-        mounts.require()  # before the run's directory is made
+        mounts.require()  # Fail before the run's directory is created.
     manifest = new_manifest(
         plan,
         versions,
@@ -407,7 +421,7 @@ def _run(
 ) -> Verdict:
     async def body() -> Verdict:
         if setting.kernel is not None:
-            await setting.kernel.heal()  # a run that was stopped at a violation leaves its cuts to the next one
+            await setting.kernel.heal()  # A run that stopped at a violation leaves its links cut.
         run = Run(
             target,
             *pair,
@@ -425,7 +439,7 @@ def _run(
 
 
 def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
-    """A run for each seed. One that ``out`` has already is not done again, so an interrupted command can go on."""
+    """Do one run per seed. A seed that has a verdict in ``out`` is skipped, so an interrupted command can resume."""
 
     def verdict_of(seed: int, path: Path) -> Verdict:
         pair = _drawn({**options, "seed": seed}, setting)
@@ -447,7 +461,10 @@ def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
 
 
 def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
-    """Trials under ``out``; a failed run of the best plan ends as ``out``/smallest, also after Ctrl-C."""
+    """Shrink a failed run's plan, with the trials under ``out``, and return the exit code.
+
+    A failed run of the best plan is kept as ``out``/smallest, also after Ctrl-C.
+    """
     original: Path = options["shrink"]
     known = load_verdict(original)
     names = {check.name for check in known.checks if check.validity is Validity.INVALID} if known else set()
@@ -490,7 +507,10 @@ def _shrunk(shrinker: Shrinker, best: Candidate) -> str:
 
 
 class _Trials:
-    """Runs candidates. Of a run that fails it keeps the records and logs, and of any other nothing."""
+    """Runs the shrinker's candidate plans. It keeps the records and logs of failed runs, and deletes all other runs.
+
+    A run has failed if it violates one of the checks in ``names``, or any check if ``names`` is empty.
+    """
 
     def __init__(self, out: Path, setting: Setting, names: set[str], say: Callable[[str], None]) -> None:
         self._out, self._setting, self._names, self._say = out, setting, names, say
@@ -502,7 +522,7 @@ class _Trials:
         path = self._out / f"trial-{self._count}"
         try:
             verdict = execute(pair, path, self._setting)
-        except (Refused, Undecided) as error:  # a cluster that did not start shows nothing, and ends nothing
+        except (Refused, Undecided) as error:  # A cluster that did not start is no evidence, and the search goes on.
             self._say(f"a run could not be done, and counts as one that did not fail: {error}")
             shutil.rmtree(path, ignore_errors=True)
             return Outcome(False)
@@ -516,7 +536,7 @@ class _Trials:
         return Outcome(True, float(verdict.statistics.get("violation_seen_s", pair[0].duration_s)), path)
 
     def keep_only(self, outcome: Outcome, path: Path) -> None:
-        """Move that run to ``path``, write its reports, and delete the other runs."""
+        """Move the run of ``outcome`` to ``path``, write its reports, and delete the other runs."""
         assert outcome.run in self._failed, "only the directories of failed runs are there"
         for run in self._failed:
             if run == outcome.run:

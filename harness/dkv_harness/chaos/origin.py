@@ -14,11 +14,14 @@ from collections.abc import Collection
 from pathlib import Path
 
 PROJECT_FILES = ("Cargo.toml", "go.mod", "package.json", "pyproject.toml", "pom.xml", "deps.edn", "Makefile")
-"""What a command that names no file, such as ``cargo run``, may look for."""
+"""Files that mark a project's folder, for a command that names no file, such as ``cargo run``."""
 
 
 def relative_names(system: str, node_command: str | None) -> set[str]:
-    """The files that these may mean, and the packages, with a slash. Most are mere words, and exist nowhere."""
+    """Return the relative paths that the adapter's name and the node command may refer to.
+
+    Packages end in a slash. Most of the results are ordinary words of the command and exist nowhere.
+    """
     words = re.findall(r"""[^\s'"=;&|]+""", node_command or "")
     modules = re.findall(r"\s-m\s*([\w.]+)", node_command or "") + re.findall(r"^([\w.]+):", system)
     names = {*words, *(module.replace(".", "/") + end for module in modules for end in ("/", ".py"))}
@@ -26,10 +29,11 @@ def relative_names(system: str, node_command: str | None) -> set[str]:
 
 
 def folder_for(names: Collection[str], here: Path, started_in: str | None, run: Path) -> Path:
-    """The first that has most of ``names``: ``here``, where the run was started, or a folder above the run.
+    """Return the first folder that has the most of ``names``: ``here``, ``started_in``, or a folder above the run.
 
-    The last finds a project that was moved with its runs, and serves runs that did not note where they were started.
-    A folder to which every user may write, such as /tmp, is not taken for a project.
+    The folders above the run cover a project that was moved with its runs, and runs that did not record where they were
+    started. A world-writable folder such as /tmp is not taken for a project. If no folder has any of the names,
+    ``PROJECT_FILES`` decides between ``here`` and ``started_in``.
     """
     known = [here, *([Path(started_in)] if started_in else [])]
     above = [folder for folder in run.resolve().parents if not folder.stat().st_mode & stat.S_IWOTH]
@@ -40,5 +44,8 @@ def folder_for(names: Collection[str], here: Path, started_in: str | None, run: 
 
 
 def _count(folder: Path, names: Collection[str]) -> int:
-    """A mere word counts only as a file: ``go run .`` means neither ~/go nor /run."""
+    """Count the names that exist in ``folder``.
+
+    A name without a slash counts only if it is a file: ``go run .`` means neither ~/go nor /run.
+    """
     return sum((os.path.exists if "/" in name else os.path.isfile)(folder / name) for name in names)

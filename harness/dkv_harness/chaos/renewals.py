@@ -1,4 +1,4 @@
-"""Renews the nodes' certificates during a run, and checks that the nodes took the new ones up."""
+"""Renews the nodes' certificates during a run, and checks that the nodes have loaded the new ones."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from dkv_harness.system import Certificates
 NAME = "certificates renewed"
 EVERY_S = 10.0
 BOUND_S = 30.0
-"""For every node to notice its new files, at which it looks every few seconds."""
+"""The time allowed for all nodes to load their new files, which they poll every few seconds."""
 POLL_S = 0.2
 
 
 @dataclass
 class Renewals:
-    """``clock`` is the run's."""
+    """Renews all certificates about every ``EVERY_S`` of a run, and at least twice. ``clock`` is the run's clock."""
 
     certificates: Certificates
     plan: Plan
@@ -27,7 +27,7 @@ class Renewals:
     count: int = 0
 
     async def run(self) -> None:
-        """The last renewal comes when the faults are over, so that no restart does a node's work for it."""
+        """Renew at even intervals. The last renewal follows the faults, so a restart cannot hide a missed reload."""
         times = max(2, round(self.plan.duration_s / EVERY_S))
         for number in range(1, times + 1):
             await asyncio.sleep(self.plan.duration_s * number / times - self.clock())
@@ -35,7 +35,7 @@ class Renewals:
             self.count += 1
 
     async def check(self) -> Check:
-        """Wait until every node shows its newest certificate."""
+        """Check that every node presents its newest certificate within ``BOUND_S``."""
         give_up = self.clock() + BOUND_S
         while behind := await self.certificates.with_old_certificates():
             if self.clock() > give_up:

@@ -1,8 +1,8 @@
-"""A ``Run`` is the experiment of ``dkv-harness chaos``: a plan's clients work while its nemesis injects the faults.
+"""``Run`` is the experiment of ``dkv-harness chaos``: clients execute a plan while the nemesis injects its faults.
 
 After the last fault comes the final phase (``dkv_harness.experiment.final_phase``), then the checks of watchers,
-certificates and backups, then the verdict. A violation ends the run at once, unless it is to go on: every process is
-frozen, and the data stay as they were.
+certificates and backups, then the verdict. Unless ``keep_going`` is set, a violation ends the run at once: every
+process is frozen, and the data stay as they were.
 """
 
 from __future__ import annotations
@@ -39,17 +39,17 @@ from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.watchers import Watchers
 
 READ_S = 5.0
-"""The time-out of the run's own reads and writes, before and after the plan."""
+"""The timeout of the run's own reads and writes, before and after the plan."""
 NODE_READ_S = 1.0
-"""The time-out of the reads that are made at every node all the time."""
+"""The timeout of the reads that are sent to every node throughout the run."""
 STRAGGLERS_S = 10.0
-"""For the last faults to be healed after the clients' time is over: a new member takes some seconds."""
+"""The time allowed for healing the last faults after the clients have finished. Adding a member takes some seconds."""
 EMPTY_KEYS = 5
 
 
 @dataclass(frozen=True)
 class Progress:
-    """How a run stands, for the lines that the command shows. ``judged`` and ``recorded`` count events."""
+    """The current state of a run, for the progress display. ``judged`` and ``recorded`` count history events."""
 
     phase: str
     elapsed_s: float
@@ -65,25 +65,29 @@ class Progress:
 
 
 class Controller(Protocol):
-    """Paces a run by what only it can see, such as an alert. ``kinds`` are its own faults, which the plan may name."""
+    """Paces a run by a signal that the run itself cannot see, such as an alert.
+
+    ``kinds`` are the controller's own kinds of faults, which the plan may name.
+    """
 
     kinds: Mapping[str, Kind]
 
     async def begin(self) -> None:
-        """The system serves, and the clients begin when this returns."""
+        """Called once the system is serving. The clients start when this returns."""
 
     async def prolong(self, fault: Fault) -> None:
-        """The fault's time is over, and it is healed when this returns."""
+        """Called when a fault's planned time is over. The fault is healed when this returns."""
 
     async def end(self) -> None:
-        """All faults are healed. The clients stop when this returns, or when the plan's time is over."""
+        """Called when all faults are healed. The clients stop when this returns or the plan's duration is over."""
 
 
 class Run:
-    """``watch`` is called several times a second. ``keep_going``: a violation does not end it.
+    """Executes one plan against a target and produces the verdict.
 
-    ``hold``: the frozen processes stay until the run is cancelled. ``now``: seconds, monotonic.
-    ``backups``: how many are taken during the faults.
+    ``watch`` is called with the progress several times a second. With ``keep_going``, a violation does not end the run.
+    With ``hold``, the processes frozen at a violation stay until the run is cancelled. ``backups`` is the number of
+    backups to take during the faults. ``now`` is a monotonic clock in seconds.
     """
 
     def __init__(
@@ -135,7 +139,7 @@ class Run:
             self._backups = BackupTaker(target.backups, world, plan, backups, files.path, clock)
 
     async def run(self) -> Verdict:
-        """Raises HarnessError if the system does not start."""
+        """Execute the plan and return the verdict. Raises HarnessError if the system does not start."""
         experiment = self._experiment
         async with experiment.running(), self._group:
             await self._prepare()
@@ -152,7 +156,7 @@ class Run:
         return verdict
 
     async def _wait_cancelled(self) -> None:
-        """A person looks at the frozen processes; Ctrl-C lets them go."""
+        """Wait for Ctrl-C, so that the user can inspect the frozen processes."""
         self._experiment.announce("frozen until Ctrl-C")
         try:
             await asyncio.Event().wait()
@@ -180,7 +184,7 @@ class Run:
         self._experiment.reset_clock()
 
     async def _workload(self) -> None:
-        """Clients and faults, until both are done or the controller has seen enough."""
+        """Run the clients and the faults until both are done, or until the controller ends the run."""
         experiment, system = self._experiment, self._target.system
         experiment.announce("chaos")
         reading = experiment.node_reads(NODE_READ_S).keep_reading(
@@ -217,7 +221,7 @@ class Run:
             await self._controller.end()
 
     async def _finish(self) -> None:
-        """The experiment's final phase, and then the checks that only a chaos run has."""
+        """Run the experiment's final phase, and then the checks that only a chaos run has."""
         experiment = self._experiment
         if experiment.is_stopped:
             for reader in self._readers:
@@ -251,7 +255,7 @@ class Run:
         own = self._audit.checks() if self._audit else []
         if self._pipelines is not None:
             own.append(self._pipelines.check())
-        if not experiment.is_stopped:  # A run that was cut short was no test of its faults, and found something anyway.
+        if not experiment.is_stopped:  # A stopped run has a finding already, and was too short to test its faults.
             own.append(checks.harmed(len(due), sum(not idle for _, idle in due)))
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
@@ -265,7 +269,7 @@ class Run:
         return experiment.verdict(own, [*self._assumptions, checks.fired(due), rate], statistics)
 
     async def _read_at(self, nodes: Sequence[str]) -> None:
-        """Recorded reads of the keys used last, under way when this returns."""
+        """Start recorded reads of the most recently used keys at these nodes, without waiting for the answers."""
         for node, key in itertools.product(nodes, self._experiment.busy_keys()):
             reader = self._group.create_task(self._experiment.reads.read(node, [key]))
             self._readers.add(reader)

@@ -1,4 +1,7 @@
-"""Many seeds in one command: a line for each, and summaries that are up to date whenever it is interrupted."""
+"""Runs many seeds in one command.
+
+It prints a line for each seed and rewrites the summary files, so they are up to date if the command is interrupted.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from dkv_harness.terminal import clean, counted
 
 ROWS, SUMMARY, JUNIT = "seeds.jsonl", "summary.md", "junit.xml"
 TROUBLES_MAX = 3
-"""If so many runs in a row cannot be done, the next ones would fail in the same way."""
+"""The command stops after this many consecutive seeds that could not be run: the rest would fail in the same way."""
 
 
 def run_all(
@@ -30,7 +33,7 @@ def run_all(
     *,
     as_json: bool,
 ) -> int:
-    """Returns the exit code. ``verdict_of`` runs one seed into a directory."""
+    """Run all seeds and return the exit code. ``verdict_of`` runs one seed into a directory."""
     known = load_known(known_file) if known_file else ()
     rows, reports, results = list[Row](), dict[int, str](), Results()
     if not as_json:
@@ -63,7 +66,7 @@ def run_all(
 
 
 def load_known(path: Path) -> tuple[Known, ...]:
-    """Raises UsageError."""
+    """Read the TOML file of known violations. Raises UsageError if it is malformed."""
     try:
         return msgspec.toml.decode(text.clean(path.read_bytes()), type=KnownFile).known
     except (msgspec.DecodeError, text.NoText) as error:

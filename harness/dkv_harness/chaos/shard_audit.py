@@ -1,8 +1,8 @@
-"""Beside the clients of a sharded run: looks at every node's table, and keys on all slots that are asked about again.
+"""Extra checks for a sharded run: polls the nodes' slot tables, and verifies marker keys spread over all slots.
 
-A workload uses a few slots at a time, and repeats a write only within its time-out. So one more client writes a new
-key many times a second, each under an idempotency id and some with a time to live, and comes back to those whose slot
-has moved since. It also sends transactions under one id to two nodes at once.
+A workload uses only a few slots at a time, and retries a write only within its timeout. So an extra client writes a new
+key (a *marker*) many times a second, each under an idempotency id and some with a time to live. When a marker's slot
+has moved, the client reads the key and repeats the write. It also sends transactions under one id to two nodes at once.
 """
 
 from __future__ import annotations
@@ -26,19 +26,24 @@ NAME, TABLES = "marker keys", "shards.jsonl"
 LOOK_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5
 PATIENCE_S = 2.0
 MORTAL_EVERY, TTL_S = 3, 3.0
-"""That is long enough for some of these keys to move alive."""
+"""Every third marker has a time to live, which is long enough for some of them to move before they expire."""
 REMEMBERED_S = 60.0
-"""dkv remembers ids for ten minutes of its own clock, which faults make run faster."""
+"""A write is repeated only within this time. dkv remembers ids for ten minutes of its own clock, but faults can make
+that clock run faster.
+"""
 KEYS_MAX = 2000
-"""All of them are read at the end. In a longer run the oldest are forgotten."""
+"""The most markers that are tracked, because all are read at the end. A longer run forgets the oldest."""
 BATCH = 100
 END_S = 20.0
-"""For all to be read, and for the last time to live to run out."""
+"""The time allowed at the end for reading all markers, and for the last time to live to run out."""
 
 
 @dataclass(slots=True)
 class Marker:
-    """A key that is written once. ``epoch`` is its slot's when it was last asked about."""
+    """A key that is written once, with its own name as value and as idempotency id.
+
+    ``is_mortal`` means that it has a time to live. ``epoch`` is its slot's epoch when it was written or last checked.
+    """
 
     key: str
     is_mortal: bool
@@ -56,7 +61,7 @@ class Marker:
         return f"{self.key} (slot {slot_of(self.key)}), set at revision {self.revision} at {self.written_s:.2f} s,"
 
     def read(self, value: object, revision: int) -> str:
-        """What is wrong with this answer to a get; "" if nothing is."""
+        """Check the answer to a get of this key, and note if the key is gone. Returns what is wrong, or ""."""
         if value is None:
             self.is_gone = True
             return "" if self.is_mortal else f"{self.title} is gone"
@@ -67,7 +72,7 @@ class Marker:
         return ""
 
     def repeated(self, revision: int) -> str:
-        """The same of the answer to its write, sent again."""
+        """Check the answer to a repetition of this key's write. Returns what is wrong, or ""."""
         if revision == self.revision:
             return ""
         return f"{self.title} was sent again under the same idempotency id and got revision {revision}"
@@ -75,7 +80,10 @@ class Marker:
 
 @dataclass
 class ShardAudit:
-    """``path`` is the run's directory, and ``clock`` the run's. Nothing is written after ``end_s``."""
+    """Polls the slot tables, and writes and checks the markers, during one run.
+
+    ``path`` is the run's directory, and ``clock`` is the run's clock. Nothing is written after ``end_s``.
+    """
 
     system: DkvSystem
     path: Path
@@ -102,7 +110,7 @@ class ShardAudit:
                 await asyncio.sleep(LOOK_S)
 
     async def finish(self) -> None:
-        """Everything is healed: each key is as it was written, or has expired if it had a time to live."""
+        """Check, once all faults are healed, that each marker is unchanged, or has expired if it had a time to live."""
         await self._look(self.system.nodes[0])
         left, give_up = self._markers, self.clock() + END_S
         async with self.system.session(self.system.nodes, END_S) as client:
@@ -117,7 +125,7 @@ class ShardAudit:
 
     def checks(self) -> list[Check]:
         if not self._markers and self._flaw is None:
-            return [self._epochs.check()]  # None was acknowledged, so there is nothing to call valid.
+            return [self._epochs.check()]  # No marker's write was acknowledged, so there is nothing to call valid.
         detail = {"keys": len(self._markers), "repeated_after_a_move": self._repeats}
         return [self._epochs.check(), self._flaw or Check(name=NAME, validity=Validity.VALID, detail=detail)]
 
@@ -145,7 +153,10 @@ class ShardAudit:
                 del self._markers[:-KEYS_MAX]
 
     async def _hedge(self) -> None:
-        """One group of such a transaction only reads, so no key makes the two attempts exclude each other there."""
+        """Keep sending a transaction to two nodes at once under one id, and check that both report the same revision.
+
+        One group of such a transaction only reads, so no key makes the two attempts exclude each other there.
+        """
         for number in itertools.count():
             await asyncio.sleep(HEDGE_S)
             if self.clock() >= self.end_s:
@@ -184,7 +195,7 @@ class ShardAudit:
 
 
 async def _answers(client: AsyncClient, commands: Sequence[dict[str, Any]]) -> list[Answer]:
-    """An answer for each command, or none at all."""
+    """Send the commands as a batch and return their answers, or an empty list if any of them failed."""
     try:
         answers = [answer for answer in await client.batch(commands) if not isinstance(answer, DkvError)]
     except DkvError:

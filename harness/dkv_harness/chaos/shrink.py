@@ -1,7 +1,7 @@
-"""``Shrinker`` looks for a smaller plan that still fails, for ``chaos --shrink``: delta debugging with real runs.
+"""``Shrinker`` searches for a smaller plan that still fails, for ``chaos --shrink``: delta debugging with real runs.
 
-Real processes do not repeat themselves exactly, so every plan is run several times, and what is said of it is
-"failed k of n". Invariant: the plan that is handed over failed at least as often as each plan that was kept before it.
+Real processes do not repeat themselves exactly, so every plan is run several times, and its result is "failed k of n".
+Invariant: the plan that is returned failed at least as often as each plan that was kept before it.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from dkv_harness.plan import plan
 from dkv_harness.plan.plan import Pair
 
 MARGIN_S = 1.5
-"""After the violation: a rerun may be a little later."""
+"""How long a truncated plan continues after the violation, which may come a little later in a rerun."""
 SHORTEST_S = 0.2
 WHOLE = 5
-"""Times as many runs of the whole plan: if that does not fail again, nothing can be shrunk."""
+"""Until it fails, the whole plan gets this multiple of ``reruns``: if it does not fail again, nothing can be shrunk."""
 ROUNDS_MAX = 3
-"""Halvings of a fault's time, and of the number of clients."""
+"""How often a fault's duration, or the number of clients, is halved at most."""
 CONFIRMATIONS = 3
-"""Further runs of the best plan. Among many candidates, one will have failed its few runs by luck."""
+"""The number of extra runs of the best plan. Among many candidates, one will have failed its few runs by chance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Outcome:
 
 @dataclass
 class Candidate:
-    """A plan with the outcomes of all its runs. ``name`` says what it changes."""
+    """A plan with the outcomes of all its runs. ``name`` describes how it differs from the plan it was made from."""
 
     name: str
     pair: Pair
@@ -57,7 +57,11 @@ class Candidate:
 
 @dataclass
 class Shrinker:
-    """``trial`` runs a plan once; ``say`` tells a person; ``more``: whether there is time for another trial."""
+    """Shrinks a failing plan by truncating it, dropping and shortening faults, and dropping clients.
+
+    ``trial`` runs a plan once, and ``reruns`` is the number of runs per candidate. ``say`` prints a progress line.
+    ``more`` returns whether there is time for another trial.
+    """
 
     trial: Callable[[Pair], Outcome]
     reruns: int
@@ -65,7 +69,7 @@ class Shrinker:
     more: Callable[[], bool] = lambda: True
     trials: int = field(default=0, init=False)
     kept: list[Candidate] = field(default_factory=list, init=False)
-    """The whole plan, and then each smaller one that took its place."""
+    """The whole plan, followed by each smaller one that replaced it."""
 
     @property
     def best(self) -> Candidate | None:
@@ -100,7 +104,11 @@ class Shrinker:
         self.say(f"{candidate.name}: {candidate.tally}")
 
     def _try(self, name: str, pair: Pair) -> bool:
-        """Keep the plan if it fails as often as the last one. Its runs end as soon as it no longer can."""
+        """Run a candidate, and keep it if it fails at least as often as the last plan kept. Returns whether it was
+        kept.
+
+        Its runs stop as soon as it can no longer reach that rate.
+        """
         candidate, passes_max = Candidate(name, pair), self.reruns * (1 - self.kept[-1].rate)
         while candidate.runs < self.reruns:
             if not self.more():
@@ -112,7 +120,9 @@ class Shrinker:
         return True
 
     def _confirm(self) -> None:
-        """Run the best plan again, and then whichever is best after that. Only the first is run when time is over."""
+        """Rerun the best plan, and again if that makes another plan the best. When time is up, only the first is
+        rerun.
+        """
         while (best := self.best) and not best.is_confirmed:
             self.say(f"running the best plan {CONFIRMATIONS} times more ({best.name})")
             for _ in range(CONFIRMATIONS):
@@ -122,7 +132,10 @@ class Shrinker:
                 return
 
     def _until_violation(self) -> None:
-        """What comes after the violation has no part in it; but a later violation of a rerun may be cut off."""
+        """Try to end the plan soon after the latest violation seen.
+
+        What follows a violation cannot have caused it, but a rerun's violation may come later and be cut off.
+        """
         end_s = milli(max(failure.at_s for failure in self.kept[-1].failures) + MARGIN_S)
         if end_s < self._pair[0].duration_s:
             self._try(f"only {end_s:.1f} s", plan.until(self._pair, end_s))
@@ -134,7 +147,7 @@ class Shrinker:
             return self._try(f"faults {','.join(map(str, numbers)) or 'none'}", plan.with_faults(pair, numbers))
 
         numbers = [fault.number for fault in pair[0].faults]
-        if numbers and not fails([]):  # Asked first, because one candidate then settles it.
+        if numbers and not fails([]):  # Try without faults first: if that fails, no search is needed.
             minimize(numbers, lambda fewer: bool(fewer) and fails(fewer))
 
     def _shorter_faults(self) -> None:

@@ -1,4 +1,4 @@
-"""Sorts the verdicts of many seeds into new violations, known ones and the rest, and sums them up. Pure."""
+"""Sorts the verdicts of many seeds into new violations, known ones and the rest, and summarises them. No I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ from dkv_harness.terminal import clean, counted
 
 
 class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A violation that somebody knows of. It is told by what it says, since a seed does not repeat an outcome."""
+    """An entry in the file of known violations.
+
+    It matches by the check's name and by ``sentence``, a regular expression for the finding. A seed would not do,
+    because it does not reproduce an outcome.
+    """
 
     name: str
     checks: tuple[str, ...]
@@ -31,19 +35,21 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"`sentence` is no regular expression: {error}") from error
 
     def covers(self, check: Check) -> bool:
-        """A check that lists several findings, such as crashes, is covered only if each of them is."""
+        """Whether this entry matches the check. If the check lists several findings, such as crashes, all must
+        match.
+        """
         findings = check.detail.get("all") or [check.sentence]
         return check.name in self.checks and all(re.search(self.sentence, finding) for finding in findings)
 
 
 class KnownFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The whole TOML file."""
+    """The TOML file of known violations."""
 
     known: tuple[Known, ...] = ()
 
 
 class Result(StrEnum):
-    """What became of a seed, the gravest first."""
+    """The outcome of one seed, in order of decreasing severity."""
 
     NEW = "new"
     TROUBLE = "trouble"
@@ -63,7 +69,11 @@ WORDS = {
 
 
 class Row(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A line of seeds.jsonl. ``found_s`` counts from the start of the load. ``ok``: operations that succeeded."""
+    """One seed's line in seeds.jsonl.
+
+    ``found_s`` is when the violation was found, counted from the start of the load. ``ok`` is the number of operations
+    that succeeded.
+    """
 
     seed: int
     result: Result
@@ -75,7 +85,7 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
-    """A run counts as known only if every violated check is, so that an old bug cannot hide a new one."""
+    """Classify one seed's verdict. It is known only if every violated check is, so an old bug cannot hide a new one."""
     figures = verdict.statistics
     fired = [check.detail["fired"] for check in verdict.checks if check.name == HARM and check.detail]
     ok, faults = figures["ok"], fired[0] if fired else sum(figures["faults"].values())
@@ -92,13 +102,13 @@ def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
 
 
 def exit_code(rows: Sequence[Row]) -> int:
-    """That of the gravest result."""
+    """Return the exit code for the most severe result."""
     results = {row.result for row in rows}
     return next((code for result, code in EXITS.items() if result in results), VerdictExit.VALID)
 
 
 def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[str]:
-    """The sentences that sum it up."""
+    """Return the sentences that summarise all rows."""
     counts = Counter(row.result for row in rows)
     seeds = counted(planned, "seed") if len(rows) == planned else f"{len(rows)} of {planned} seeds"
     faults = counted(sum(row.faults for row in rows), "fault")
@@ -115,7 +125,7 @@ def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[st
 
 
 def markdown(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> str:
-    """For a CI job's summary: the totals, and every run that was not valid."""
+    """Render a CI job's summary: the totals, and every run that was not valid."""
     lines = ["## Chaos", "", *(f"- {line}" for line in totals(rows, planned, known))]
     if shown := [row for result in Result for row in rows if row.result is result is not Result.VALID]:
         lines += ["", "| seed | result | why |", "|---|---|---|"]
@@ -126,9 +136,10 @@ def markdown(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> str:
 
 
 def junit(rows: Sequence[Row], reports: Mapping[int, str]) -> str:
-    """A test case for each seed. A known violation is skipped, as pytest reports an expected failure.
+    """Render JUnit XML with a test case for each seed.
 
-    ``reports`` has the report.txt of seeds that were not valid, which a CI system shows with the failure.
+    A known violation is marked as skipped, as pytest reports an expected failure. ``reports`` holds the report.txt of
+    the seeds that were not valid, which a CI system shows with the failure.
     """
     tags = {Result.NEW: "failure", Result.TROUBLE: "error", Result.UNKNOWN: "error", Result.KNOWN: "skipped"}
     suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows)))
