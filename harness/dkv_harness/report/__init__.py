@@ -1,1 +1,1 @@
-"""What a person reads after a run: a page, a text, and what CI systems take. Everything but ``files`` is pure."""
+"""The reports of a run: an HTML page, plain text and JUnit XML. Only ``files`` does I/O."""

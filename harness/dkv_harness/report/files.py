@@ -1,4 +1,4 @@
-"""The shell: reads a run's directory and puts the reports into it."""
+"""Reads a run's directory and writes the reports into it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PAGE, TEXT, JUNIT = "report.html", "report.txt", "junit.xml"
 
 
 def write(run_directory: Path) -> Path:
-    """Write PAGE, TEXT and JUNIT; returns the page's path. Raises Refused for a directory that is no run's."""
+    """Write PAGE, TEXT and JUNIT, and return the page's path. Raises Refused if the directory does not hold a run."""
     files = {name: path.read_bytes() for name in FILES if (path := run_directory / name).is_file()}
     if not files:
         raise Refused(f"{run_directory} is no chaos run's directory: it has none of {', '.join(FILES)}")
@@ -28,7 +28,7 @@ def write(run_directory: Path) -> Path:
 
 
 def _read(nodes: Path, name: str, start: int, end: int) -> bytes:
-    """A log that is gone must not keep the verdict from the reader."""
+    """Read a range of a node's log. An unreadable log counts as empty, so that the verdict is still reported."""
     try:
         with (nodes / name).open("rb") as file:
             file.seek(start)
@@ -38,7 +38,7 @@ def _read(nodes: Path, name: str, start: int, end: int) -> bytes:
 
 
 def rendered(recording: Recording) -> dict[str, str]:
-    """The reports by the names of their files."""
+    """Render all reports, and return them by file name."""
     assets = resources.files(__package__) / "assets"
     plain = text.render(recording)
     return {

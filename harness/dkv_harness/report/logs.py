@@ -1,7 +1,8 @@
-"""The nodes' log lines around one moment of a run, each with its time on the run's clock.
+"""Extracts the nodes' log lines around one moment of a run, each with its time on the run's clock.
 
-A line gets the time at which the testbed first saw it (``LogSizes``). The time that the line itself names is more
-exact, and is taken if it lies between that look and the one before, so a wrong clock cannot misplace a line.
+The testbed polls the sizes of the logs (``LogSizes``; a poll is a ``look`` in the code). A line gets the time of the
+poll that first saw it. The line's own timestamp is more exact, and is used if it lies between that poll and the
+previous one, so a wrong clock cannot misplace a line.
 
 Invariants: the lines of one file keep their order, and an excerpt has a bounded size however much was logged.
 """
@@ -19,25 +20,25 @@ from dkv_harness.history.records import LOG_NAMES, MESSAGES, LogSizes
 from dkv_harness.terminal import shortened
 
 LOG_BYTES_MAX, MESSAGE_BYTES_MAX = 500_000, 500_000
-"""What all nodes' lines and messages may add to the page, which is then still small enough for a mail."""
+"""The most bytes that all nodes' log lines, and their messages, may add to the page. It then still fits in a mail."""
 ROW_BYTES = 24
-"""What the page needs for a line beside its text."""
+"""The bytes that a line takes in the page in addition to its text."""
 AFTER_SHARE = 0.25
-"""Of a file's bytes, for what follows the moment. The cause lies before it."""
+"""The share of a file's byte budget that is reserved for lines after the moment. It is small: the cause lies before."""
 READ_BYTES_MAX = 4 << 20
-"""Of one file, on each side of the moment. It is far more than is kept, since long lines are cut."""
+"""The most bytes read from one file on each side of the moment. Far fewer are kept, since long lines are cut."""
 LINE_CHARS_MAX = 2000
-"""A traceback in one line of JSON has about so many."""
+"""Longer log lines are cut. A traceback in one line of JSON has about this length."""
 MESSAGE_CHARS_MAX = 400
 BUFFERED_S = 0.1
-"""How long a logger may keep a line before it writes it."""
+"""How long a logger may buffer a line before it writes it."""
 
 Read = Callable[[str, int, int], bytes]
-"""Gives a file's bytes from one offset to another, or fewer if the file lacks them."""
+"""A function that returns a file's bytes between two offsets, or fewer if the file is shorter."""
 
 _FILE = re.compile(rf"\w+/({'|'.join(map(re.escape, LOG_NAMES))})")
 _STAMP = re.compile(r"\d\d:\d\d:(\d\d[.,]\d{3,9})")
-"""Only the seconds are used, which are the same in every time zone."""
+"""Matches a timestamp. Only its seconds are used, which are the same in every time zone."""
 _STAMP_CHARS = 80
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _LEADING = ("level", "event", "msg", "message")
@@ -46,7 +47,7 @@ _TIMES = ("ts", "time", "timestamp")
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A line of a node's log, or a message that the node sent or got. ``text`` may have line breaks."""
+    """A line of a node's log, or a message that the node sent or received. ``text`` may have line breaks."""
 
     time_s: float
     node: str
@@ -56,19 +57,22 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Excerpt:
-    """``lines`` are in the order of time. ``gaps`` has a sentence for each file of which something is left out."""
+    """The log lines that a report shows, in time order. ``gaps`` has a sentence for each file that is incomplete."""
 
     lines: tuple[Line, ...] = ()
     gaps: tuple[str, ...] = ()
 
 
 def excerpt(looks: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
-    """All lines if they fit, and else those nearest to the moment. What small files do not need goes to large ones."""
+    """Select all lines if they fit the byte budget, and otherwise those nearest to ``moment_s``.
+
+    The files share the budget equally, and what small files do not need goes to the large ones.
+    """
     growths: dict[str, list[LogSizes]] = {}
     for look in looks:
         for name in filter(_FILE.fullmatch, look.sizes):
             if name in growths and look.sizes[name] < growths[name][-1].sizes[name]:
-                del growths[name]  # The file was begun anew.
+                del growths[name]  # The file has shrunk, so it was started anew.
             growths.setdefault(name, []).append(look)
     files = sorted((_File(name, its, read) for name, its in growths.items()), key=lambda file: file.sizes[-1])
     lines, gaps = list[Line](), list[str]()
@@ -83,7 +87,7 @@ def excerpt(looks: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
 
 
 class _File:
-    """One log, with the looks at which it had grown."""
+    """One log file, with the polls at which it had grown."""
 
     def __init__(self, name: str, looks: Sequence[LogSizes], read: Read) -> None:
         self._name, self._looks, self._read = name, looks, read
@@ -92,7 +96,7 @@ class _File:
         self.sizes = [look.sizes[name] for look in looks]
 
     def around(self, moment_s: float, bytes_max: int) -> tuple[list[Line], str]:
-        """The lines that fit, and a sentence if these are not all."""
+        """Return the lines around the moment that fit in ``bytes_max``, and a sentence if some are left out."""
         earlier = bisect.bisect_right(self._looks, moment_s, key=lambda look: look.time_s)
         middle = self.sizes[earlier - 1] if earlier else 0
         start, end = max(0, middle - READ_BYTES_MAX), min(self.sizes[-1], middle + READ_BYTES_MAX)
@@ -110,7 +114,7 @@ class _File:
         return kept, f"{self._name}: {shown}" if data else f"{self._name}: deleted"
 
     def _line(self, end: int, raw: bytes) -> Line:
-        """``end`` is the offset behind the line's last character."""
+        """Decode a line and give it a time. ``end`` is the file offset just after its last character."""
         look = self._looks[bisect.bisect_left(self.sizes, end)]
         text = _COLOUR.sub("", raw.decode(errors="backslashreplace")).rstrip()
         time_s = _time_s(text, look)
@@ -128,12 +132,12 @@ def _time_s(text: str, look: LogSizes) -> float:
 
 
 def _in_order(newest_first: Iterable[Line]) -> Iterator[Line]:
-    """No line was written later than the one that follows it in its file."""
+    """Lower the times where needed, so that no line is later than the one that follows it in its file."""
     return itertools.accumulate(newest_first, lambda later, line: replace(line, time_s=min(line.time_s, later.time_s)))
 
 
 def _cost(line: Line) -> int:
-    """Bytes in the page, which writes ``<`` as six."""
+    """Return the bytes that the line takes in the page, where ``<`` is escaped to six."""
     return ROW_BYTES + len(json.dumps(line.text)) + 5 * line.text.count("<")
 
 
@@ -147,7 +151,7 @@ def _fitting(lines: Iterable[Line], bytes_max: int) -> list[Line]:
 
 
 def readable(text: str, node: str) -> str:
-    """A line of JSON as ``level event name=value …``, without its time and its own node. Any other line as it is."""
+    """Format a JSON log line as ``level event name=value …``, without time and own node. Other lines stay unchanged."""
     try:
         fields = json.loads(text) if text.startswith("{") else {}
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""Operations as people see them: those of a whole history, the lanes of their clients, in words."""
+"""Prepares a history's operations for display: pairs the events, assigns lanes to clients, and formats labels."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ DESCRIPTION_CHARS_MAX = 60
 
 
 def paired(events: Iterable[Event]) -> tuple[Operation, ...]:
-    """In the order of their invocations. An event that breaks the history's law is left out: whoever judges says so."""
+    """Pair events into operations, in order of invocation.
+
+    An event that makes the history malformed is skipped; the checker reports it.
+    """
     pairing = Pairing()
     for event in events:
         try:
@@ -27,17 +30,21 @@ def paired(events: Iterable[Event]) -> tuple[Operation, ...]:
 
 
 def answered(operation: Operation) -> bool:
-    """The system did what it is for: ok, or a cas that was told of a mismatch."""
+    """Whether the system served the operation: it is ok, or it is a cas that was answered with a mismatch."""
     return operation.known or mismatched(operation)
 
 
 def mismatched(operation: Operation) -> bool:
-    """A cas was told that the expected value was not there."""
+    """Whether the operation is a cas that failed because the key did not have the expected value."""
     return operation.type is EventType.FAIL and operation.error == MISMATCH
 
 
 def lanes(operations: Sequence[Operation]) -> Mapping[int, int]:
-    """Process → lane. Where a client's fate is unknown it goes on under a new number: in the lane that it left."""
+    """Map each process to a lane (a row of the timeline).
+
+    After an operation with an unknown outcome, a client continues under a new process number. The new process gets the
+    lane that was freed last, which normally keeps the client in its lane.
+    """
     first: dict[int, float] = {}
     last: dict[int, float] = {}
     for operation in operations:
@@ -57,7 +64,7 @@ def lanes(operations: Sequence[Operation]) -> Mapping[int, int]:
 
 
 def describe(operation: Operation) -> str:
-    """As one says it: ``write v21``, ``read → v17``, ``cas v1 → v2``."""
+    """Return a short label such as ``write v21``, ``read → v17`` or ``cas v1 → v2``."""
     asked = operation.value
     if wide := phrase(operation, shown):
         return wide
@@ -73,13 +80,16 @@ def describe(operation: Operation) -> str:
 
 
 def _micro(f: str, key: Any, value: Any) -> str:
-    """``x + 1``, ``x = 1``, ``x → 1``: appended, written, read."""
+    """Format one step of a transaction: ``x + 1`` is an append, ``x = 1`` a write and ``x → 1`` a read."""
     sign = {"append": "+", "w": "=", "write": "="}.get(f, "→")
     return f"{shown(key)} {sign} {shown(value)}"
 
 
 def shown(value: Any) -> str:
-    """A value on one short line; ∅ is absent. Of a long one both ends: of a list the last elements tell the most."""
+    """Format a value on one short line, with ∅ for absent.
+
+    A long value keeps both of its ends, because the last elements of a list are the most informative.
+    """
     if value is None:
         return "∅"
     text = bare(value) if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

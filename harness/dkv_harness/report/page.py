@@ -1,4 +1,10 @@
-"""The page: one HTML file with everything in it, that asks nothing of any network.
+"""Renders report.html, a self-contained page that makes no network requests.
+
+The page carries the run as columns of small integers: 20,000 operations take about a megabyte. Times are whole
+microseconds, and each start time is the difference from the previous one. Names and values are indexes into tables. A
+list that a read returned is stored as a splice of the list previously read from the same key: it grows by a few
+elements at a time, and a thousand reads of a thousand elements would otherwise be a million. ``assets/data.js`` decodes
+all this.
 
 Invariant: whatever comes out of a run (keys, values, errors, logs) reaches the document as JSON, never as markup.
 """
@@ -20,38 +26,32 @@ from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
 from dkv_harness.terminal import clean
 
-# The run as columns of small integers, which is how the page carries it: 20,000 operations in about a megabyte.
-#
-# Times are whole microseconds; beginnings are differences to the one before. Names and values are numbered in tables.
-# A list that a read returned is told as a splice of the list that was read of the same key before: it grows by few
-# elements at a time, and a thousand reads of a thousand elements would be a million. ``assets/data.js`` undoes all
-# this.
-
-
 LIST_LENGTH_MIN = 8
-"""Shorter lists (a cas's pair among them) are told as they are."""
+"""Shorter lists, such as the pair of a cas, are stored as they are and not as splices."""
 VALUE_CHARS_MAX = 400
-"""Of a value; a tooltip has no room for more."""
+"""Longer values are cut, because a tooltip has no room for more."""
 SPLICED_ELEMENTS_MAX = 100_000
-"""Of all splices together, about 1 MB; a history whose lists do not resemble one another is told by their ends."""
+"""The most elements in all splices together, about 1 MB. Beyond that, only a list's length and ends are stored. This
+happens when a history's lists do not resemble one another.
+"""
 LIST_ENDS = 10
 SAMPLES_MAX = 30_000
-"""About 0.8 MB; of more, those in which nothing but an index changed are thinned out."""
+"""With more node samples than this (about 0.8 MB), those in which only an index changed are thinned out."""
 SAME = -1
-"""A result that equals what was asked."""
+"""Stands in the column ``result`` for a result that equals the operation's value."""
 
 Columns = dict[str, Any]
 
 
 class Table:
-    """Numbers for things, in the order in which they are first named; 0 is None."""
+    """Numbers distinct values in order of first appearance. Number 0 is None."""
 
     def __init__(self) -> None:
         self.rows: list[Any] = [None]
         self._number: dict[tuple[type, Any], int] = {(type(None), None): 0}
 
     def number(self, thing: Any) -> int:
-        """Of a JSON value; equal ones share a number, but 1 and true are two."""
+        """Return the number of a JSON value, adding it if new. Equal values share a number, but 1 and true do not."""
         identity = (type(thing), json.dumps(thing) if isinstance(thing, list | tuple | dict) else thing)
         number = self._number.setdefault(identity, len(self.rows))
         if number == len(self.rows):
@@ -60,8 +60,15 @@ class Table:
 
 
 class Values:
-    """The table of values. A row is a JSON value, or {"splice": [base, prefix, suffix, element…]}: so many elements of
-    row ``base`` from its beginning, the elements, so many from its end; or {"ends": [length, element…]}."""
+    """The table of the operations' values, with long lists compressed.
+
+    A row is one of:
+
+    - A JSON value.
+    - ``{"splice": [base, prefix, suffix, element…]}``: the first ``prefix`` elements of row ``base``, the given
+      elements, and the last ``suffix`` elements of row ``base``.
+    - ``{"ends": [length, element…]}``: a list's length, and its first and last ``LIST_ENDS`` elements.
+    """
 
     def __init__(self, *, unordered: bool) -> None:
         self.table = Table()
@@ -70,7 +77,7 @@ class Values:
         self._elements = 0
 
     def number(self, value: Any, key: str | None) -> int:
-        """Of a value of ``key``."""
+        """Return the row number for a value of ``key``, adding a row if needed."""
         if isinstance(value, list | tuple) and len(value) >= LIST_LENGTH_MIN:
             return self._list(sorted(value, key=_rank) if self._unordered else list(value), key)
         if isinstance(value, dict):
@@ -98,7 +105,7 @@ def _rank(element: Any) -> tuple[int, str]:
 
 
 def _kept(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]:
-    """How many elements both have in common at the beginning, and at the end of what is left."""
+    """Return the length of the lists' common prefix, and that of the common suffix of the remainders."""
     shorter = min(len(before), len(value))
     prefix = next((i for i in range(shorter) if before[i] != value[i]), shorter)
     rest = shorter - prefix
@@ -106,7 +113,7 @@ def _kept(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]:
 
 
 def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> Columns:
-    """In the order of ``these``, which is that of their beginnings. ``names`` numbers f, key, node, error alike."""
+    """Encode operations, which must be ordered by start time. f, key, node and error share the table ``names``."""
     values = Values(unordered=unordered)
     number, process_lanes = Table(), lanes(these)
     columns: Columns = {
@@ -143,7 +150,7 @@ def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> 
 
 
 def samples(these: Sequence[NodeSample], names: Table) -> Columns:
-    """In the order of time. The indexes are differences to the same node's before."""
+    """Encode node samples, which must be in time order. Log indexes are differences from the node's previous sample."""
     columns: Columns = {
         name: []
         for name in ("time", "node", "process", "role", "term", "leader", "commit", "applied", "last", "voters")
@@ -186,7 +193,7 @@ def _thinned(these: Sequence[NodeSample]) -> Iterable[NodeSample]:
 
 
 def faults(these: Iterable[Band]) -> list[dict[str, Any]]:
-    """A dictionary each: faults are few."""
+    """Encode the faults as one dictionary each. They are too few to need columns."""
     return [
         {
             "fault": band.fault,
@@ -205,7 +212,7 @@ def faults(these: Iterable[Band]) -> list[dict[str, Any]]:
 
 
 def logs(excerpt: Excerpt, names: Table) -> Columns:
-    """In the order of time."""
+    """Encode the log lines as columns, in time order."""
     return {
         "time": [_microseconds(line.time_s) for line in excerpt.lines],
         "node": [names.number(line.node) for line in excerpt.lines],
@@ -232,14 +239,17 @@ SCRIPTS = (
     "answer.js",
     "report.js",
 )
-"""In this order: each uses only what came before it."""
+"""The page's scripts, in order: each uses only those before it."""
 ASSETS = ("report.html", "report.css", *SCRIPTS)
 CHECKS_DRAWN_MAX = 6
-"""Sub-histories that are drawn; more failures than these have one cause."""
+"""The most sub-histories that are drawn. More failures than this usually share one cause."""
 
 
 def render(recording: Recording, plain: str, assets: Mapping[str, str]) -> str:
-    """``plain``: the same as text, for readers without scripts; ``assets``: the files named in ASSETS."""
+    """Render the page.
+
+    ``plain`` is the text report, shown where scripts are off. ``assets`` holds the contents of the files in ASSETS.
+    """
     script = "\n".join(assets[name] for name in SCRIPTS)
     parts = {
         "title": html.escape(clean(title(recording))),
@@ -254,19 +264,19 @@ def render(recording: Recording, plain: str, assets: Mapping[str, str]) -> str:
 
 
 def title(recording: Recording) -> str:
-    """Of the browser's tab."""
+    """Return the title of the browser's tab."""
     told = dict(summary.facts(recording))
     seed = f", seed {told['seed']}" if "seed" in told else ""
     return f"{summary.WORDS[recording.verdict.validity]}: {told.get('system') or told.get('history', 'a run')}{seed}"
 
 
 def embedded(value: Any) -> str:
-    """JSON that no HTML parser takes for the end of its element."""
+    """Serialise to JSON with ``<`` escaped, so that it cannot close the HTML element that contains it."""
     return json.dumps(value, separators=(",", ":")).replace("<", "\\u003c")
 
 
 def document(recording: Recording) -> dict[str, Any]:
-    """All that the page shows."""
+    """Collect all the data that the page shows."""
     names = Table()
     return {
         "answer": _answer(recording),

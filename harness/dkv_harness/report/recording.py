@@ -1,6 +1,6 @@
-"""A recording: everything that a chaos run left behind, as one value, out of the bytes of its files.
+"""Parses the files of a chaos run into one value, a ``Recording``.
 
-A run that broke off is worth a look too: files may be absent, the last line of a file may be torn.
+An aborted run can be reported too: files may be absent, and the last line of a file may be incomplete.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dkv_harness.report.statistics import Band, bands
 
 HISTORY = "history.jsonl"
 FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "logs.jsonl", "verdict.json")
-"""What of a run's directory is read."""
+"""The files of a run's directory that are read."""
 UNJUDGED = "No verdict was written: the run ended before it was judged, so nothing is known."
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """``directory``: where it lies, as the person who reads the report would type it."""
+    """Everything that was recorded of one run. ``directory`` is its path as the report's reader would type it."""
 
     directory: str
     manifest: Mapping[str, Any]
@@ -42,11 +42,11 @@ class Recording:
     verdict: Verdict
     log_sizes: tuple[LogSizes, ...] = ()
     logs: Excerpt = field(default_factory=Excerpt)
-    """Empty until the caller has read the nodes' files by ``log_sizes``."""
+    """The nodes' log lines. Empty until the caller has read the log files with the help of ``log_sizes``."""
 
     @property
     def duration_s(self) -> float:
-        """From the run's start to the last thing that was seen of it."""
+        """The time from the run's start to its last recorded operation, fault or sample."""
         times = [0.0]
         times += [operation.return_s or operation.invoke_s for operation in self.operations]
         times += [band.healed_s or band.set_s for band in self.faults]
@@ -55,7 +55,7 @@ class Recording:
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Whoever was to take part, was looked at or suffered a fault; n2 before n10."""
+        """All nodes that the manifest, a sample or a fault names, with n2 before n10."""
         told = self.manifest.get("nodes")
         names = set(map(str, told)) if isinstance(told, list) else set()
         names |= {sample.node for sample in self.samples}
@@ -64,12 +64,15 @@ class Recording:
 
 
 def by_number(node: str) -> tuple[int, str]:
-    """Sorts n2 before n10."""
+    """A sort key that puts n2 before n10."""
     return len(node), node
 
 
 def parse(directory: str, files: Mapping[str, bytes]) -> Recording:
-    """``files``: those of FILES that exist. Raises Refused, with the file and the line, on what is none of ours."""
+    """Build a recording from the contents of those FILES that exist.
+
+    Raises Refused, naming the file and the line, if one is malformed.
+    """
     files = {name: content if name == HISTORY else _clean(name, content) for name, content in files.items()}
     try:
         history = history_files.parse(files.get(HISTORY, b""))
@@ -88,7 +91,7 @@ def parse(directory: str, files: Mapping[str, bytes]) -> Recording:
 
 
 def _clean(name: str, content: bytes) -> bytes:
-    """However it was saved."""
+    """Normalise the file's text encoding. Raises Refused if it is not text."""
     try:
         return clean(content)
     except NoText as error:
@@ -100,7 +103,7 @@ def _unjudged() -> Verdict:
 
 
 def _lines(name: str, files: Mapping[str, bytes]) -> list[bytes]:
-    """A line that does not end is one that was being written as its writer died."""
+    """Return a file's complete lines. A last line without a newline was being written when its writer died."""
     return files.get(name, b"").split(b"\n")[:-1]
 
 

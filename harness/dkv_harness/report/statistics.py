@@ -1,6 +1,6 @@
-"""Figures of a run, out of its history, its faults and what its nodes told. Times in seconds of the run's clock.
+"""Computes a run's figures from its history, faults and node samples. Times are seconds on the run's clock.
 
-Latencies are of ``ok`` operations only: how long a client waits until it gives up says nothing of the system.
+Latencies cover ``ok`` operations only: how long a client waits before it gives up says nothing about the system.
 """
 
 from __future__ import annotations
@@ -16,15 +16,14 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import FaultRecord, NodeSample, Phase
 from dkv_harness.report.operations import answered
 
-# Bands: each fault from being set to being taken back, out of the records of its phases.
-
 
 @dataclass(frozen=True, slots=True)
 class Band:
-    """``began_s`` to ``set_s``: it was being set; ``healed_s``: it was taken back, None if never.
+    """One fault from its injection to its healing, put together from the records of its phases.
 
-    ``fired``: whether a probe saw it work, False also if it could not be set; None if that cannot be seen.
-    ``refusal``: why it could not be set, if that is so.
+    The injection lasted from ``began_s`` to ``set_s``. ``healed_s`` is None if the fault was never healed. ``fired`` is
+    whether a probe saw it take effect: False also if it could not be injected, and None if that cannot be observed.
+    ``refusal`` is the reason if it could not be injected.
     """
 
     fault: int
@@ -40,7 +39,7 @@ class Band:
 
 
 def bands(records: Iterable[FaultRecord]) -> tuple[Band, ...]:
-    """In the order of their beginnings."""
+    """Combine the fault records into one band per fault, ordered by start time."""
     phases: dict[int, list[FaultRecord]] = {}
     for record in records:
         phases.setdefault(record.fault, []).append(record)
@@ -68,7 +67,7 @@ def _band(records: Sequence[FaultRecord]) -> Band:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """Of ``count`` operations; seconds."""
+    """The median, 99th percentile and maximum latency of ``count`` operations."""
 
     count: int
     p50_s: float
@@ -78,7 +77,7 @@ class Latency:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """A time in which nobody led, or nothing was ok."""
+    """An interval without a leader, or without an answer to any client."""
 
     began_s: float
     ended_s: float
@@ -90,9 +89,9 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """How long after a fault was set, and after it was taken back, a client first had an ok again.
+    """The time from a fault's injection, and from its healing, to the next successful operation; None for never.
 
-    Counted are operations that *began* later than that: an answer already on its way proves nothing. None: never.
+    Only operations that *began* after that moment count: an answer that was already on its way proves nothing.
     """
 
     fault: int
@@ -101,14 +100,14 @@ class Recovery:
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """By nearest rank, of at least one value in ascending order: one that was really measured."""
+    """Return the nearest-rank percentile, which is always a measured value. ``ordered`` is ascending and not empty."""
     assert ordered, "a percentile of nothing"
     assert 0 < share <= 1, f"{share} is no share"
     return ordered[math.ceil(share * len(ordered)) - 1]
 
 
 def latency(operations: Iterable[Operation]) -> Latency | None:
-    """Of those that are ok; None if none is."""
+    """Return the latency of the ok operations, or None if there are none."""
     took = sorted(
         operation.return_s - operation.invoke_s
         for operation in operations
@@ -118,7 +117,7 @@ def latency(operations: Iterable[Operation]) -> Latency | None:
 
 
 def latency_by_f(operations: Iterable[Operation]) -> Mapping[str, Latency]:
-    """``read`` → its latency, in order of the names; those that were never ok are absent."""
+    """Return the latency for each function, such as ``read``, sorted by name. Functions with no ok are left out."""
     of_f: dict[str, list[Operation]] = {}
     for operation in operations:
         of_f.setdefault(operation.f, []).append(operation)
@@ -126,19 +125,19 @@ def latency_by_f(operations: Iterable[Operation]) -> Mapping[str, Latency]:
 
 
 def availability(operations: Sequence[Operation]) -> float | None:
-    """The share that was answered: ok, or a mismatch that was told. None without operations."""
+    """Return the share of operations that were answered (ok, or a cas mismatch), or None without operations."""
     return sum(answered(operation) for operation in operations) / len(operations) if operations else None
 
 
 def longest_silence(operations: Iterable[Operation], end_s: float) -> Gap:
-    """The longest time in which no client had an answer; its ends are answers or the run's."""
+    """Return the longest interval in which no client got an answer. It may begin or end with the run."""
     answers = sorted(op.return_s for op in operations if answered(op) and op.return_s is not None)
     edges = [0.0, *answers, max([end_s, *answers[-1:]])]
     return max((Gap(*pair) for pair in itertools.pairwise(edges)), key=lambda gap: gap.length_s)
 
 
 def rounds(samples: Iterable[NodeSample]) -> list[list[NodeSample]]:
-    """Samples that belong to one look at all nodes: a round ends where a node would come a second time."""
+    """Group the samples into rounds, one per poll of all nodes. A new round starts when a node appears again."""
     found: list[list[NodeSample]] = []
     seen: set[str] = set()
     for sample in samples:
@@ -151,7 +150,7 @@ def rounds(samples: Iterable[NodeSample]) -> list[list[NodeSample]]:
 
 
 def removals(samples: Iterable[NodeSample]) -> Mapping[str, float]:
-    """Node → the first look that did not find it any more, of those that the last look did not find."""
+    """Map each node that is missing from the last round to the time of the round in which it last disappeared."""
     gone: dict[str, float] = {}
     present: set[str] = set()
     for look in rounds(samples):
@@ -163,14 +162,17 @@ def removals(samples: Iterable[NodeSample]) -> Mapping[str, float]:
 
 
 def leader_of(samples: Iterable[NodeSample]) -> NodeSample | None:
-    """Who claims the highest term that anybody claims, and runs."""
+    """Return the running node that claims leadership in the highest term, if any."""
     claims = [sample for sample in samples if sample.role == "leader" and sample.process == "running"]
     return max(claims, key=lambda sample: sample.term, default=None)
 
 
 def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
-    """From the first look that found no leader to the next that found one; as fine as the looks are frequent."""
-    if any(sample.role == "member" for sample in samples):  # This system has no leader to miss.
+    """Return the intervals without a leader, each from the first round that found none to the next that found one.
+
+    Their precision is the interval between rounds.
+    """
+    if any(sample.role == "member" for sample in samples):  # This system has no leaders.
         return ()
     gaps: list[Gap] = []
     since: float | None = None
@@ -187,7 +189,7 @@ def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
 
 
 def recoveries(faults: Iterable[Band], operations: Iterable[Operation]) -> tuple[Recovery, ...]:
-    """One for each fault, in their order."""
+    """Return the recovery times of each fault, in the order of ``faults``."""
     oks = sorted(
         (operation.invoke_s, operation.return_s)
         for operation in operations
@@ -207,6 +209,9 @@ def recoveries(faults: Iterable[Band], operations: Iterable[Operation]) -> tuple
 
 
 def _first_after(moment_s: float, oks: Sequence[tuple[float, float]], earliest_end: Sequence[float]) -> float | None:
-    """``earliest_end[i]``: when the first of ``oks[i:]`` to end did."""
+    """Return the time from ``moment_s`` to the earliest end of an operation in ``oks`` that began then or later.
+
+    ``earliest_end[i]`` is the earliest end among ``oks[i:]``.
+    """
     index = bisect.bisect_left(oks, moment_s, key=lambda ok: ok[0])
     return earliest_end[index] - moment_s if index < len(oks) else None

@@ -1,4 +1,4 @@
-"""The answer: what a reader wants to know first, in the words that page, text and JUnit share."""
+"""The summary of a run (verdict, facts and key figures), in the wording that page, text and JUnit reports share."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """One number with its unit, what it counts, and a word more."""
+    """One key figure: the value with its unit, a label, and an optional note."""
 
     value: str
     label: str
@@ -30,7 +30,7 @@ class Figure:
 
 
 def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
-    """The run: what it was of, in pairs of name and value."""
+    """Describe the run (system, workload, seed and so on) as pairs of name and value."""
     manifest, header = recording.manifest, recording.header
     nodes = manifest.get("nodes") or recording.nodes
     told: list[tuple[str, Any]] = [
@@ -49,13 +49,13 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
 
 
 def command(recording: Recording) -> str:
-    """What was typed, if the manifest tells."""
+    """Return the command line that started the run, or "" if the manifest lacks it."""
     told = recording.manifest.get("command", "")
     return shlex.join(map(str, told)) if isinstance(told, list) else str(told)
 
 
 def replay(recording: Recording) -> str:
-    """What to type to do the same again, or to judge the same history."""
+    """Return the command that repeats the run, or that checks the same history again."""
     if "history" in recording.manifest:
         return f"dkv-harness check {shlex.quote(recording.directory)}"
     again = str(recording.manifest.get("again") or "")
@@ -63,12 +63,12 @@ def replay(recording: Recording) -> str:
 
 
 def broken(recording: Recording) -> tuple[Assumption, ...]:
-    """Assumptions that did not hold."""
+    """Return the assumptions that did not hold."""
     return tuple(assumption for assumption in recording.verdict.assumptions if not assumption.held)
 
 
 def headline(recording: Recording) -> str:
-    """The verdict's sentence. If it ends with the assumptions that did not hold, without them: they stand below it."""
+    """Return the verdict's sentence without the broken assumptions at its end, which the reports list separately."""
     sentence = recording.verdict.sentence
     for assumption in broken(recording)[:1]:
         sentence = sentence.partition(f" ({assumption.name}: {assumption.sentence}")[0]
@@ -76,8 +76,11 @@ def headline(recording: Recording) -> str:
 
 
 def violation(recording: Recording) -> tuple[Check, float] | None:
-    """The first violated check that tells its time, with that time. If none does, as after a crash, it is the first
-    violated check and the time at which the run noticed, or else the run's end."""
+    """Return the first violated check that has a time, together with that time; None if nothing was violated.
+
+    If none has a time, as after a crash, return the first violated check with the time at which the run noticed the
+    violation, or else with the run's end.
+    """
     violated = [check for check in recording.verdict.checks if check.validity is Validity.INVALID]
     for check in violated:
         if check.time_s is not None:
@@ -89,12 +92,12 @@ def violation(recording: Recording) -> tuple[Check, float] | None:
 
 
 def moment_s(recording: Recording) -> float:
-    """The moment whose surroundings the reports show: the violation, or else the run's end."""
+    """Return the moment around which the reports show logs and faults: the violation, or else the run's end."""
     return found[1] if (found := violation(recording)) else recording.duration_s
 
 
 def where(band: Band) -> str:
-    """A fault's nodes and links: ``n1``, ``n1 ↔ n2 n3``, ``n3; n1 → n2``. Nodes are left out if the links name them."""
+    """Format a fault's nodes and links: ``n1``, ``n1 ↔ n2 n3``, ``n3; n1 → n2``. A node in a link is not repeated."""
     both = {(source, target) for source, target in band.links if (target, source) in band.links}
     named = {node for link in band.links for node in link}
     parts = [others] if (others := " ".join(node for node in band.nodes if node not in named)) else []
@@ -112,7 +115,7 @@ def where(band: Band) -> str:
 
 
 def figures(recording: Recording) -> tuple[Figure, ...]:
-    """The counts that stand on top."""
+    """Return the key figures at the top of a report."""
     operations, end_s = recording.operations, recording.duration_s
     count = Counter(operation.type for operation in operations)
     mismatches = sum(map(mismatched, operations))
@@ -138,7 +141,7 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
 
 
 def _throughput(recording: Recording, ok: int) -> Figure:
-    """A run's own rate if it has judged one, so that its assumption and this figure are one number."""
+    """Return the throughput, preferably from the verdict, so that it agrees with the assumption about the rate."""
     told, end_s = recording.verdict.statistics.get("succeeded_per_s"), recording.duration_s
     if isinstance(told, int | float):
         return Figure(f"{told:,.0f}/s", "throughput", "planned operations only")
@@ -146,7 +149,7 @@ def _throughput(recording: Recording, ok: int) -> Figure:
 
 
 def _fired(recording: Recording) -> str:
-    """A fault is undecided if the run stopped before its probe, or if the probe could not tell."""
+    """Summarise how many faults fired. One is undecided if the run stopped before its probe, or that could not tell."""
     words = {True: "fired", False: "did not", None: "undecided"}
     counts = {word: sum(band.fired is fired for band in recording.faults) for fired, word in words.items()}
     if counts["fired"] == len(recording.faults) > 0:
@@ -156,17 +159,17 @@ def _fired(recording: Recording) -> str:
 
 
 def particulars(recording: Recording) -> dict[str, Any]:
-    """The verdict's statistics without those that the figures and tables tell."""
+    """Return the verdict's statistics, except those that the figures and tables already show."""
     return {name: told for name, told in recording.verdict.statistics.items() if name not in TOLD_ABOVE}
 
 
 def _percent(share: float) -> str:
-    """Never 100 % unless it is all."""
+    """Format a share as a percentage, never rounding up to 100 %."""
     return "100 %" if share == 1 else f"{min(share * 100, 99.99):.2f} %"
 
 
 def milliseconds(time_s: float) -> str:
-    """A duration with three digits at most before its unit changes."""
+    """Format a duration with about three digits: in milliseconds below one second, and otherwise in seconds."""
     if time_s == 0:
         return "0 ms"
     if time_s >= 10:
@@ -177,9 +180,9 @@ def milliseconds(time_s: float) -> str:
 
 
 def story(check: Check) -> tuple[Operation, ...]:
-    """The minimal sub-history of a check, in the order of its beginnings; empty if it tells none that can be read.
+    """Return a check's minimal sub-history, ordered by start time; empty if it has none or it is malformed.
 
-    A report that failed over how a check tells its evidence would keep the verdict itself from the reader.
+    Malformed evidence must not make the report fail, because the reader would then not see the verdict either.
     """
     try:
         return tuple(sorted(map(_operation, check.operations), key=lambda operation: operation.invoke_s))
@@ -188,12 +191,15 @@ def story(check: Check) -> tuple[Operation, ...]:
 
 
 def _operation(told: Mapping[str, Any]) -> Operation:
-    """Undoes ``Operation.as_dict``."""
+    """The inverse of ``Operation.as_dict``."""
     return Operation(**{**told, "type": EventType(told["type"])}, invoked=0)
 
 
 def culprit(check: Check, operations: Sequence[Operation]) -> Operation | None:
-    """The operation whose answer nothing can explain: the one that ended as the check says, else the last answer."""
+    """Return the operation whose answer cannot be explained.
+
+    That is the answered operation that ended nearest to the check's time, or the last one if the check has no time.
+    """
     answers = [operation for operation in operations if answered(operation) and operation.return_s is not None]
     if not answers:
         return None

@@ -1,4 +1,8 @@
-"""report.txt: the same answer for a terminal or a CI system's log, 120 columns wide where the content lets it."""
+"""Renders report.txt and junit.xml.
+
+The text is meant for a terminal or a CI log, and is 120 columns wide where the content allows. The JUnit file has a
+test case for each check: a violated check is a failure, and an undecided one is an error.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +26,19 @@ COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "cannot be seen"}
 NEVER = "never"
 LAST_FAULTS, LAST_LINES, LAST_MESSAGES = 5, 10, 6
-"""The last two are for each node. With five nodes that is two screens of a CI log."""
+"""How many faults, log lines and messages are shown before a violation. Lines and messages are per node; with five
+nodes they fill two screens of a CI log.
+"""
 ALIKE_MAX = 3
-"""Of successive log lines that differ only in numbers, so that failed requests do not crowd out an election."""
+"""How many successive log lines that differ only in numbers are kept when such a series is folded, so that failed
+requests do not crowd out an election.
+"""
 LINE_CHARS_MAX = 300
-"""Of a log line but the last, which may be the traceback of a crash."""
+"""Longer log lines are cut, except a node's last one, which may be the traceback of a crash."""
 
 
 def render(recording: Recording) -> str:
-    """Sections with a heading each; those with nothing in them are left out."""
+    """Render report.txt as sections with headings. Empty sections are left out."""
     verdict = recording.verdict
     head = [summary.WORDS[verdict.validity].upper(), *_wrapped(summary.headline(recording))]
     sections = [
@@ -71,7 +79,7 @@ def _again(recording: Recording) -> list[str]:
 
 
 def story(check: Check) -> list[str]:
-    """A row an operation, and a bar that shows which overlap; times from the first beginning."""
+    """Format a check's sub-history: a row per operation, with bars that show overlap. Times count from the first."""
     operations = summary.story(check)
     if not operations:
         return []
@@ -96,7 +104,10 @@ def story(check: Check) -> list[str]:
 
 
 def overlap(operations: Sequence[Operation]) -> list[str]:
-    """``[===]`` in a place for each moment at which something begins or ends; ``[==>`` has no known end."""
+    """Draw a bar ``[===]`` for each operation, or ``[==>`` if its end is unknown.
+
+    The bars show order and not duration: each distinct start or end time gets the same width.
+    """
     moments = sorted({t for op in operations for t in (op.invoke_s, op.return_s) if t is not None})
     place = {moment: index * 3 for index, moment in enumerate(moments)}
     width = 3 * len(moments)
@@ -112,7 +123,7 @@ def overlap(operations: Sequence[Operation]) -> list[str]:
 
 
 def faults(recording: Recording) -> list[str]:
-    """A row a fault."""
+    """Format the faults as a table with one row each."""
     if not recording.faults:
         return []
     back = statistics.recoveries(recording.faults, recording.operations)
@@ -133,7 +144,9 @@ def faults(recording: Recording) -> list[str]:
 
 
 def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
-    """Sections with the last faults and each node's last lines before the violation, or an undecided run's end."""
+    """Return sections with the last faults and each node's last lines before the violation or an undecided run's
+    end.
+    """
     if recording.verdict.validity is Validity.VALID:
         return []
     moment_s = summary.moment_s(recording)
@@ -147,7 +160,7 @@ def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
 
 
 def _last_faults(recording: Recording, moment_s: float) -> list[str]:
-    """Those that began last, and any earlier one that was still on."""
+    """Format the last faults that began before the moment, and any earlier one that was still active."""
     begun = [band for band in recording.faults if band.began_s <= moment_s and not band.refusal]
     lines = []
     for place, band in enumerate(begun, -len(begun)):
@@ -163,7 +176,11 @@ def _last_faults(recording: Recording, moment_s: float) -> list[str]:
 
 
 def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messages: bool) -> list[str]:
-    """A log line may have been seen one look after it was written. A message tells its own time."""
+    """Format each node's last ``count`` log lines or messages before the moment.
+
+    Log lines get a margin of one poll, because they may be seen that long after they were written. Messages have their
+    own times.
+    """
     until_s = moment_s + (0 if are_messages else LOG_LOOK_S)
     earlier = [line for line in recording.logs.lines if line.is_message is are_messages and line.time_s <= until_s]
     lines = []
@@ -199,18 +216,17 @@ def _latency(recording: Recording) -> list[str]:
     return table(rows)
 
 
-# junit.xml, which every CI system reads: a test case for each check. Violated is a failure, undecided an error.
-
-
 _ILLEGAL = re.compile(r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]|[\u202a-\u202e\u2066-\u2069]")
-"""What XML 1.0 cannot say at all, not even escaped; and what would turn round the line that a CI system shows."""
+"""Matches characters that XML 1.0 forbids even when escaped, and those that would reverse the direction of the text
+that a CI system shows.
+"""
 OUTCOMES = {Validity.INVALID: "failure", Validity.UNKNOWN: "error"}
 
 
 def render_junit(recording: Recording, plain: str) -> str:
-    """One testsuite; ``plain``: its output, which is the report as text.
+    """Render junit.xml as one test suite, with the text report ``plain`` as its output.
 
-    A run without checks has one case, the verdict itself, so that it cannot pass for a success.
+    A run without checks gets one case, the verdict itself, so that it cannot be mistaken for a success.
     """
     verdict = recording.verdict
     checks = verdict.checks or (Check(name="verdict", validity=verdict.validity, sentence=verdict.sentence),)
