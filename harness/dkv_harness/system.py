@@ -1,7 +1,8 @@
-"""What the testbed needs of a system under test; dkv has it itself, others by ``systems.adapter``.
+"""The interfaces between the testbed and a system under test.
 
-A system starts and stops its processes, tells how its nodes stand, and gives clients. What it can suffer it says by
-``abilities``; a fault that needs another one is never planned for it.
+``systems.dkv`` implements them for dkv; other systems are connected through ``systems.adapter``. A system starts and
+stops its processes, reports the state of its nodes, and creates clients. Its ``abilities`` say which faults it
+supports; a fault that needs any other ability is never planned for it.
 """
 
 from __future__ import annotations
@@ -20,46 +21,49 @@ Link = tuple[str, str]
 """A directed pair of nodes: from the sender to the receiver."""
 
 CLIENTS = "clients"
-"""The end of a link that is all clients, and the testbed with them."""
+"""Stands for all clients, and the testbed itself, as one end of a link."""
 
 acting_process: ContextVar[int | None] = ContextVar("acting_process", default=None)
-"""The history's process whose operation the current task is doing, for a protocol in which clients have names."""
+"""The history process on whose behalf the current task is acting, for protocols in which clients have names."""
 
 Token = Any
-"""A number of whichever type an adapter gives. Compiled code would refuse a float for an int, and round an int that
-was declared a float."""
+"""A version token: a number of whichever type the adapter uses. It is ``Any`` because compiled code would refuse a
+float for an int, and round an int that was declared a float.
+"""
 
 
 class Ability(StrEnum):
-    """What can be done to a system on this machine."""
+    """A class of faults that can be injected into a system on this machine."""
 
     PROCESS = "process"
-    """kill, stop, start, pause, resume, throttle."""
+    """Kill, stop, start, pause, resume and throttle processes."""
     CUT = "cut"
     """Silence directed links between nodes, by the kernel or by the fault port."""
     SHAPE = "shape"
     """Delay, jitter, loss, duplication, reordering, bandwidth on directed links."""
     SORT = "sort"
-    """The same for some kinds of messages only (``Shape.messages``)."""
+    """Shape only some kinds of messages (``Shape.messages``)."""
     CLIENTS = "clients"
-    """The same as SHAPE on the links between clients and nodes."""
+    """Shape the links between clients and nodes."""
     RESET = "reset"
     """Reset a node's TCP connections."""
     CLOCK = "clock"
-    """Jumps and rates of the monotonic clock."""
+    """Make the monotonic clock jump or change its rate."""
     WALL_CLOCK = "wall-clock"
     DISK = "disk"
-    """Full, failing, slow; unflushed writes lost; a torn last write."""
+    """Make a disk full, failing or slow; lose unflushed writes; tear the last write."""
     POINTS = "points"
-    """Kill at the k-th fsync or at a named point."""
+    """Kill a node at its k-th fsync or at a named crash point."""
     MEMBERS = "members"
-    """Add, remove, leave, transfer."""
+    """Add and remove members, make them leave, and transfer leadership."""
     DAMAGE = "damage"
-    """It is meant to survive damaged files, so ``all`` has the family ``corruption``. Others may name that family."""
+    """The system is meant to survive damaged files, so ``all`` includes the fault family ``corruption``. For other
+    systems that family can be requested by name.
+    """
 
 
 class MessageKind(StrEnum):
-    """What Raft nodes say to each other: the figure in the paper, and what dkv has beside it, in its words."""
+    """The kinds of Raft messages, by dkv's names: those of the Raft paper, and dkv's additions."""
 
     APPEND_ENTRIES = "AppendEntries"
     APPEND_REPLY = "AppendReply"
@@ -80,9 +84,10 @@ class MessageKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What a directed link does to messages. ``loss``, ``duplicate``, ``reorder``: probabilities.
+    """The effects of a directed link on its messages.
 
-    ``messages``: what it does to some kinds of them before.
+    ``loss``, ``duplicate`` and ``reorder`` are probabilities. ``messages`` holds shapes for particular kinds of
+    messages, which are applied first.
     """
 
     delay_s: float = 0.0
@@ -96,7 +101,7 @@ class Shape:
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """A key's value (None: absent) and the token by which a cas names it."""
+    """A key's value (None if absent), and the token that identifies this version in a cas."""
 
     value: str | None
     token: Token = 0
@@ -104,7 +109,7 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a watcher is told. ``value``: what a key was set to, None for one that went."""
+    """A change that a watcher receives. ``value`` is the key's new value, or None if the key was removed."""
 
     key: str
     value: str | None
@@ -112,7 +117,7 @@ class Change:
 
 
 class NotApplied(Exception):
-    """It certainly did not happen. ``code``: the system's own word."""
+    """The operation certainly did not take effect. ``code`` is the system's own error code."""
 
     def __init__(self, code: str, node: str | None = None) -> None:
         super().__init__(code)
@@ -120,14 +125,14 @@ class NotApplied(Exception):
 
 
 class Mismatch(NotApplied):
-    """A cas whose expected version was not there: an observation."""
+    """A cas did not find the expected version. Unlike other failures, this is an observation of the key's state."""
 
     def __init__(self, code: str = "CAS_MISMATCH", node: str | None = None) -> None:
         super().__init__(code, node)
 
 
 class Unknown(Exception):
-    """It may have happened, may still happen, or never will."""
+    """The operation's outcome is unknown: it may have taken effect, may do so later, or never will."""
 
     def __init__(self, code: str, node: str | None = None) -> None:
         super().__init__(code)
@@ -135,9 +140,10 @@ class Unknown(Exception):
 
 
 class Client(Protocol):
-    """One client at a time does one thing; ``node`` is who answered last. Every method may raise NotApplied or Unknown.
+    """A client of the system, which performs one operation at a time.
 
-    Reads are linearizable. A client gives up after its own timeout, whatever the system does.
+    Every method may raise NotApplied or Unknown. Reads are linearizable. A client gives up after its own timeout,
+    whatever the system does. ``node`` is the node that answered last.
     """
 
     node: str | None
@@ -147,58 +153,61 @@ class Client(Protocol):
     async def write(self, key: str, value: str) -> Version: ...
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        """Write if the key is at ``expected`` (token 0: absent); else Mismatch."""
+        """Write if the key is at version ``expected`` (token 0 means absent). Otherwise raise Mismatch."""
         ...
 
     async def delete(self, key: str) -> bool | None:
-        """Whether it was there; None where the system does not tell."""
+        """Delete the key and return whether it existed, or None if the system does not report that."""
         ...
 
     async def close(self) -> None: ...
 
 
 class System(Protocol):
-    """A cluster of real processes under one run directory. Names are those of its nodes, n1, n2, …"""
+    """A cluster of real processes under one run directory. Its nodes are named n1, n2, …"""
 
     name: str
     abilities: frozenset[Ability]
 
     async def start(self) -> None:
-        """From nothing to an acknowledged write and every node a voter. Raises HarnessError."""
+        """Start a new cluster, and wait until a write is acknowledged and every node votes. Raises HarnessError."""
         ...
 
     async def stop(self) -> None:
-        """End every process that was started; never raises for one that is gone already."""
+        """End every process that was started. A process that is already gone is no error."""
         ...
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Present members, alive or not."""
+        """The current members, whether running or not."""
         ...
 
     def client(self, timeout_s: float) -> Client:
-        """One that talks to all nodes, in an order of its own."""
+        """Create a client that uses all nodes, in an order of its own."""
         ...
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Every node now; ``time_s`` is filled in by the caller's clock (0 here). Takes at most about a second.
+        """Sample the state of every node, which takes at most about a second.
 
-        ``digests``: of the applied state as well, which costs the nodes something.
+        ``time_s`` is left 0 for the caller to fill in. With ``digests``, the samples include a digest of the applied
+        state, which is extra work for the nodes.
         """
         ...
 
-    # ---- Ability.PROCESS
+    # The methods from ``kill`` to ``throttle`` belong to Ability.PROCESS.
 
     async def kill(self, names: Sequence[str]) -> None:
-        """SIGKILL, all at once; returns when they are gone."""
+        """Send SIGKILL to all these nodes at once, and wait until they are gone."""
         ...
 
     async def terminate(self, names: Sequence[str]) -> None:
-        """SIGTERM, as an operator would; SIGKILL after a grace."""
+        """Send SIGTERM, as an operator would, and SIGKILL after a grace period."""
         ...
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Start those that do not run, from their data. It waits only for those that are still ending."""
+        """Start those nodes that are not running, from their data. It waits only for processes that are still
+        exiting.
+        """
         ...
 
     async def pause(self, names: Sequence[str]) -> None: ...
@@ -206,102 +215,118 @@ class System(Protocol):
     async def resume(self, names: Sequence[str]) -> None: ...
 
     async def throttle(self, names: Sequence[str], share: float) -> None:
-        """Let these nodes run for only this share of the time. A share of 1 ends that, and so does any signal."""
+        """Let these nodes run for only this share of the time. A share of 1 ends the throttling, as does any signal."""
         ...
 
     def crashes(self) -> Sequence[str]:
-        """A sentence for every node that ended by itself or wrote an assertion, panic or traceback into its log."""
+        """Return a sentence for every node that exited by itself or logged an assertion, panic or traceback."""
         ...
 
 
 class Network(Protocol):
-    """Ability.CUT and, where ``shape`` does not raise NotImplementedError, Ability.SHAPE. ``name``: kernel or hook."""
+    """Cuts and shapes the links between nodes.
+
+    It provides Ability.CUT, and Ability.SHAPE unless ``shape`` raises NotImplementedError. ``name`` is "kernel" or
+    "hook".
+    """
 
     name: str
 
     async def cut(self, links: Sequence[Link]) -> None:
-        """Exactly these links are silent from now on: established connections too, nobody is told."""
+        """Drop all traffic on exactly these links from now on, also on open connections. Neither end is notified."""
         ...
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Exactly these links are shaped from now on."""
+        """Shape exactly these links from now on."""
         ...
 
     async def heal(self) -> None: ...
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        """Whether anything gets over each link now: tried (kernel) or told by its ends (hook); None: nobody knows."""
+        """Return whether traffic passes each link now, or None where that is unknown.
+
+        The kernel network tries the link; the hook asks its two ends.
+        """
         ...
 
 
 class Members(Protocol):
-    """Ability.MEMBERS. Each returns when the change is seen, raises Refused if it did not happen, else Undecided."""
+    """Changes the cluster's membership (Ability.MEMBERS).
+
+    Each method but ``ask_removal`` returns once the change is visible. It raises Refused if the change did not happen,
+    and Undecided if the outcome is unknown.
+    """
 
     async def add(self) -> str:
-        """A new node, until it votes. Returns its name."""
+        """Add a new node, wait until it votes, and return its name."""
         ...
 
     async def leave(self, name: str) -> None:
-        """It goes by itself, and its process ends."""
+        """Make the node leave by itself; its process then exits."""
         ...
 
     async def remove(self, name: str) -> None:
-        """Dead or alive; its process is stopped."""
+        """Remove the node, whether running or not, and stop its process."""
         ...
 
     async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
-        """Ask this one node to take another one out, whatever it may be able to do; returns when it has answered, or
-        was patient enough. Never raises: nobody knows what comes of it. ``within_s``: what the node is told to give up
-        after, if not its own default."""
+        """Ask the node ``at`` to remove the node ``name``, even if it is in no position to do so.
+
+        Returns when the node has answered or the request has timed out. It never raises, and the outcome stays unknown.
+        ``within_s`` is the timeout that the node is told to use instead of its default.
+        """
         ...
 
     async def transfer(self, name: str | None) -> None:
-        """The leadership, to this node or to the follower that is furthest."""
+        """Transfer leadership to this node, or with None to the follower that has applied the most."""
         ...
 
 
 class Gossip(Protocol):
-    """Of a system whose nodes find one another by gossip."""
+    """The membership views of a system whose nodes find one another by gossip."""
 
     async def views(self) -> Mapping[str, Mapping[str, str]]:
-        """Who sees → whom → status (alive, leaving, left, failed), of the nodes that tell. Takes about a second."""
+        """Return the view of each node that answers, as observer → member → status (alive, leaving, left or failed).
+
+        Takes about a second.
+        """
         ...
 
 
 class Backups(Protocol):
-    """Of a system whose state can be saved while it runs."""
+    """Takes and restores backups of a system whose state can be saved while it runs."""
 
     async def take(self, node: str, file: Path) -> None:
-        """Have this node send a backup. Raises NotApplied, and leaves no file, unless all of it came."""
+        """Save a backup from this node to ``file``. If it is incomplete, raise NotApplied and leave no file."""
         ...
 
     async def restored(self, file: Path) -> Mapping[str, str]:
-        """Every key and value of a new cluster that was made of this backup.
+        """Restore the backup into a new cluster, and return all its keys and values.
 
-        Raises Unrestorable if the system does not take the file, and HarnessError for the testbed's own trouble.
+        Raises Unrestorable if the system rejects the file, and HarnessError for the testbed's own trouble.
         """
         ...
 
     def client(self, timeout_s: float) -> Client:
-        """One whose keys and values are stored as they are, whatever the workload."""
+        """Create a client that stores keys and values unchanged, whatever the workload."""
         ...
 
 
 class Unrestorable(Exception):
-    """The system gave a backup of which it cannot make a cluster."""
+    """The system cannot restore a cluster from a backup that it produced."""
 
 
 class Certificates(Protocol):
-    """Of a system that runs with TLS."""
+    """Renews the certificates of a system that runs with TLS."""
 
     async def renew_certificates(self) -> None:
-        """Replace every node's files, and tell nobody."""
+        """Replace every node's certificate files, without notifying the nodes."""
         ...
 
     async def with_old_certificates(self) -> Sequence[str]:
-        """The nodes that do not show a client their newest certificate."""
+        """Return the nodes that do not present their newest certificate to a client."""
         ...
 
 
 Record = Callable[[Event], None]
-"""Takes the history's events, in the order of each process."""
+"""A function that receives the history's events. Each process's events arrive in order."""

@@ -1,4 +1,7 @@
-"""What ``dkv-harness doctor`` does: enter the kernel's network if it can be had, examine, show."""
+"""Implements ``dkv-harness doctor``: tries the kinds of faults on this machine and shows which of them work.
+
+It uses the kernel network if that is available.
+"""
 
 from __future__ import annotations
 
@@ -32,16 +35,16 @@ from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_n
 from dkv_harness.terminal import clean
 
 _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark"))
-"""All, and what matters where there is no room for all."""
+"""The table's columns: all of them, and the essential ones for a narrow terminal."""
 REMARK = 30
-"""Columns in which a remark can be read."""
+"""The width, in characters, that a remark needs to be readable."""
 RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
-"""The link on which each is tried."""
+"""The kinds of faults that are tried through the relay, each with the link to try it on."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
 
 
 def examine(*, as_json: bool, port_offset: int) -> int:
-    """The exit code. Raises HarnessError if no cluster can be started."""
+    """Run the command and return its exit code. Raises HarnessError if no cluster can be started."""
     reason = available() or ""
     if not reason and not is_inside():
         enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
@@ -69,7 +72,10 @@ def examine(*, as_json: bool, port_offset: int) -> int:
 
 
 def show(findings: Sequence[Finding], counts: dict[State, int], reason: str) -> None:
-    """A row a kind, as wide as the terminal. ``reason``: why there is no kernel network, told once."""
+    """Print a row for each kind of fault, fitted to the terminal's width.
+
+    ``reason`` says why there is no kernel network. It is printed once below the table instead of in every row.
+    """
     from rich.console import Console
     from rich.text import Text
 
