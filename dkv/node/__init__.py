@@ -1,1 +1,1 @@
-"""One node's life: its parts and how they are wired, start, join, logs, status, stop."""
+"""The lifecycle of one node: wiring its components, starting, joining a cluster, reporting status and stopping."""

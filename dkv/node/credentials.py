@@ -1,4 +1,4 @@
-"""A node's certificate and root tokens: read at its start, and again whenever their files change."""
+"""Loads a node's TLS certificate and root tokens at start, and reloads them whenever their files change."""
 
 from __future__ import annotations
 
@@ -16,17 +16,20 @@ from dkv.protocol.auth import root_tokens_in
 from dkv.runtime.certificates import Certificates, explain
 
 LOOK_S: Final = 1.0
-"""Between two looks. Contents are compared, because Kubernetes and others swap links and keep times."""
+"""How often the files are polled. Contents are compared, as Kubernetes and others swap symlinks and keep mtimes."""
 
 FILE_BYTES_MAX: Final = 1024 * 1024
-"""Several times what all the authorities of a system take."""
+"""The most that is read of one file: several times the size of a system's whole CA bundle."""
 
 log = logging.getLogger(__name__)
 
 
 class Renewal:
-    """Calls ``load`` when ``files`` have changed, and again at each look while it raises ``StartupError``: a
-    certificate that is not valid yet will be."""
+    """Calls ``load`` once at construction, and again whenever the contents of ``files`` have changed.
+
+    While ``load`` raises ``StartupError`` it is retried at each poll, because a certificate that is not valid yet will
+    become valid. ``problem`` then says why the new files are not used.
+    """
 
     def __init__(self, files: Sequence[Path], load: Callable[[], None]) -> None:
         self._files, self._load = files, load
@@ -34,12 +37,16 @@ class Renewal:
         self.problem = ""
         try:
             load()
-        except StartupError:  # This start may have fallen into a renewal.
+        except StartupError:  # The files may be in the middle of being replaced.
             time.sleep(LOOK_S)
             load()
 
     def look(self) -> None:
-        """Blocks. Files that belong together are replaced one by one, so they are blamed only once they stand still."""
+        """Poll the files, and reload them if they have changed. Blocks.
+
+        Files that belong together are replaced one by one, so a failure is reported only once they are the same in two
+        successive polls.
+        """
         before, self._seen = self._seen, self._contents()
         if self._seen != self._loaded:
             try:
@@ -61,7 +68,7 @@ class Renewal:
 
 
 class Credentials:
-    """Raises ``StartupError``."""
+    """A node's current certificates and access policy. The constructor raises ``StartupError`` for unusable files."""
 
     def __init__(self, config: Config) -> None:
         self.certificates: Certificates | None = None
@@ -84,13 +91,13 @@ class Credentials:
         )
 
     async def follow(self) -> None:
-        """Until it is cancelled; it ends at once where there are no files."""
+        """Poll the files until cancelled. Returns at once if there are no files to poll."""
         while self._tls is not None or self._tokens is not None:
             await asyncio.sleep(LOOK_S)
             await asyncio.to_thread(self.look)
 
     def look(self) -> None:
-        """Blocks."""
+        """Poll the token file and the TLS files once, and reload those that have changed. Blocks."""
         if self._tokens is not None:
             self._tokens.look()
         if self._tls is not None and self.certificates is not None:

@@ -1,10 +1,11 @@
-"""A founder finds out whether it is a member of a cluster that lives on: before it founds another, and as long as it is
-alone in its own.
+"""Checks whether a founder is in fact a member of a cluster that still runs, as it is after losing its data.
 
-Others tell it of themselves: whoever takes this node for a member dials its Raft address, is told that it belongs
-elsewhere, and then calls it in gossip (``Membership.on_foreign_peer``). ``precedence`` judges. Invariant: gossip only
-says whom to ask. What counts is what the other cluster's leader answers, once it has proven on its Raft address that it
-is of that cluster and knows our secret.
+The check runs before the node founds a cluster, and then for as long as it is alone in that cluster. The other cluster
+makes itself known: a node that lists this one as a member dials its Raft address, is told that it belongs elsewhere,
+and then contacts it in gossip (``Membership.on_foreign_peer``). ``dkv.cluster.precedence`` makes the decision.
+
+Invariant: gossip only supplies the addresses to ask. The decision rests on the answer of the other cluster's leader,
+once that has proven at its Raft address that it belongs to that cluster and knows our secret.
 """
 
 from __future__ import annotations
@@ -26,23 +27,28 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 CALL_S = 3.0
-"""For one answer of the other cluster: a healthy one takes milliseconds."""
+"""The timeout for one answer of the other cluster. A healthy one takes milliseconds."""
 
 INTRODUCTION_S = 5.0
-"""For those who dialled us to appear in gossip as well. They call within milliseconds; older versions do so now and
-then, and who has another key or label never does: a start must not wait for them."""
+"""How long a start waits for the nodes that dialled it to appear in gossip as well.
+
+They normally appear within milliseconds. Older versions make contact only now and then, and a node with another gossip
+key or label never does, so the wait must be bounded.
+"""
 
 LOOK_S = 0.1
-"""Between two looks while a start waits for this."""
+"""The polling interval during ``INTRODUCTION_S``."""
 
 WATCH_S = 1.0
-"""Between two looks of a node that serves."""
+"""The polling interval after ``INTRODUCTION_S``, and while the node serves."""
 
 SETTLED_S = 30.0
-"""A cluster with no claim on a node that serves is asked so seldom: two may share their gossip for good."""
+"""How long a serving node waits before it asks a cluster again that has no claim on it. Two clusters may share their
+gossip permanently.
+"""
 
 Prove = Callable[[str, str, str], Awaitable[None]]
-"""``prove(raft, cluster, identity)``: see ``dkv.net.strangers``."""
+"""``prove(raft, cluster, identity)`` verifies by a handshake which node listens at ``raft`` (``dkv.net.strangers``)."""
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +61,7 @@ class OlderCluster(NamedTuple):
 
 
 class OlderClusterFinder:
-    """Looks for a cluster that takes this node for a member, and is to be joined in place of the node's own."""
+    """Looks for a cluster that lists this node as a member, and that the node must join in place of its own."""
 
     def __init__(self, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
         self._gossip, self._call, self._prove, self._clock = gossip, call, prove, clock
@@ -66,7 +72,10 @@ class OlderClusterFinder:
     async def before_founding(
         self, ours: Ours, callers: Callable[[], Awaitable[Mapping[str, str]]]
     ) -> OlderCluster | None:
-        """None: found. Takes no time if nobody has called. ``callers``: who dialled us lately, identity → cluster."""
+        """Return the cluster to join, or None if this node may found one. Does not wait if no peer has dialled it.
+
+        ``callers`` returns the peers that dialled this node recently, as identity → cluster id.
+        """
         heard = dict(await callers())
         if heard:
             log.warning(
@@ -89,7 +98,10 @@ class OlderClusterFinder:
             heard |= await callers()
 
     async def watch(self, ours: Callable[[], Ours]) -> OlderCluster | None:
-        """Until this node's own cluster has to give way, or others have joined it: then it never has to (None)."""
+        """Poll until an older cluster takes precedence over this node's own, and return it.
+
+        Returns None once another node has joined this node's cluster, which from then on never has to give way.
+        """
         while ours().alone:
             for older, judgement in (await self._judge_all(ours())).items():
                 if judgement.step is Step.JOIN:
@@ -98,7 +110,7 @@ class OlderClusterFinder:
         return None
 
     async def _judge_all(self, ours: Ours) -> dict[OlderCluster, Judgement]:
-        """Of each other cluster in gossip that answers."""
+        """Ask each other cluster seen in gossip, and return a judgement for each one that answers."""
         clusters: dict[str, list[tuple[Sighting, tuple[str, int]]]] = {}
         for view in self._gossip.members():
             seen = sighting(view)
@@ -119,7 +131,10 @@ class OlderClusterFinder:
         return judged
 
     async def _ask(self, cluster: str, places: Sequence[str]) -> Nodes | None:
-        """What the cluster's leader says, or, if that cannot be asked, any other member. None: nobody answers."""
+        """Return the member list of the cluster's leader, or else of any member that answers; None if none does.
+
+        ``places``: the REST addresses of the cluster's nodes.
+        """
         other = None
         for rest in places:
             theirs = await self._nodes(cluster, rest)

@@ -1,4 +1,4 @@
-"""What ``--groups`` and ``--replicas`` do when their node leads home: shard the cluster, or add groups."""
+"""Applies ``--groups`` and ``--replicas`` while this node leads the home group: shards the cluster, or adds groups."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ log = logging.getLogger(__name__)
 
 
 def order_of(groups: Groups | None, replicas: int | None, table: Table) -> SettingsOrder | None:
-    """Flags never undo what an operator has set since, or each new leader might change the cluster back."""
+    """Return the change of settings that the flags call for, or None if there is none.
+
+    Flags never undo what an operator has set since, or each new leader might change the cluster back.
+    """
     if groups is None or groups == 1:
         return None
     if not table.version:
@@ -31,7 +34,9 @@ def order_of(groups: Groups | None, replicas: int | None, table: Table) -> Setti
 
 
 async def apply_flags(config: Config, sharding: Sharding) -> None:
-    """Returns once the table is as the flags say, by whichever leader."""
+    """Apply the flags whenever this node leads. Returns once the table satisfies them, even if another leader did
+    it.
+    """
     routing, reminders = sharding.routing, Reminders()
     while order_of(config.groups, config.replicas, routing.table) is not None:
         try:

@@ -1,7 +1,7 @@
-"""This module judges what is wrong with a node. ``/status``, ``/readyz`` and the metrics all show its troubles.
+"""Derives a node's troubles from its condition, in pure functions. ``/status``, ``/readyz`` and the metrics show them.
 
-Pure. A trouble that takes a service away names the check of ``/readyz`` that fails for it; with any other the node
-serves, and somebody should look all the same.
+A trouble that makes a service unavailable names the check of ``/readyz`` that it fails. With any other trouble the node
+still serves, but needs an operator's attention.
 """
 
 from __future__ import annotations
@@ -17,18 +17,21 @@ from dkv.runtime.metrics import GroupFigures
 from dkv.slots import HOME, SLOTS
 
 SLOW_COMMIT_S: Final = 1.0
-"""Others take a leader for dead that writes for so long."""
+"""A disk commit this slow is a trouble: followers consider a leader dead that is blocked for so long."""
 
 FILES_SHARE: Final = 0.95
-"""Of the file descriptors that the process may have."""
+"""The share of the process's file descriptor limit at which ``few_files`` is reported."""
 
 MEMORY_SHARE: Final = 0.8
-"""Of the limit on the state. The rest is the operator's time to delete keys or to add memory."""
+"""The share of the state's limit at which ``memory_nearly_full`` is reported. The rest gives the operator time to
+delete keys or to add memory.
+"""
 
 RENEWAL_S: Final = 14 * 86_400
 RENEWAL_SHARE: Final = 0.2
-"""A certificate expires soon when less than both this time and this share of its lifetime is left. Tools that renew
-by themselves do so earlier, also where certificates last only a day."""
+"""``certificate_expiring`` is reported when less than both ``RENEWAL_S`` and this share of the lifetime is left. Tools
+that renew automatically do so earlier, even for certificates that last only a day.
+"""
 
 CODES: Final = (
     "damaged",
@@ -48,13 +51,17 @@ CODES: Final = (
     "few_files",
     "log_blocked",
 )
-"""Each is a series of the metrics even while all is well, so that a query tells "no trouble" from "no data"."""
+"""All trouble codes. Each always has a metrics series, so that a query can tell "no trouble" from "no data"."""
 
 NO_VOTE: Final = {Role.LEARNER: "has no vote yet", Role.REMOVED: "was removed from the cluster"}
 
 
 class Trouble(NamedTuple):
-    """``code`` is for programs and stays; ``message`` is a clause that names the node. ``check``: None if it serves."""
+    """One thing that is wrong with a node.
+
+    ``code`` is a stable identifier for programs. ``message`` is a clause for people, and names the node. ``check`` is
+    the check of ``/readyz`` that fails, or None if the node still serves.
+    """
 
     code: str
     message: str
@@ -62,7 +69,7 @@ class Trouble(NamedTuple):
 
 
 class Memory(NamedTuple):
-    """What the state takes, and the smallest limit of the members, which is that of the node ``limited_by``."""
+    """The estimated memory use of the state, and the smallest limit of any member, that of the node ``limited_by``."""
 
     used_bytes: int
     limit_bytes: int
@@ -71,7 +78,7 @@ class Memory(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """The one in use. ``problem`` says why the files that replaced it are not used."""
+    """The validity of the certificate in use. ``problem`` says why newer files are not used, if there are any."""
 
     left_s: float
     lifetime_s: float
@@ -80,7 +87,11 @@ class Certificate(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Condition:
-    """A node at this moment. ``slow_commit_s``: how long one took lately, if that was long. ``files``: descriptors."""
+    """The facts about a node at one moment from which ``troubles`` are derived.
+
+    ``slow_commit_s``: the duration of a recent disk commit, if it was slow.
+    ``files`` and ``files_max``: the open file descriptors and their limit, which is 0 if there is none.
+    """
 
     name: str
     room: Room = Room.ALL
@@ -101,12 +112,12 @@ class Condition:
 
 
 def damaged(name: str, what: str, waiting_for: str) -> Trouble:
-    """The only trouble of a node that waits to mend itself."""
+    """Return the trouble of a damaged node that waits to rejoin. Such a node reports no other."""
     return Trouble("damaged", f"{name} is damaged ({what}), and waits to join anew: {waiting_for}", "started")
 
 
 def troubles(node: Condition) -> list[Trouble]:
-    """The worst first."""
+    """Return the node's troubles, the worst first."""
     return list(_troubles(node))
 
 
@@ -141,7 +152,11 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
 
 
 def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Trouble]:
-    """It fails no check: all nodes have it together, and a load balancer must still let the other keys through."""
+    """Report groups that have no leader.
+
+    This fails no readiness check: all nodes report it at once, and a load balancer must still pass on the requests for
+    other groups' keys.
+    """
     if lost := [group for group in groups if group.id != HOME and group.slots and not _may_be_led(group)]:
         which = f"group{'s' * (len(lost) > 1)} {', '.join(str(group.id) for group in lost)}"
         share = f"{sum(group.slots for group in lost)} of {SLOTS} slots"
@@ -149,12 +164,17 @@ def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Troub
 
 
 def _may_be_led(group: GroupFigures) -> bool:
-    """A node without a replica hears no heartbeats, and goes by whether it reaches a majority."""
+    """Whether the group may have a leader. A node without a replica gets no heartbeats, so it goes by whether it
+    reaches a majority of the voters.
+    """
     return 2 * group.voters_reachable > group.voters if group.has_leader is None else group.has_leader
 
 
 def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
-    """They fail no check: all nodes are full together, and a load balancer must still let the deletes through."""
+    """Report a store that is full or nearly full.
+
+    This fails no readiness check: all nodes are full at once, and a load balancer must still pass on the deletes.
+    """
     use = f"{format_size(memory.used_bytes)} of the {format_size(memory.limit_bytes)} that {memory.limited_by} allows"
     if memory.full:
         yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes go on")

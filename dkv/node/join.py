@@ -1,7 +1,8 @@
-"""A node finds its place: it asks to be let in, or comes back.
+"""Joins a new node to a cluster, and confirms the membership of a node that restarts.
 
-Gossip tells it whom to ask. Whoever is told to join never founds, except the first of ``--initial-members``; whether a
-node without ``--join`` may found, ``founding`` knows. Asking again is always safe, so it goes on until the node votes.
+The members to ask are found through gossip. A node with ``--join`` never founds a cluster, unless it is the first of
+``--initial-members``; ``founding`` decides whether a node without ``--join`` may. A join request is always safe to
+repeat, so it is repeated until the node is a voter.
 """
 
 from __future__ import annotations
@@ -27,18 +28,20 @@ from dkv.protocol.addresses import Address
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import Clock
 
-# Whom a newcomer may ask to be let in, by what gossip shows; and if nobody, what is missing, for people.
-
 
 class Found(NamedTuple):
-    """``rest``: where to ask, REST addresses. ``problem``: why there are none."""
+    """The result of ``search``: the REST addresses at which to ask to join, or else a ``problem`` for the operator."""
 
     rest: tuple[str, ...] = ()
     problem: str = ""
 
 
 def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -> Found:
-    """``me``: our own name. ``targets``: ``--join``."""
+    """Find the members that a new node can ask to join, in gossip's ``views``.
+
+    ``me`` is this node's name. ``targets`` are the addresses of ``--join``, which select the cluster if gossip shows
+    several.
+    """
     others = [view for view in views if view.name != me and view.status is Status.ALIVE]
     if not others:
         return Found(problem=_nobody(targets))
@@ -61,7 +64,7 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
 
 
 def awaited(views: Iterable[MemberView], initial_members: Sequence[str]) -> list[str] | None:
-    """For whom the first of the initial members still waits before it founds; None: there is a cluster already.
+    """Return the nodes that the first initial member still awaits before it founds; None if a cluster already runs.
 
     It waits for all of them and not for a majority, because any one that is missing may hold the only data left.
     """
@@ -91,26 +94,31 @@ def _nobody(targets: Iterable[Address]) -> str:
 
 
 CALL_S = 5.0
-"""For one answer to a join: it is given once the directory row is committed."""
+"""The timeout for one request. A join is answered only once the node's directory row is committed."""
 
 RETRY_S = 0.25
-"""Between two rounds of asking: an election takes about a second."""
+"""The pause between two rounds of join requests. An election takes about a second."""
 
 COMPLAIN_S, COMPLAIN_S_MAX = 5.0, 60.0
-"""After so long a node that finds nobody says so, and then ever more seldom."""
+"""The first and the longest interval between the warnings of a start that is waiting. The interval doubles each
+time.
+"""
 
 REFUSED_MAX = 20
-"""Refusals (another change under way, the former self not yet known to be dead) until the operator is told: 5 s."""
+"""The number of refusals after which the start fails, which takes 5 s. A refusal may be temporary: another change is
+under way, or the node's former identity is not yet known to be dead.
+"""
 
 LOST_S = 10.0
-"""Without a leader for so long, a node asks the others whether it still belongs to them."""
+"""After this long without a leader, a node asks the other members whether it is still a member."""
 
 ASK_AGAIN_S = 2.0
-"""Without a word of any leader for so long, a joiner asks to be let in again: the one that had promised it may have
-lost the leadership before it sent anything, and its successor knows of no promise."""
+"""After this long without a leader, a joiner repeats its request. The leader that admitted it may have lost the
+leadership before it sent anything, and its successor does not know of the admission.
+"""
 
 LOOK_S = 1.0
-"""How often a settled node looks whether it has lost the others."""
+"""How often a settled node checks whether it still has a leader."""
 
 REMOVED = "this node was removed from the cluster; to come back it needs an empty --data-dir and --join"
 
@@ -118,7 +126,7 @@ log = logging.getLogger(__name__)
 
 
 class _Complaints:
-    """Says in the log what a start waits for, ever more seldom."""
+    """Logs what a start is waiting for, at growing intervals."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock, self._pause_s = clock, COMPLAIN_S
@@ -132,17 +140,20 @@ class _Complaints:
 
 
 class Joiner:
-    """Before and after the components exist: the questions that a node asks the members."""
+    """Makes a node's requests about its own membership: ``join`` before its components exist, ``reside`` afterwards."""
 
     def __init__(self, me: MemberInfo, targets: Sequence[Address], gossip: Gossip, call: Call, clock: Clock) -> None:
         """``targets``: gossip addresses of members, from ``--join``."""
         self._me, self._targets, self._gossip = me, targets, gossip
         self._call, self._clock = call, clock
         self.feature_level = features.FIRST
-        """The cluster's, once ``join`` has returned."""
+        """The cluster's feature level, valid once ``join`` has returned."""
 
     async def is_to_found(self, initial_members: Sequence[str]) -> bool:
-        """For an empty data directory. The first of the initial members waits here until gossip has shown it."""
+        """Whether this node, whose data directory is empty, is to found the cluster as the first initial member.
+
+        That member waits here until gossip shows either all initial members or an existing cluster.
+        """
         if not initial_members or initial_members[0] != self._me.name:
             return False
         complaints = _Complaints(self._clock)
@@ -154,8 +165,11 @@ class Joiner:
         return missing is not None
 
     async def join(self, *, returns: bool = False) -> Identity:
-        """For an empty data directory: who we are. A member that ``returns`` outlasts any number of refusals, since its
-        name is its own, and another change of members may take long."""
+        """Ask to join until admitted, and return the identity to store. For a node with an empty data directory.
+
+        A former member (``returns``) retries after any number of refusals, since the name is its own and another
+        membership change may take long. Raises ``StartupError`` when the node gives up.
+        """
         answer = await self._ask_until_let_in(returns)
         self.feature_level = answer.feature_level
         log.info("let into cluster %s by %s", answer.cluster, answer.leader)
@@ -163,7 +177,8 @@ class Joiner:
 
     async def _ask_until_let_in(self, returns: bool) -> JoinAnswer:
         refused, complaints = 0, _Complaints(self._clock)
-        refuser: tuple[str, ...] = ()  # A node whose name is taken falls silent in gossip, and sees nobody any more.
+        # The last member that refused. A node whose name is taken falls silent in gossip, and then finds no members.
+        refuser: tuple[str, ...] = ()
         while True:
             found = search(self._gossip.members(), self._me.name, self._targets)
             problem = found.problem
@@ -175,7 +190,7 @@ class Joiner:
                     if refused >= REFUSED_MAX and not returns:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message
-                    break  # the leader has spoken; the others would only send us to it again
+                    break  # The leader refused, and the other members would only redirect to it.
                 except DkvError as error:
                     if not error.retryable and error.outcome is Outcome.NOT_APPLIED:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
@@ -184,7 +199,7 @@ class Joiner:
             await asyncio.sleep(RETRY_S)
 
     async def _ask(self, target: str) -> JoinAnswer:
-        """At ``target``, or at the leader that it names."""
+        """Send a join request to ``target``, following redirects to the leader."""
         me = self._me
         request = JoinRequest(me.identity, me.name, me.rest, me.raft, dkv.__version__)
         for _ in range(3):
@@ -198,7 +213,10 @@ class Joiner:
         raise MembershipRefused("The leader changes too often to be asked.")
 
     async def reside(self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]) -> None:
-        """As long as the node runs. ``settled`` is set once it has caught up, is found where it is, and votes."""
+        """Watch this node's membership for as long as it runs, and call ``stop`` if it was removed.
+
+        ``settled`` is set once the node has caught up, is listed with its current addresses, and is a voter.
+        """
         heard = asked = self._clock.now()
         while True:
             if components.replica.leader is not None:
@@ -224,7 +242,8 @@ class Joiner:
         row = components.directory.row(self._me.identity)
         if components.replica.is_leader:
             await components.membership.write_me(deadline)
-            await components.membership.advance(deadline)  # a new cluster has all features from its first request on
+            # A new cluster thus has all features from its first request on.
+            await components.membership.advance(deadline)
             settled.set()
         elif row is None:
             stop(REMOVED)
@@ -234,9 +253,10 @@ class Joiner:
             await self._ask(leader.rest)
 
     async def _ask_again(self, components: Components) -> None:
-        """Of a node that has no vote as far as it knows, or has moved. Other voters are dialled by their peers.
+        """Repeat the join request if this node is no voter as far as it knows, or if its Raft address has changed.
 
-        Gossip tells of a move sooner, but not where it is blocked, nor to a leader of version 0.1.
+        Other voters need not ask, as their peers dial them. Gossip reports a new address sooner, but not where it is
+        blocked, nor to a leader of version 0.1.
         """
         me = self._me
         if me.identity in components.replica.status().voters:
@@ -257,8 +277,10 @@ class Joiner:
                 log.info("%s does not let this node in yet: %s", member.name, error)
 
     async def _is_listed(self, components: Components) -> bool | None:
-        """Whether the members that know a leader know us; None if there are none. If one of them does not, we were
-        removed while nobody could tell us."""
+        """Whether all members that know a leader list this node; None if no such member answers.
+
+        False means that this node was removed while it could not be told.
+        """
         listed = None
         for member in components.directory.members():
             if member.identity == self._me.identity:
@@ -284,7 +306,7 @@ class _Member(msgspec.Struct):
 
 
 class _Nodes(msgspec.Struct):
-    """What we need of ``GET /nodes``."""
+    """The fields of ``GET /nodes`` that ``_is_listed`` reads."""
 
     cluster: str
     members: list[_Member]

@@ -1,9 +1,9 @@
-"""The process's memory in large pages, once there is much of it.
+"""Moves the process's heap into large pages (transparent huge pages) once the state is large.
 
-A set touches some ten places of a heap, and with a million keys the processor has to look up where nearly each of them
-lies: a good tenth of what a set costs. Linux (6.1 and later) moves what is there into pages of 2 MiB when it is asked
-to, so it is asked in a thread, each time that the state has grown by half; elsewhere nothing happens. Who has turned
-large pages off (``never``) is obeyed.
+A set touches about ten places in the heap, and with a million keys nearly each access misses the TLB, which is a good
+tenth of the cost of a set. Linux 6.1 and later moves existing memory into pages of 2 MiB on request. The request is
+made in a thread, each time the state has grown by half. Nothing happens on other systems, or where large pages are
+turned off (``never``).
 """
 
 from __future__ import annotations
@@ -15,13 +15,16 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 STATE_BYTES_MIN = 4 * 1024 * 1024
-"""Some 50,000 small rows, in 15 MiB of memory. Less than that the processor's own tables cover."""
+"""The state's size at the first move: about 50,000 small rows, in 15 MiB of memory. Below that the TLB suffices."""
 
 Background = Callable[[Callable[[], object], Callable[[Any], None]], None]
 
 
 class LargePages:
-    """``follow`` after each turn. ``state_bytes``: how large the state is now."""
+    """Runs ``move`` in the background each time the state has grown by half.
+
+    ``state_bytes`` returns the current size of the state. The host calls ``follow`` between turns to check it.
+    """
 
     def __init__(self, state_bytes: Callable[[], int], background: Background, move: Callable[[], object]) -> None:
         self._state_bytes, self._background, self._move = state_bytes, background, move

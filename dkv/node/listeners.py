@@ -1,8 +1,11 @@
-"""A node takes its three ports, and finds out which addresses to tell the others. A node that was given no ports
-listens again where it once did, so that all nodes can be started anew at once and still find each other.
+"""Binds a node's three ports (REST, Raft, gossip), and determines the addresses that it advertises.
 
-Names are told as they are, so that everybody looks them up at each dial. Only gossip needs an IP address. A node's own
-name often appears some seconds after its container, or leads to the previous container at first, so a start waits.
+A node that was given no ports reuses those of its last run, so that all nodes can be restarted at once and still find
+each other.
+
+Host names are advertised unresolved, so that peers look them up at each dial. Only gossip needs an IP address. A node's
+own name often appears some seconds after its container, or at first resolves to the previous container, so a start
+retries the look-up.
 """
 
 from __future__ import annotations
@@ -29,10 +32,12 @@ from dkv.protocol.addresses import Address, is_loopback, is_name
 from dkv.runtime.files import OS_FILES, Files, replace_file
 
 NAME_PATIENCE_S: Final = 60.0
-"""Twice as long as the name servers of Kubernetes remember an answer. After that the name is probably mistyped."""
+"""How long a look-up is retried: twice as long as the name servers of Kubernetes cache an answer. After that the name
+is probably mistyped.
+"""
 
 NAME_RETRY_S: Final = 0.5
-"""Between two look-ups: it adds little to a start and is no load for a name server."""
+"""The pause between two look-ups. It adds little to a start and is no load for a name server."""
 
 Serve = Callable[[str, int], Awaitable[int]]
 """Serves HTTP on a host and port, and returns the real port. Raises ``StartupError``."""
@@ -41,7 +46,7 @@ log = logging.getLogger(__name__)
 
 
 class Listeners(NamedTuple):
-    """The addresses that others are told, and the sockets behind them. HTTP is served already."""
+    """The advertised addresses, and the bound sockets of Raft and gossip. HTTP is already being served."""
 
     rest: Address
     raft: Address
@@ -51,7 +56,10 @@ class Listeners(NamedTuple):
 
 
 async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None, files: Files) -> Listeners:
-    """``raft_socket``: if that port was taken earlier. Raises ``StartupError``."""
+    """Bind the three ports, start serving HTTP, and save the ports for the next start. Raises ``StartupError``.
+
+    ``raft_socket``: the Raft socket, if it is already bound.
+    """
     path, endpoints = config.data_dir / "ports.json", config.endpoints
     before = load_ports(path)
     hosts = {
@@ -81,7 +89,7 @@ async def _serve_again(serve: Serve, host: str, wanted: int, before: int) -> int
 
 
 async def _bindable(host: str) -> str:
-    """``host`` itself, or the one of its addresses that this machine has. Raises ``NotFound``."""
+    """Return the host to bind: ``host`` itself, or a local address of it if it also has others. Raises ``NotFound``."""
     if not is_name(host):
         return host
     ips = await ips_of(host)
@@ -130,7 +138,7 @@ log = logging.getLogger(__name__)
 
 
 class Ports(msgspec.Struct, frozen=True):
-    """0: never listened."""
+    """The ports of a node's last run, as saved in ``ports.json``. 0 means that none is known."""
 
     rest: Port = 0
     raft: Port = 0
@@ -138,7 +146,7 @@ class Ports(msgspec.Struct, frozen=True):
 
 
 def load_ports(path: Path) -> Ports:
-    """What ``save_ports`` wrote; none if there is no such file, or an unreadable one."""
+    """Read what ``save_ports`` wrote. All ports are 0 if the file is missing or unreadable."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=Ports)
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
@@ -146,7 +154,7 @@ def load_ports(path: Path) -> Ports:
 
 
 def save_ports(path: Path, ports: Ports, files: Files = OS_FILES) -> None:
-    """For the next start. A disk that will not take them costs a search, no more."""
+    """Save the ports for the next start. A failure is only logged: at worst the peers have to find this node again."""
     if load_ports(path) == ports:
         return
     try:
@@ -156,7 +164,10 @@ def save_ports(path: Path, ports: Ports, files: Files = OS_FILES) -> None:
 
 
 def listen_again(wanted: int, before: int, listen: Callable[[int], T]) -> T:
-    """``listen`` on port ``wanted``; 0 prefers ``before``, where that is still free. Raises ``StartupError``."""
+    """Call ``listen`` with port ``wanted``. If that is 0, try the previous port ``before`` first.
+
+    Raises ``StartupError``.
+    """
     if not wanted and before:
         with suppress(StartupError):
             return listen(before)

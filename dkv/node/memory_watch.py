@@ -1,4 +1,4 @@
-"""Keeps a node's quota up to date with its state and with the limits that the members tell in gossip."""
+"""Keeps a node's memory quota up to date with the size of its state and the limits that the members gossip."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ from dkv.store.quota import Limit, Quota
 log = logging.getLogger(__name__)
 
 LIMITS_PERIOD_S: Final = 1.0
-"""Limits change only when a node starts or goes, so gossip's tags are not read in each turn."""
+"""How often the limits are read from gossip's tags. They change only when a node starts or leaves."""
 
 
 class MemoryWatch:
-    """``own_bytes`` is this node's limit. ``follow`` runs after each turn."""
+    """Updates ``quota`` with the memory in use and the smallest limit of any member.
+
+    ``own_bytes`` is this node's limit. The host calls ``follow`` after each turn.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,7 @@ class MemoryWatch:
             log.warning("the store %s: it takes %s of the %s that %s allows", news, *sizes, quota.limit.node)
 
     def _smallest_limit(self) -> Limit:
-        """A member that is down counts too, because it has to hold the state when it comes back."""
+        """Return the smallest limit of any member, even of one that is down: it must hold the state on its return."""
         members = {member.identity for member in self._directory.members()}
         told = [
             Limit(seen.state_bytes_max, seen.member.name)

@@ -1,8 +1,9 @@
-"""A damaged node waits until the cluster can do without its data, and then plans to set them aside.
+"""Makes a damaged node wait until the cluster can do without its data, so that it can set them aside and rejoin.
 
-``Node`` runs this in the place of Raft. The node gossips as a newcomer does, so that it finds members that have moved,
-but takes no Raft link: it votes for nobody and counts for no majority. ``dkv.cluster.readmission`` judges. What follows
-is the way of any node that has lost its disk: it joins under a new identity, and the leader removes the former one.
+``Node`` runs this instead of Raft. The node gossips like a new one, so that it finds members that have moved, but it
+accepts no Raft link, so it casts no vote and counts for no majority. ``dkv.cluster.readmission`` makes the decision.
+The node then proceeds like any that has lost its disk: it joins under a new identity, and the leader removes the former
+one.
 """
 
 from __future__ import annotations
@@ -30,16 +31,18 @@ from dkv.runtime.files import Files
 from dkv.runtime.logs import Reminders
 
 CALL_S: Final = 2.0
-"""For one answer. A healthy node takes milliseconds, and the leader half a second if some node does not report."""
+"""The timeout for one request. A healthy node takes milliseconds, and the leader half a second if some node does not
+report.
+"""
 
 LOOK_S: Final = 0.25
-"""Between two rounds of asking: an election takes about a second."""
+"""The pause between two rounds of requests. An election takes about a second."""
 
 log = logging.getLogger(__name__)
 
 
 class Permit(NamedTuple):
-    """``identity`` may be given up in ``cluster``, whose members gossip at ``gossip``."""
+    """Permission to give up ``identity`` in ``cluster`` and rejoin. ``gossip`` holds the members' gossip addresses."""
 
     cluster: str
     identity: str
@@ -47,11 +50,16 @@ class Permit(NamedTuple):
 
 
 class _Shards(msgspec.Struct):
+    """The field of ``GET /v1/shards`` that ``Mending`` reads."""
+
     groups: list[Group]
 
 
 def former_self(name: str, directory: Path, files: Files) -> Former:
-    """As far as the directory still tells. ``StartupError``: it is another node's, or of a replaced cluster."""
+    """Return the node's identity and cluster before the damage, as far as the data directory still records them.
+
+    Raises ``StartupError`` if the directory belongs to another node, or to a cluster that was replaced.
+    """
     stored = marked_identity(directory, files)
     if stored is None:
         return Former(name)
@@ -60,7 +68,11 @@ def former_self(name: str, directory: Path, files: Files) -> Former:
 
 
 class Mending:
-    """``what`` is damaged at the node that was ``former``. ``hints``: the members of its last run."""
+    """Polls the other members on behalf of a damaged node, until it may rejoin.
+
+    ``what`` describes the damage, and ``former`` the node as it was. ``hints`` are the members known in its last run.
+    ``waiting_for`` says why the node is still waiting.
+    """
 
     def __init__(self, what: str, former: Former, hints: Sequence[MemberInfo], call: Call, clock: Clock) -> None:
         self.what, self.former = what, former
@@ -69,7 +81,10 @@ class Mending:
         self._reminders = Reminders()
 
     async def wait_permit(self, gossip: Gossip) -> Permit | Step:
-        """Until each of this node's groups has a healthy majority, or the step is ``STOP`` or ``GO_ON``."""
+        """Wait until each of this node's groups has a healthy majority, and return the permit to rejoin.
+
+        Returns the step instead if the decision is ``STOP`` or ``GO_ON``.
+        """
         while True:
             nodes, others = await self._ask_around(gossip)
             found = readmission.unanswered(others)
@@ -87,8 +102,10 @@ class Mending:
             await asyncio.sleep(LOOK_S)
 
     async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:
-        """The leader's answer, or else that of any member; and which members answered. A node of another cluster at a
-        member's address counts as no answer."""
+        """Ask all known members for ``/nodes``. Return the leader's answer, or else any member's, and which answered.
+
+        A node of another cluster at a member's address counts as no answer.
+        """
         members = [*self._hints, *(seen.member for seen in sightings(gossip.members()) if seen.is_alive)]
         names = {member.rest: member.name for member in members if member.name != self.former.name}
         answers = dict(zip(names, await asyncio.gather(*map(self._nodes, names)), strict=True))
@@ -102,7 +119,7 @@ class Mending:
         return best, Others(serving, refusing & known, known - serving - refusing)
 
     async def _nodes(self, rest: str) -> Nodes | DkvError | None:
-        """The node's answer or its refusal; None if neither came."""
+        """Return the node's answer to ``GET /nodes`` or its error response; None if neither came."""
         try:
             return msgspec.convert(await self._call(rest, "GET", "/nodes", None, self._clock.now() + CALL_S), Nodes)
         except (Unreachable, Timeout, UnknownOutcome, msgspec.ValidationError):
@@ -115,6 +132,6 @@ class Mending:
             return []
         try:
             answer = await self._call(nodes.leader.rest, "GET", "/v1/shards?figures", None, self._clock.now() + CALL_S)
-        except RouteNotFound:  # Its version knows one group only.
+        except RouteNotFound:  # The leader's version predates sharding.
             return []
         return msgspec.convert(answer, _Shards).groups

@@ -1,11 +1,15 @@
-"""One node's life, from its first flag to its last word; ``wiring`` makes the components that it lives by.
+"""Starts, runs and stops one node. ``wiring`` builds its components.
 
-Order of start: the fault port (where one is asked for), storage, HTTP (``/livez`` answers from here on, the rest is
-refused), gossip, identity (from disk, by founding, or by joining), recovery, links, requests. Order of stop: refuse,
-finish what is in flight, hand the leadership over, close HTTP, gossip (with a farewell if we do not come back), links,
-turn, storage. Invariant: a data directory that names its cluster outweighs every flag.
+Order of start: the fault port (if configured), storage, HTTP (``/livez`` answers from here on, the rest is refused),
+gossip, identity (from disk, by founding, or by joining), recovery, peer links, client requests.
 
-Whatever finds the node ``Damaged`` ends this life, and the next ``Node`` waits to mend itself (``mending``).
+Order of stop: refuse new requests, finish those in flight, transfer the leadership, then close HTTP, gossip (announcing
+a leave if the node will not return), peer links, the Raft host and storage.
+
+Invariant: the cluster recorded in the data directory takes precedence over every flag.
+
+A ``Damaged`` error from any component stops this ``Node``. The process then runs a new one, which waits to rejoin
+(``mending``).
 """
 
 from __future__ import annotations
@@ -76,39 +80,48 @@ from dkv.store.store import NotReadyStore, Store
 from dkv.watch.history_search import HistorySearch
 
 READY_PATIENCE_S = 2.0
-"""A node that finds no leader says that it is ready without one, rather than not at all: its peers may come later."""
+"""How long a start waits to settle in its cluster. After that the node announces that it is ready even without a
+leader, because its peers may start later.
+"""
 
 TRANSFER_S = 2.0
-"""For the leadership to go over when the leader stops: an election takes at most 1.2 s."""
+"""The timeout for the leadership transfer when a leader stops. An election takes at most 1.2 s."""
 
 DRAIN_S = 1.0
-"""For accepted writes to be committed before the leadership is given away; most take milliseconds."""
+"""How long accepted writes may take to commit before the leadership is transferred. Most take milliseconds."""
 
 DEPART_S = 10.0
-"""For the cluster to let us go after an operator sent us away."""
+"""The timeout for leaving the cluster after an operator has told this node to leave gossip."""
 
 CLOSE_S = 3.0
-"""For the links to the peers to close; they take a second at most, and whoever stops must not wait for a network."""
+"""The timeout for closing the peer links. They take a second at most, and a stop must not hang on the network."""
 
 DISK_RETRY_S = 5.0
-"""Between two attempts to write down that this node joins another cluster."""
+"""The pause between two attempts to write the plan by which this node sets its data aside and joins anew."""
 
 DIRECTORY_POLL_S = 0.25
-"""Between two checks that the data directory is still this node's. Each write checks too; this is for an idle node."""
+"""How often an idle node checks that the data directory is still its own. Each write checks as well."""
 
 GC_THRESHOLD = 50_000
-"""Allocations between two collections (the default is 700 to 2,000): what a request makes is freed by reference
-counting; what recovery made is frozen. Collections only have to find the rare cycle of an exception's traceback."""
+"""Allocations between two garbage collections (the default is 700 to 2,000).
+
+Reference counting frees a request's objects, and the recovered state is frozen, so collections only have to find the
+rare cycle of an exception's traceback.
+"""
 
 log = logging.getLogger(__name__)
 
 
 class Node:
-    """``run`` returns when the node was told to stop."""
+    """One run of a node, from start to stop. A process runs a further ``Node`` to mend itself or to change clusters."""
 
     def __init__(self, config: Config, raft: socket.socket | None = None, before: Node | None = None) -> None:
-        """``raft``: its address, taken already; see ``dkv.node.process``. ``before``: the last life of this process,
-        which hands on the damage that it found, and the lock of the directory in which it found it."""
+        """Create the parts that need no storage.
+
+        ``raft``: the Raft socket, if ``dkv.node.process`` has already bound it.
+        ``before``: this process's previous ``Node``, which passes on the damage that it found and its lock on the data
+        directory.
+        """
         self._config, self._raft_socket = config, raft
         self.damage: Damaged | None = None if before is None else before.damage
         self.lock: DirectoryLock | None = None if before is None else before.lock
@@ -157,27 +170,27 @@ class Node:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def stop(self, why: str) -> None:
-        """End in order; a second call changes nothing."""
+        """Begin an orderly stop. Further calls have no effect."""
         if not self._stopped.done():
             log.info("stopping: %s", why)
             self._stopped.set_result(why)
 
     def stop_for_good(self, why: str) -> None:
-        """The same for a node that is no member any more: the others must not wait for it."""
+        """Stop a node that is no longer a member. It also leaves gossip, so that the others do not wait for it."""
         self._is_leaving = True
         self.stop(why)
 
     async def run(self) -> bool:
-        """Start, serve until ``stop``, end in order. ``StartupError`` comes alone, or in an exception group.
+        """Start, serve until ``stop``, and shut down in order. Raises ``StartupError``, perhaps in an exception group.
 
-        True: a new ``Node`` with the same configuration is to follow, which mends itself or joins another cluster.
+        Returns True if a new ``Node`` with the same configuration is to follow, to mend itself or join another cluster.
         """
         self._stopped = asyncio.get_running_loop().create_future()
         self._handle_signals()
         try:
             await self._open_fault_port()
             await self._reside()
-        except* ForeignFiles as errors:  # of a start or a stop, which no task of the node's runs
+        except* ForeignFiles as errors:  # Raised during the start or the stop, outside the node's tasks.
             die(errors.exceptions[0])
         finally:
             if self._fault_port is not None:
@@ -214,13 +227,13 @@ class Node:
                 await self._end()
         finally:
             await self._calls.close()
-            if self._raft_socket is not None:  # The links have closed it, if it came to any.
+            if self._raft_socket is not None:  # The peer links have already closed it, if they were started.
                 self._raft_socket.close()
 
-    # ---- start
+    # ---- Starting
 
     async def _open_fault_port(self) -> None:
-        # Before all else, and announced at once: whoever torments a start needs it before the node is ready.
+        # Opened first and announced at once, so that a test can inject faults before the node is ready.
         if self._fault_port is not None:
             self._faults_at = await self._fault_port.start(self._config.fault_port or 0)
             _tell({"event": "fault_port", "port": self._faults_at})
@@ -283,12 +296,12 @@ class Node:
         return listeners
 
     def _targets(self, told: Iterable[str]) -> tuple[Address, ...]:
-        """Whom a newcomer joins: who it is ``told``, which is kept for later starts, or was told by an earlier one."""
+        """Return the gossip addresses to join: ``told``, which are saved for later starts, or else those saved."""
         targets = recall_targets(self._config.data_dir / "join.json", list(told), self._files)
         return tuple(map(parse_address, targets))
 
     async def _may_found(self, finder: OlderClusterFinder, me: MemberInfo, listener: socket.socket) -> bool:
-        """Or else this node was a member of a cluster that lives, and is to join it."""
+        """Whether this node may found a cluster. If a running cluster lists it as a member, set ``join`` to that."""
         listener.listen(LISTEN_BACKLOG)
         older = await finder.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
         if older is not None:
@@ -348,7 +361,7 @@ class Node:
         )
 
     def _take_part(self, components: Components) -> None:
-        """Raft runs from here on. Clients are refused until ``_open``."""
+        """Start Raft. Clients are refused until ``_open``."""
         self._components = components
         components.membership.refresh()
         components.membership.follow()
@@ -387,7 +400,7 @@ class Node:
         _tell(event)
         log.info("ready", extra={"leader": event["leader"], "config": self._config.effective()})
 
-    # ---- while it runs
+    # ---- Running
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._group.create_task(self._sound(work))
@@ -404,12 +417,15 @@ class Node:
             self._components.membership.on_gossip_change()
 
     async def _watch(self, finder: OlderClusterFinder, components: Components, new: bool) -> None:
-        """As long as this node is alone in the cluster that it founded: is it a member of an older one?"""
+        """Look for an older cluster that lists this node, while it is alone in its own. If there is one, rejoin it.
+
+        ``new``: whether the cluster was founded in this run.
+        """
         me, membership = components.directory.me, components.membership
         older = await finder.watch(lambda: Ours(me, components.cluster, membership.is_alone, new))
         if older is None:
             return
-        while not membership.give_way():  # somebody is about to be let in
+        while not membership.give_way():  # A joiner is being admitted.
             if not membership.is_alone:
                 return
             await asyncio.sleep(RETRY_S)
@@ -428,7 +444,7 @@ class Node:
         )
 
     async def _plan(self, plan: SetAside, targets: Iterable[str]) -> None:
-        """Write down that the next life sets the data aside, and whom it joins."""
+        """Record that the next ``Node`` is to set the data aside and join ``targets``. Retries until it is written."""
         while True:
             try:
                 self._targets(targets)
@@ -440,19 +456,19 @@ class Node:
                 await asyncio.sleep(DISK_RETRY_S)
 
     def _start_anew(self, why: str) -> None:
-        self._starts_anew = not self._stopped.done()  # or else somebody wants it to end
+        self._starts_anew = not self._stopped.done()  # A stop that was requested earlier takes precedence.
         self.stop(why)
 
     async def _give_up(self, storage: Storage, identity: Identity, detector: SuccessorDetector) -> None:
-        """Stop for good once another cluster has taken the place of ours: no client may meet both."""
+        """Wait until another cluster has replaced this one, then stop for good, so that no client reaches both."""
         replaced = msgspec.structs.replace(identity, replaced_by=await detector.successor())
         log.error("%s", identities.why_replaced(replaced, self._config.data_dir))
         self.stop("its cluster was replaced")
-        with suppress(DiskFull):  # Then the next start has to find it out again.
+        with suppress(DiskFull):  # The next start then has to detect the replacement again.
             storage.write_identity(identities.encode(replaced))
 
     async def _depart(self) -> None:
-        """An operator let us leave gossip: we leave the cluster as well."""
+        """Leave the cluster and stop, after an operator has made this node leave gossip."""
         if self._components is not None:
             try:
                 await self._components.membership.leave(self._clock.now() + DEPART_S)
@@ -475,7 +491,7 @@ class Node:
                     self._metrics.peer_round_trip(name_in(node)).observe(peer.rtt_s)
 
     async def _passage(self, rest: str) -> None:
-        """Wait while the node at ``rest`` is cut off by a fault. Of an address that is nobody's nothing is known."""
+        """Wait while an injected fault cuts off the node at ``rest``. An address of no known node is never delayed."""
         components, gossip_agent = self._components, self._gossip_agent
         known = components.directory.members() if components is not None else load_hints(self._hints)
         known = [
@@ -486,26 +502,30 @@ class Node:
             assert self._faults is not None, "a way that nobody can cut"
             await self._faults.links.passage(name)
 
-    # ---- damage
+    # ---- Damage
 
     async def _sound(self, work: Coroutine[Any, Any, None]) -> None:
-        """``work``; if its invariants or its disk are broken the node ends there and then, also while it starts."""
+        """Run ``work``, and fail the node at once on damage or a broken invariant, even during the start."""
         try:
             await work
-        except DiskFull as error:  # only while it starts: later the turn waits for room
+        except DiskFull as error:  # Only during the start: later the host waits for free space.
             raise StartupError(f"{error} with the next start") from error
         except (Damaged, FatalError, AssertionError) as error:
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        """From this call on the node neither votes, leads, sends nor serves."""
+        """Handle a fatal error: restart for mending after ``Damaged``, and end the process after any other.
+
+        From this call on the node neither votes, leads, sends nor serves.
+        """
         if not isinstance(error, Damaged):
             die(error)
         if self.damage is not None:
             return
-        self.damage = Damaged(error.what, error.group)  # without its traceback, which holds on to the whole state
+        # A copy without the traceback, which would keep the whole state alive.
+        self.damage = Damaged(error.what, error.group)
         self._store.close(DAMAGED)
-        if self._components is not None:  # Before that, the files show it again at every start.
+        if self._components is not None:  # Damage found earlier needs no record, as every start finds it again.
             self._components.host.halt()
             self._components.host.channels.clear()
             try:
@@ -549,14 +569,14 @@ class Node:
         self.damage = None
         self._start_anew("healthy majorities answer, so its damaged data are set aside")
 
-    # ---- stop
+    # ---- Stopping
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
 
         def told(name: str) -> None:
             if self._stopped.done() and name == "SIGINT" and not self._starts_anew:
-                os._exit(NodeExit.INTERRUPTED)  # twice means now
+                os._exit(NodeExit.INTERRUPTED)  # A SIGINT during a stop exits at once.
             self._starts_anew = False
             self.stop(name)
 
@@ -600,15 +620,17 @@ class Node:
 
 
 async def _watch_directory(lock: DirectoryLock) -> None:
-    """Raises ``ForeignFiles``."""
+    """Check periodically that the data directory is still this node's. Raises ``ForeignFiles`` once it is not."""
     while True:
         await asyncio.sleep(DIRECTORY_POLL_S)
         lock.check()
 
 
 def _tell(event: Mapping[str, Any]) -> None:
-    """One line on standard output, for whoever started this node. If nothing can be written there, it serves all the
-    same. Past Python's buffer, which would try again when the process ends."""
+    """Write ``event`` to standard output as one line of JSON, for the program that started this node.
+
+    A failure is only logged. The write bypasses Python's buffer, which would try again when the process ends.
+    """
     try:
         os.write(1, f"{json.dumps(event)}\n".encode())
     except OSError as error:

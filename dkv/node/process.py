@@ -1,4 +1,4 @@
-"""A node as a process: its loop and its log."""
+"""Runs a node as a process: sets up its limit on open files, its logging and its event loop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from dkv.raft.data_directory import check_access
 from dkv.runtime import logs
 
 OPEN_FILES = (1 << 20, 10_240)
-"""Where the hard limit is more than the system gives: what Linux (``fs.nr_open``) and macOS (``OPEN_MAX``) do give."""
+"""The limits to try if the system refuses the hard limit: those of Linux (``fs.nr_open``) and macOS (``OPEN_MAX``)."""
 
 
 def serve_node(config: Config) -> None:
@@ -40,9 +40,12 @@ def serve_node(config: Config) -> None:
 
 
 def _listen_early(config: Config) -> socket.socket | None:
-    """Where a founder is dialled by those who know it: if it lost its data, and they live, they do so while the rest of
-    the program is imported, which is most of a start; so no start has to wait for them. None: not needed, or not
-    possible, which the node finds out by itself."""
+    """Listen at the Raft address before the slow imports, if this node may be about to found a cluster.
+
+    If the node has lost its data and its cluster still runs, the members dial it during the imports, which are most of
+    a start, so no start has to wait for them (``founding``). Returns None if this is not needed, or if the bind fails,
+    which the node reports later.
+    """
     places = ("log.db", "journal", "members.json", "join.json", set_aside.PLAN)
     if config.join or not config.raft.port or any(os.path.exists(config.data_dir / name) for name in places):
         return None
@@ -54,10 +57,10 @@ def _listen_early(config: Config) -> socket.socket | None:
 
 
 def allow_open_files() -> None:
-    """As many as the system lets this process have: each client is one.
+    """Raise the limit on open files as far as the system allows, since each client connection takes one.
 
-    Shells begin with 1,024 for the sake of programs that wait with ``select``, which knows no more. A node does not,
-    and starts no other program that would inherit the limit.
+    Shells set 1,024 for the sake of programs that use ``select``, which cannot handle more. A node does not use it, and
+    starts no other program that would inherit the limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for limit in (hard, *OPEN_FILES):
@@ -69,8 +72,8 @@ def allow_open_files() -> None:
 
 
 async def _node(config: Config, raft: socket.socket | None) -> None:
-    # As it is imported aiohttp makes a TLS context with all of the system's certificates, which takes an eighth of a
-    # start; a node believes only the authorities of --tls-ca.
+    # Importing aiohttp creates a TLS context with all of the system's certificates, which takes an eighth of a start. A
+    # node does not need them, as it trusts only the authorities of --tls-ca.
     os.environ.setdefault("SSL_CERT_FILE", os.devnull)
     from dkv.node.node import Node
 
@@ -80,17 +83,17 @@ async def _node(config: Config, raft: socket.socket | None) -> None:
     node = Node(config, raft)
     while await node.run():
         node = Node(config, before=node)
-        gc.unfreeze()  # what the node had until now is garbage
+        gc.unfreeze()  # The previous node's frozen state is garbage now.
         gc.collect()
 
 
 def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    # From a callback of a protocol or task, where nobody else would notice: a broken invariant ends the node there too.
+    # Errors in callbacks and unawaited tasks would otherwise go unnoticed. A broken invariant ends the node here too.
     error = context.get("exception")
     if isinstance(error, FatalError | AssertionError):
         die(error)
     if isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":
-        # A peer died under one of our HTTPS requests, which ends with an error of its own.
+        # A peer died during one of our HTTPS requests, which fails with an error of its own.
         logging.getLogger(__name__).info("a connection broke: %s", error)
         return
     logging.getLogger(__name__).error("unhandled: %s", context.get("message", error), exc_info=error)

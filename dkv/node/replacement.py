@@ -1,13 +1,13 @@
-"""Nodes that were given up as lost stop for good when they come back, before they serve a client.
+"""Stops the nodes that a cluster recovery gave up as lost if they come back, before they serve a client.
 
-Either side may have moved, so each looks for the other. An old node asks at its members' addresses and looks into
-gossip (``SuccessorDetector``), and the recovered cluster dials the addresses of the lost (``ReplacementNotifier``).
-Only a handshake at a Raft address counts, so whoever stops a node has the cluster's secret and a certificate, where
-these exist:
+Either side may have moved, so each looks for the other. An old node asks at its members' addresses and searches gossip
+(``SuccessorDetector``), and the recovered cluster dials the lost nodes' addresses (``ReplacementNotifier``). Only a
+handshake at a Raft address counts as proof, so stopping a node takes the cluster's secret and a certificate, where
+these are configured:
 
-- The old node dials, and the other proves a cluster id that says whom it replaces (``dkv.cluster.identity``).
-- The notifier dials with the old cluster's id, and proves itself as ``NAME.replaced-by.CLUSTER``. No node takes such
-  a name for another reason, so nobody can trick one into making this proof for them.
+- The old node dials, and the peer proves a cluster id that names the cluster it replaces (``dkv.cluster.identity``).
+- The notifier dials with the old cluster's id, and authenticates as ``NAME.replaced-by.CLUSTER``. No node uses such a
+  name for any other purpose, so none can be tricked into producing this proof for an attacker.
 """
 
 from __future__ import annotations
@@ -34,33 +34,36 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 DIAL_S: Final = 0.25
-"""Between two dials of a notifier, as between those to any member that is down."""
+"""The pause between two dials of a notifier, the same as for any member that is down."""
 
 LOOK_S: Final = 0.025
 LOOKS: Final = 40
-"""A node that misses a member listens for a second before it serves, which is four dials of a notifier. Looks are
-counted in place of time, because a node hears nothing while it applies a long log."""
+"""A restarted node that misses a member polls this many times before it serves: one second, or four dials of a
+notifier. Polls are counted instead of time, because a node receives nothing while it applies a long log.
+"""
 
 CALL_S: Final = 2.0
-"""For one answer or one handshake. A healthy node takes milliseconds."""
+"""The timeout for one request or handshake. A healthy node takes milliseconds."""
 
 WATCH_S: Final = 1.0
-"""Between two searches of a node that serves."""
+"""The pause between two searches of a serving node."""
 
 CLAIMS_MAX: Final = 16
-"""Of gossip's claims, so many are tried in one search, because anybody may make them."""
+"""The most claims from gossip that one search verifies. They are limited because any gossip agent can make them."""
 
 ANSWERED_S: Final = 2.0
-"""A notifier's pause after something answered at the address, or after its name was not found."""
+"""A notifier's pause after something answered at the address, or after its host name was not found."""
 
 EAGER_MS: Final = 30 * 86_400_000
 LATE_S: Final = 10.0
-"""A month after the recovery the addresses are probably somebody else's, and are dialled only so often."""
+"""The pause between two dials once ``EAGER_MS`` (a month) has passed since the recovery. By then the addresses have
+probably been reassigned.
+"""
 
 _REPLACED_BY: Final = ".replaced-by."
 
 Prove = Callable[[MemberInfo, str, str, str], Awaitable[None]]
-"""``prove(me, raft, cluster, identity)``: see ``dkv.net.strangers``."""
+"""``prove(me, raft, cluster, identity)`` verifies the node at ``raft`` by a handshake (``dkv.net.strangers``)."""
 
 log = logging.getLogger(__name__)
 
@@ -75,12 +78,12 @@ class SuccessorDetector:
         self._reminders = Reminders()
 
     def called_by(self, caller: str) -> None:
-        """``caller`` has proven itself at this node's Raft address."""
+        """Handle a peer that has authenticated at this node's Raft address. A notifier's name reveals the successor."""
         if successor := caller.partition(_REPLACED_BY)[2]:
             self._find(successor)
 
     async def successor(self) -> str:
-        """Searches until there is one."""
+        """Search until a cluster has proven that it replaces this one, and return its id."""
         search = asyncio.create_task(self._search())
         search.add_done_callback(lambda _: self._is_found.set())
         try:
@@ -92,8 +95,10 @@ class SuccessorDetector:
             search.cancel()
 
     async def may_serve(self) -> bool:
-        """For a node that starts again, while ``successor`` runs. A survivor would be one of the members, so there is
-        nothing to wait for once all of them are linked."""
+        """Whether a restarted node may serve, after a short wait for a successor. Call while ``successor`` runs.
+
+        A recovery starts from a surviving member, so the wait ends as soon as all members are linked.
+        """
         for _ in range(LOOKS):
             if self._successor or not self._missed():
                 break
@@ -144,7 +149,7 @@ class SuccessorDetector:
 
 
 class ReplacementNotifier:
-    """Tells the members that a recovery left behind, whenever one listens at its old address again."""
+    """Tells the members that a recovery left behind to stop, whenever one listens at its old address again."""
 
     def __init__(self, components: Components, prove: Prove, clock: Clock) -> None:
         self._components, self._prove, self._clock = components, prove, clock
@@ -153,10 +158,10 @@ class ReplacementNotifier:
         self._reminders = Reminders()
 
     async def run(self) -> None:
-        """Until it is cancelled. It ends at once in a cluster that was never recovered."""
+        """Dial the lost members until cancelled. Returns at once in a cluster that was never recovered."""
         while is_recovered(self._components.cluster):
             await asyncio.gather(*map(self._keep_telling, lost_in(self._components.replica.machine.system)))
-            await asyncio.sleep(WATCH_S)  # A joiner knows of nobody until it has the state.
+            await asyncio.sleep(WATCH_S)  # A joiner knows of no lost members until it has received the state.
 
     async def _keep_telling(self, lost: Lost) -> None:
         while True:
@@ -168,7 +173,7 @@ class ReplacementNotifier:
         return raft == self._me.raft or any(each.raft == raft and peers.is_up(each.identity) for each in members)
 
     async def _tell(self, lost: Lost) -> float:
-        """Returns how long to pause."""
+        """Dial one lost member, and return the seconds to pause before the next attempt."""
         try:
             async with asyncio.timeout(CALL_S):
                 await self._prove(self._me, lost.raft, lost.cluster, lost.identity)

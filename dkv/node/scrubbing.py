@@ -1,8 +1,8 @@
-"""The scrub: a running node reads its files from the disk again, slowly, and has the bad ones written anew.
+"""Scrubbing: a running node slowly rereads its files from the disk, and has the damaged ones rewritten.
 
-A node reads its log and checkpoints only when it starts. Without a scrub, damage would pile up unseen on all nodes,
-and show on a majority at once after a power loss. While the node runs it has all that the files hold in memory, so it
-keeps its identity. The checkpoint of a closed replica is left out: nothing depends on it until it is opened and read.
+A node otherwise reads its log and checkpoints only when it starts. Damage would accumulate unseen on all nodes, and
+show on a majority at once after a power loss. A running node has the files' contents in memory, so it can rewrite them
+and keep its identity. The checkpoint of a closed replica is skipped: nothing depends on it until it is opened and read.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from dkv.runtime.files import drop_cache
 from dkv.sharding.routing import Routing
 
 PORTION_BYTES: Final = 1024 * 1024
-"""Read by a thread at once, before the pause that keeps the pace."""
+"""How much of a checkpoint a thread reads at once, before the pause that limits the rate."""
 
 log = logging.getLogger(__name__)
 
 
 class Scrubber:
-    """``routing`` has the node's open replicas, as they come and go."""
+    """Periodically verifies the log, the marker file and the checkpoints of the replicas open in ``routing``."""
 
     def __init__(
         self,
@@ -41,20 +41,20 @@ class Scrubber:
         self._storage, self._cluster = storage, cluster
         self._routing, self._local, self._host, self._options = routing, routing.local, host, options
         self.scrubs = 0
-        """How often all files were read."""
+        """The number of completed passes over all files."""
 
     @property
     def log_format(self) -> str:
-        """What ``/status`` calls it. Only in a journal is all damage noticed."""
+        """The log's format as ``/status`` names it. Only in a journal is all damage detected."""
         return "journal" if self._storage.has_journal else "sqlite"
 
     @property
     def repairs(self) -> int:
-        """Files that this process has found bad and written anew."""
+        """The number of files that this process has found damaged and rewritten."""
         return self._storage.repairs + self._routing.repairs
 
     async def run(self) -> None:
-        """For ever; the start has just read everything. Raises ``ForeignFiles``."""
+        """Scrub periodically, after a first pause, as the start has just read everything. Raises ``ForeignFiles``."""
         while True:
             await asyncio.sleep(self._options.scrub_interval_s)
             try:
@@ -95,7 +95,7 @@ class Scrubber:
 
 
 def _portion(sizes: Iterator[int]) -> int:
-    """Go on for about ``PORTION_BYTES``. Returns how many bytes that were; 0 at the end."""
+    """Advance ``sizes`` by about ``PORTION_BYTES``. Returns the number of bytes read, which is 0 at the end."""
     total_bytes = 0
     for size_bytes in sizes:
         total_bytes += size_bytes

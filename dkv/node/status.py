@@ -1,7 +1,7 @@
-"""The node and its cluster, for people and their tools: the ``Operations`` that the HTTP edge serves.
+"""The status and administration of a node and its cluster: the ``Operations`` that the HTTP API serves.
 
-Invariant: it only looks, and passes on what changes something. Until the node is ``open``ed (it recovers, or waits to
-be let into a cluster) everything but ``status`` is refused.
+Invariant: this module only reads state, and delegates every change to a component. Until ``open`` is called (the node
+is recovering, or waits to be admitted to a cluster), every operation that needs the components is refused.
 """
 
 from __future__ import annotations
@@ -57,14 +57,14 @@ from dkv.watch.history_search import HistorySearch
 log = logging.getLogger(__name__)
 
 READ_S = 0.7
-"""For the read of ``/readyz``: probes that ask it wait for a second, and one that hears nothing learns nothing."""
+"""The timeout for the read of ``/readyz``. Probes wait for a second, and one that times out is told no reason."""
 
 DAMAGED = "This node's data are damaged, and it serves nothing until it has joined anew."
 
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """A node's inside, once it is put together."""
+    """The components of a node, as ``Wiring.assemble`` builds them. ``replica`` and ``store`` are the home group's."""
 
     cluster: str
     host: Host
@@ -84,10 +84,10 @@ class Components:
 
 
 class NodeOperations:
-    """See ``dkv.api.operations.Operations``."""
+    """Implements ``dkv.api.operations.Operations`` on a node's components."""
 
     def __init__(self, config: Config, version: str, clock: Clock, stop: Callable[[str], None]) -> None:
-        """``stop`` ends the node in order; it is told why."""
+        """``stop`` is called with a reason to stop the node in order."""
         self._config, self._version, self._clock, self._stop = config, version, clock, stop
         self._started = clock.now()
         self._gossip_agent: GossipAgent | None = None
@@ -101,22 +101,22 @@ class NodeOperations:
         self._mended_at_s = 0.0
 
     def hear(self, gossip_agent: GossipAgent) -> None:
-        """The node gossips."""
+        """Attach the gossip agent, once it runs."""
         self._gossip_agent = gossip_agent
 
     def open(self, components: Components) -> None:
-        """The node is put together."""
+        """Attach the assembled components, which makes all operations available."""
         self._components = components
         for _, kept in set_aside.damaged(self._config.data_dir):
-            with suppress(ValueError):  # The record has no checksum.
+            with suppress(ValueError):  # The record has no checksum, so it may be corrupt.
                 self._mended_at_s = datetime.fromisoformat(kept.at).timestamp()
 
     def mend(self, mending: Mending) -> None:
-        """The node is damaged, and will not be put together."""
+        """Report the node as damaged. ``open`` will not be called."""
         self._mending = mending
 
     def follow(self) -> None:
-        """After each turn."""
+        """Count and log changes of the leader. Called after each turn."""
         leader = self._inside().replica.leader
         if leader is not None and leader != self._leader:
             self._leader_changes += 1
@@ -130,14 +130,14 @@ class NodeOperations:
             raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)
         return self._components
 
-    # ---- looking
+    # ---- Queries
 
     def leader(self) -> LeaderHint | None:
         components = self._inside()
         return components.directory.hint(components.replica.leader)
 
     def hashkv(self) -> dict[str, Any]:
-        """Equal index must mean equal digest, on any two nodes."""
+        """Return each local replica's applied index and digest. At equal indexes, any two nodes' digests must match."""
         components = self._inside()
         return {
             "node": self._config.id,
@@ -150,7 +150,7 @@ class NodeOperations:
         }
 
     def status(self) -> dict[str, Any]:
-        """Everything about this node that it knows by itself."""
+        """Return the document of ``/status``: all that this node knows about itself without asking another."""
         uptime_s = self._clock.now() - self._started
         about: dict[str, Any] = {
             "id": self._config.id,
@@ -221,7 +221,7 @@ class NodeOperations:
         return damaged(self._config.id, mending.what, mending.waiting_for)
 
     def _versions(self, components: Components) -> dict[str, str | None]:
-        """Each member's, as gossip last heard it; None where it never did."""
+        """Return each member's version as last seen in gossip, or None for a member that was never seen."""
         views = [] if self._gossip_agent is None else self._gossip_agent.members()
         told = {seen.member.identity: seen.version for seen in sightings(views)}
         versions = {member.name: told.get(member.identity) or None for member in components.directory.members()}
@@ -270,9 +270,10 @@ class NodeOperations:
         return shown
 
     def nodes(self) -> dict[str, Any]:
-        """This node's view of the members (the directory), of the voters (Raft), and gossip's beside it.
+        """Return the document of ``/nodes``: this node's view of the members (directory), voters (Raft) and gossip.
 
-        ``others``: whom gossip knows and the directory does not: plain agents, newcomers, who left or was wiped.
+        ``others`` lists gossip members that the directory lacks: plain agents, joiners, and nodes that left or were
+        wiped.
         """
         components = self._inside()
         status = components.replica.status()
@@ -318,7 +319,10 @@ class NodeOperations:
         }
 
     async def readiness(self, deadline: float) -> dict[str, str]:
-        """What ``/status`` tells of, as far as it takes a service away, and a real linearizable read."""
+        """Run the checks of ``/readyz``, and return "ok" or the problem for each.
+
+        They cover the troubles of ``/status`` that make a service unavailable, and a real linearizable read.
+        """
         if self._mending is not None:
             return {"started": self._damaged(self._mending).message}
         if self._components is None:
@@ -339,7 +343,7 @@ class NodeOperations:
         return checks
 
     def figures(self) -> Figures:
-        """For a scrape."""
+        """Collect the values for one scrape of the metrics."""
         gossip = None if self._gossip_agent is None else self._gossip_agent.figures()
         if self._components is None:
             return Figures(gossip=gossip, troubles={} if self._mending is None else {"damaged": True})
@@ -394,14 +398,14 @@ class NodeOperations:
         document = overview.shards(sharding.routing)
         return overview.with_figures(document, await sharding.balancer.reports()) if figures else document
 
-    # ---- changing
+    # ---- Changes
 
     async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
         balancer = self._inside().sharding.balancer
         await (balancer.move(order, deadline) if isinstance(order, MoveOrder) else balancer.configure(order, deadline))
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint:
-        """Hand the leadership to the voter named ``target``, or to whoever is furthest."""
+        """Transfer the leadership to the voter named ``target``, or without one to the most up-to-date voter."""
         components = self._inside()
         if not components.replica.is_leader:
             raise components.store.not_leader()
@@ -421,7 +425,7 @@ class NodeOperations:
         await self._inside().membership.remove(name, deadline)
 
     async def leave(self, deadline: float) -> None:
-        """When the cluster has let this node go, it stops."""
+        """Leave the cluster, and stop the node once it has been removed."""
         await self._inside().membership.leave(deadline)
         self._stop("left the cluster")
 
@@ -431,13 +435,13 @@ def _groups(components: Components) -> list[GroupFigures]:
 
 
 def _holdings(components: Components) -> dict[str, Any]:
-    """The part of ``/status`` about this node's replicas."""
+    """Return the part of ``/status`` about this node's replicas."""
     groups = [overview.replica_status(local) for local in components.sharding.groups()]
     return {name: sum(group[name] for group in groups) for name in ("keys", "state_bytes")} | {"groups": groups}
 
 
 def _resources(components: Components) -> dict[str, Any]:
-    """The part of ``/status`` about what can run out."""
+    """Return the part of ``/status`` about memory, disk space and the certificate's expiry."""
     disk, tls = components.disk, components.certificates
     return {
         "memory": _memory(components)._asdict(),
@@ -457,19 +461,19 @@ def _memory(components: Components) -> Memory:
 
 
 def _certificate(tls: Certificates | None) -> Certificate | None:
-    # OpenSSL judges by the system's clock, so this does too, and not by the one that tests can set.
+    # OpenSSL uses the system's clock, so this does too, rather than the clock that tests can set.
     return None if tls is None else Certificate(tls.expires_at_s - time.time(), tls.lifetime_s, tls.problem)
 
 
 def open_files() -> tuple[int, int]:
-    """File descriptors: how many this process has at least, and with how many clients are turned away; 0 for no limit.
+    """Return a lower bound on the open file descriptors, and the count at which clients are refused (0: no limit).
 
-    A new one gets the lowest free number, so all below it are taken: to count them all would take milliseconds.
+    A new descriptor gets the lowest free number, so all below it are in use. An exact count would take milliseconds.
     """
     most = descriptors_for_clients()
     try:
         lowest_free = os.open(os.devnull, os.O_RDONLY)
-    except OSError:  # not one is left
+    except OSError:  # No descriptor is left.
         return most, most
     os.close(lowest_free)
     return lowest_free, most

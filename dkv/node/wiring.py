@@ -1,4 +1,4 @@
-"""A node's components, made and tied to each other: what each is given, and in which order they come to be."""
+"""Builds a node's components in the order of their dependencies, and connects them to each other."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ from dkv.watch.sharded_feed import feed_of, serve_other_nodes
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wiring:
-    """What all components share."""
+    """Builds a node's ``Components``. The fields are the dependencies that they share."""
 
     config: Config
     clock: Clock
@@ -63,11 +63,11 @@ class Wiring:
     call: Call
     gossip: Gossip
     fail: Callable[[BaseException], object] = die
-    """Gets what ends the turn or a task: ``Damaged``, or a broken invariant."""
+    """Called with the error that ends a turn or a task: ``Damaged``, or a broken invariant."""
     certificates: Certificates | None = None
 
     async def assemble(self, storage: Storage, identity: Identity, directory: Directory) -> Components:
-        """Recovers the replica; nothing runs yet. Raises ``Damaged``."""
+        """Recover the home group's replica and build the components, without starting them. Raises ``Damaged``."""
 
         def grow() -> None:
             try:
@@ -76,7 +76,7 @@ class Wiring:
                 raise NoSpace(f"Nobody is let in now: {error}.") from None
 
         host, peers = self._host_and_peers(storage, identity)
-        # Recovery blocks: in a thread, so that /livez answers meanwhile.
+        # Recovery blocks, so it runs in a thread and /livez answers meanwhile.
         await asyncio.to_thread(check_replicas, storage, identity.cluster)
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
@@ -160,7 +160,7 @@ class Wiring:
             except DiskFull as error:
                 raise NoSpace(f"No replica is opened now: {error}.") from None
             store = self._store(identity, host, replica, directory)
-            store.quota = quota  # The memory is the node's.
+            store.quota = quota  # All groups of a node share one memory quota.
             return replica, store
 
         around = Dependencies(
@@ -234,7 +234,7 @@ class Wiring:
         machine = KeyValue if self.faults is None else with_apply_points(KeyValue, self.faults.points)
 
         def load(blocks: Iterator[bytes]) -> KeyValue:
-            # kv and raft are strangers: each has its own word for a state that cannot be read.
+            # kv and raft do not import each other, so each has its own exception for an unreadable state.
             try:
                 return bootstrap.load(blocks, machine)
             except BadBlocks as error:
