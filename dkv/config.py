@@ -1,8 +1,8 @@
-"""What a node was told: flags > ``DKV_*`` environment > ``--config dkv.toml`` > default, as one frozen value.
+"""A node's configuration as one frozen value. Precedence: flags > ``DKV_*`` > ``--config dkv.toml`` > defaults.
 
-Every setting has one name: ``data_dir`` is ``--data-dir``, ``DKV_DATA_DIR`` and ``data_dir = "…"``. A setting
-that nobody knows, or that makes no sense, is a ``StartupError`` that says where it stands and what to write: a node
-never guesses. Files are read as editors save them, on Windows too: with a byte order mark, ``\\r\\n``, or in UTF-16.
+Every setting has one name: ``data_dir`` is ``--data-dir``, ``DKV_DATA_DIR`` and ``data_dir = "…"``. An unknown or
+invalid setting raises a ``StartupError`` that says where it was given and what to write: a node never guesses. Files
+are read as editors save them, on Windows too: with a byte order mark, ``\\r\\n``, or in UTF-16.
 """
 
 from __future__ import annotations
@@ -52,26 +52,27 @@ T = TypeVar("T")
 
 NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
-"""Digits and dots alone are a mistyped IP address."""
+"""A host name needs a character besides digits, dots and hyphens, or it is probably a mistyped IP address."""
 
 LABEL_BYTES_MAX = 255
-"""memberlist's: one byte says how long the label is."""
+"""The limit of memberlist's wire format, which stores the label's length in one byte."""
 
 STATE_SHARE: Final = 1 / 3
-"""Of the memory, for keys and values: while a checkpoint is written and all of them change they take twice as much, and
-the log comes on top."""
+"""The default share of the memory for keys and values. They take twice as much if all of them change while a checkpoint
+is written, and the log comes on top.
+"""
 
 STATE_BYTES_LEAST: Final = 1024 * 1024
-"""Below this not one value of the usual limit would fit."""
+"""The smallest ``state_bytes_max``. Below it, not even one value of the default maximum size would fit."""
 
 SECONDS_MAX = 100.0 * 365 * 86_400
-"""A hundred years: the longest that the event loop can wait."""
+"""The largest duration in a setting: a hundred years, the longest that the event loop can wait."""
 
 COUNT_MAX = 2**63 - 1
-"""Of entries and bytes: what 64 bits hold."""
+"""The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
 APPEND_BYTES_MIN, APPEND_BYTES_MAX = PROPOSAL_BYTES_MAX + 1024, 5 * 1024 * 1024
-"""An append must hold the largest proposal, and fit into a frame (9 MiB) though its last entry goes beyond its size."""
+"""An append must hold the largest proposal, and fit into a frame (9 MiB) even if its last entry overshoots."""
 
 REST_DEFAULT = Address("127.0.0.1", 30000)
 GOSSIP_DEFAULT = Address("127.0.0.1", 40000)
@@ -79,17 +80,19 @@ RAFT_DEFAULT = Address("127.0.0.1", 50000)
 
 
 STABILIZATION_S: Final = {"local": 0.3, "lan": 2.0, "wan": 10.0}
-"""By gossip profile: about two probes, so that a node that comes and goes is seen to go (on one machine links tell)."""
+"""The default by gossip profile: about two probes, to notice a flapping node (on one machine the links show it)."""
 REMOVE_FAILED_AFTER_S: Final = 86_400.0
-"""A day: longer than repairs and reboots take. What removes the dead within seconds breaks clusters in a partition."""
+"""A day, which is longer than repairs and reboots take. Removal within seconds would break a partitioned cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AutopilotOptions:
-    """``stabilization_s``: alive for so long without a break before a vote; None: what suits the gossip profile.
-    ``remove_failed_after_s``: so long without a sign of life, under one leader, before the vote goes.
-    ``replace_failed_after_s``: likewise before its replicas are made anew at other nodes; None: 30 s with the gossip
-    profile local, else 5 minutes."""
+    """The delays after which the autopilot promotes a node, and removes or replaces a failed one.
+
+    ``stabilization_s``: how long a node must be alive without a break to get a vote. None: by gossip profile.
+    ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
+    ``replace_failed_after_s``: the same, until its replicas are rebuilt elsewhere. None: 5 minutes (local: 30 s).
+    """
 
     stabilization_s: float | None = None
     remove_failed_after_s: float = REMOVE_FAILED_AFTER_S
@@ -103,14 +106,14 @@ class AutopilotOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IntegrityOptions:
-    """How a running node looks for damage."""
+    """How often and how fast a running node checks its files and its state for damage."""
 
     scrub_interval_s: float = 3600.0
-    """From the end of one reading of its files to the next. Disks go bad over months."""
+    """The pause between two scrubs of the files. Disks go bad over months."""
     scrub_bytes_per_s: int = 4 * 1024 * 1024
-    """A few per cent of the slowest disk, and a gigabyte in four minutes."""
+    """The scrub's reading rate: a few per cent of the slowest disk, and a gigabyte in four minutes."""
     compare_interval_s: float = 30.0
-    """Between two comparisons of its digests with the others'. Each costs one small request to each member."""
+    """The pause between two comparisons of digests with the other members. Each costs one small request per member."""
 
     def __post_init__(self) -> None:
         for each in dataclasses.fields(self):
@@ -118,22 +121,24 @@ class IntegrityOptions:
 
 
 class Endpoint(NamedTuple):
-    """Where one of a node's three services listens, and what others are told. An advertised port of 0 stands for the
-    port that it listens on."""
+    """The listening and the advertised address of one service. An advertised port of 0 stands for the bound port."""
 
     listen: Address
     advertise: Address
 
     def told(self, bound_port: int) -> Address:
-        """Where others reach it, once it has a port."""
+        """Return the address to advertise, given the port that was bound."""
         return Address(self.advertise.host, self.advertise.port or bound_port)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """One node's settings. ``join``: gossip addresses of members; a node whose data directory is empty joins their
-    cluster, any other just looks for them there. ``secret``, ``gossip_keyring`` and ``gossip_rpc_token`` are what the
-    files of similar names contain."""
+    """One node's settings.
+
+    ``join`` holds gossip addresses of members. A node with an empty data directory joins their cluster; any other only
+    looks for its peers there. ``secret``, ``gossip_keyring`` and ``gossip_rpc_token`` are the contents of the files
+    ``secret_file``, ``gossip_key`` and ``gossip_rpc_auth``.
+    """
 
     id: str
     data_dir: Path
@@ -144,16 +149,16 @@ class Config:
     advertise_rest: Address | None = None
     advertise_gossip: Address | None = None
     advertise_raft: Address | None = None
-    """Where others reach this node; None: at the host ``advertise``, or else where it listens."""
+    """The three advertised addresses. None: the host ``advertise`` if that is set, or else the listening address."""
     join: tuple[Address, ...] = ()
     initial_members: tuple[str, ...] = ()
-    """The first of these names founds the cluster, once all of them are there and none belongs to one."""
+    """The first of these nodes founds the cluster, once all of them run and none belongs to a cluster."""
     gossip_key: Path | None = None
     gossip_keyring: Keyring | None = None
     gossip_profile: str = "lan"
     gossip_label: str = ""
     gossip_rpc: Address | None = None
-    """Where ``serf ... -rpc-addr`` is served; None: nowhere."""
+    """The address that serves ``serf ... -rpc-addr``. None disables it."""
     gossip_rpc_auth: Path | None = None
     gossip_rpc_token: str = field(default="", repr=False)
     secret_file: Path | None = None
@@ -162,49 +167,49 @@ class Config:
     on_damage: str = "mend"
     """Whether a node with damaged data joins anew by itself, or refuses to run."""
     value_bytes_max: int | None = None
-    """The largest value that clients may set, at all nodes of the cluster; None: as the others have it."""
+    """The largest value that clients may set, at all nodes of the cluster. None keeps the cluster's limit."""
     cors_origin: tuple[str, ...] = ()
-    """Whose web pages may use this node from a browser; ``*``: everybody's."""
+    """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
-    """The names that requests may have in ``Host``, beside the advertised one and IP addresses; none: any name."""
+    """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. Empty allows all."""
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
     plain_http: str = "allow"
     """Whether clients may speak HTTP without TLS to a node that has a certificate."""
     plain_peers: str = "refuse"
-    """Whether a node that has a certificate links up with nodes that have none."""
+    """Whether a node that has a certificate accepts Raft links with nodes that have none."""
     token_file: Path | None = None
     anonymous: str = "refuse"
-    """Whether requests without a token are served where there are tokens."""
+    """Whether requests without a token are served although tokens are configured."""
     probes: str = "open"
-    """Whether ``/livez``, ``/readyz`` and ``/metrics`` ask for a token, where the others do."""
+    """Whether ``/livez``, ``/readyz`` and ``/metrics`` need a token when other requests do."""
     state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
     groups: Groups | None = None
-    """0: as many as suit the cluster's size. "per-node": one for each node. None: as the cluster has."""
+    """The number of Raft groups. 0: as suits the cluster's size. "per-node": one per node. None: unchanged."""
     replicas: int | None = None
     zone: str = ""
     log_level: str = "info"
     fault_port: int | None = None
-    """Where tests tell this node what to suffer; None: nowhere."""
+    """The port at which tests inject faults into this node. None disables it."""
     raft_options: Options = field(default_factory=Options)
     autopilot: AutopilotOptions = field(default_factory=AutopilotOptions)
     integrity: IntegrityOptions = field(default_factory=IntegrityOptions)
 
     @property
     def replace_failed_after_s(self) -> float:
-        """On real hosts it outlasts a reboot, which should not make the cluster copy a node's data."""
+        """The autopilot's delay in effect. On real hosts the default outlasts a reboot, so that none causes copying."""
         return self.autopilot.replace_failed_after_s or (30.0 if self.gossip_profile == "local" else 300.0)
 
     @property
     def stabilization_s(self) -> float:
-        """The autopilot's, as set or as it suits the profile."""
+        """The autopilot's stabilization time: as configured, or else the default of the gossip profile."""
         told = self.autopilot.stabilization_s
         return STABILIZATION_S[self.gossip_profile] if told is None else told
 
     @property
     def endpoints(self) -> dict[str, Endpoint]:
-        """Those of ``rest``, ``gossip`` and ``raft``."""
+        """The endpoints of ``rest``, ``gossip`` and ``raft``, by those names."""
         given = {
             "rest": (self.rest, self.advertise_rest),
             "gossip": (self.gossip, self.advertise_gossip),
@@ -217,11 +222,11 @@ class Config:
 
     @property
     def host_names(self) -> tuple[str, ...]:
-        """``allowed_hosts``, and with any of them the name by which the other nodes ask this one."""
+        """The names allowed in ``Host``: ``allowed_hosts`` and the advertised REST host, or empty to allow all."""
         return (*self.allowed_hosts, host_in(str(self.endpoints["rest"].advertise))) if self.allowed_hosts else ()
 
     def validate(self) -> None:
-        """What one setting asks of another. Raises ``StartupError``."""
+        """Check the constraints between settings. Raises ``StartupError``."""
         self._validate_addresses()
         if self.initial_members and not self.join:
             raise StartupError("--initial-members takes --join as well, which says where to look for them.")
@@ -257,7 +262,7 @@ class Config:
         _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
 
     def remarks(self) -> list[str]:
-        """What is allowed and was hardly meant: these count as they are, for all nodes must have the same."""
+        """Return warnings about valid but probably unintended settings. None is corrected, as nodes must agree."""
         found = []
         if self.secret and self.secret.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             found.append(
@@ -285,7 +290,7 @@ class Config:
         return [*found, *self._exposures()]
 
     def _exposures(self) -> Iterator[str]:
-        """What the network could do to this node. These are no refusals, because clusters that run so must go on."""
+        """Yield warnings about exposure to the network. They are not errors, as existing clusters must keep running."""
         has_tokens, has_tls = self.token_file is not None, self.tls_cert is not None
         if not is_loopback(self.rest.host):
             if not has_tokens or self.anonymous == "allow":
@@ -307,7 +312,7 @@ class Config:
         return flags if self.gossip_rpc is None else [*flags, ("--gossip-rpc", self.gossip_rpc)]
 
     def effective(self) -> dict[str, Any]:
-        """For ``/status`` and the log: every setting as text; the secret only as whether there is one."""
+        """Return the settings for ``/status`` and the log, as JSON values. Secrets show only whether they are set."""
         return {
             "id": self.id,
             "rest": str(self.rest),
@@ -366,9 +371,9 @@ def _check_apart(flags: Sequence[tuple[str, Address]]) -> None:
 
 
 def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
-    """Settings from everywhere → the node's configuration. A flag that was not given is absent or None.
+    """Merge the flags, the environment and the configuration file into a validated ``Config``.
 
-    Raises ``StartupError``.
+    A flag that was not given is absent or None. Raises ``StartupError``.
     """
     given = {name: (_flag(name), value) for name, value in flags.items() if value not in (None, (), "")}
     variables = {name: f"DKV_{name.upper()}" for name in (*_PARSE, "config")}
@@ -398,7 +403,7 @@ def _flag(name: str) -> str:
     return "--" + name.replace("_", "-")
 
 
-# One setting each: ``where`` it stands (a flag, a variable, a file and a name), and its value.
+# ---- Parsers of single settings. ``where`` names the flag, variable or file entry, for error messages.
 
 
 def _name(where: str, value: Any) -> str:
@@ -411,7 +416,7 @@ def _name(where: str, value: Any) -> str:
 def _address(where: str, value: Any) -> Address:
     try:
         address = parse_address(str(value).strip())
-        address.host.encode("idna")  # as whoever looks it up will
+        address.host.encode("idna")  # The resolver will encode it the same way.
         return address
     except UnicodeError:
         raise StartupError(f"{where} {value!r}: that is no host name.") from None
@@ -427,7 +432,7 @@ def _rpc_address(where: str, value: Any) -> Address:
 
 
 def _advertised(where: str, value: Any) -> Address:
-    """``HOST:PORT``, or a host alone. An IPv6 address alone needs no brackets: that is how Kubernetes hands it over."""
+    """Parse ``HOST:PORT`` or a host alone. A lone IPv6 address needs no brackets: Kubernetes passes it so."""
     text = str(value).strip()
     host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     address = _address(where, text if ":" in host and is_name(host) else str(Address(host, 0)))
@@ -449,7 +454,7 @@ def _advertised_host(where: str, value: Any) -> str:
 
 
 def _listed(value: Any) -> list[str]:
-    """The parts of a repeated flag, of an array, or of a text with commas."""
+    """Split a repeated flag, an array or a comma-separated text into its parts."""
     texts: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
     return [part.strip() for text in texts for part in str(text).split(",") if part.strip()]
 
@@ -519,7 +524,7 @@ def _zone(where: str, value: Any) -> str:
 
 
 def _state_bytes_max(where: str, value: Any) -> int:
-    """A size, or a share of the memory: ``40%``."""
+    """Parse a size, or a share of the memory such as ``40%``."""
     text = str(value).strip()
     if share := re.fullmatch(r"([0-9]{1,3})\s*%", text):
         if 0 < int(share[1]) <= 100:
@@ -537,8 +542,9 @@ def _path(where: str, value: Any) -> Path:
 
 
 def _path_text(where: str, value: Any) -> str:
-    """Line ends of Windows cling to variables that a script sets; what there is under the very name is meant all the
-    same, for it may be a node's data."""
+    """Return a path's text, stripped of white space such as the Windows line end that a script leaves in a variable. A
+    path that exists under the unstripped name is kept as it is, because it may hold a node's data.
+    """
     if not isinstance(value, str | Path) or "\0" in str(value):
         raise StartupError(f"{where} {value!r}: expected a path.")
     return str(value) if os.path.exists(expand_home(str(value))) else str(value).strip()
@@ -590,7 +596,7 @@ def _table(options: type[T]) -> Callable[[str, Any], T]:
 
 
 def _number(where: str, value: Any, *, whole: bool) -> float:
-    """Also if it was written as text. ``whole``: a count, of bytes or entries; all others are seconds, or shares."""
+    """Parse a number, also from text. ``whole`` demands a count of bytes or entries; others are seconds or shares."""
     try:
         number = value if isinstance(value, int) else float(value)
         fits = 0 <= number <= (COUNT_MAX if whole else SECONDS_MAX) and not isinstance(value, bool)
@@ -605,7 +611,7 @@ def _number(where: str, value: Any, *, whole: bool) -> float:
 
 
 def _raft_options(where: str, value: Any) -> Options:
-    """An append, and a chunk of a snapshot, is made as large as it must be, and as small."""
+    """Parse the Raft options, and clamp the sizes of appends, the window and snapshot chunks to workable values."""
     options = _table(Options)(where, value)
     append_bytes = min(max(options.append_bytes, APPEND_BYTES_MIN), APPEND_BYTES_MAX)
     return replace(
@@ -617,14 +623,14 @@ def _raft_options(where: str, value: Any) -> Options:
 
 
 def _autopilot(where: str, value: Any) -> AutopilotOptions:
-    """That failed nodes are never removed may be said as ``inf``."""
+    """Parse the autopilot's options. ``remove_failed_after_s = inf`` means that failed nodes are never removed."""
     if isinstance(value, dict) and value.get("remove_failed_after_s") == math.inf:
         value = {**value, "remove_failed_after_s": SECONDS_MAX}
     return _table(AutopilotOptions)(where, value)
 
 
 def _read(path: Path) -> dict[str, tuple[str, Any]]:
-    """Each setting with where it stands."""
+    """Read the TOML file, and return setting → (its location for error messages, its value)."""
     data, text = read_bytes("--config", path), ""
     try:
         text = decode_text(data)
@@ -687,4 +693,4 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "autopilot": _autopilot,
     "integrity": _table(IntegrityOptions),
 }
-"""Setting → how its text (or TOML value) is understood."""
+"""Setting → the parser of its text or TOML value."""

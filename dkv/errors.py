@@ -1,8 +1,9 @@
-"""Every error that a user of dkv can meet, and the one bit that keeps histories honest.
+"""The errors that a user of dkv can meet, and the exit codes of its commands.
 
-``outcome`` answers "may it have happened?": ``not_applied`` means that the operation certainly had no effect;
-``unknown`` means that it may take effect, now or later (Jepsen's ``fail`` and ``info``).
-Each class carries its HTTP status and its stable ``code``; ``dkv.api`` is the one border where it becomes HTTP.
+An error's ``outcome`` says whether the operation may have happened: ``not_applied`` means that it certainly had no
+effect; ``unknown`` means that it may take effect, now or later (Jepsen's ``fail`` and ``info``). Each class carries its
+HTTP status and its stable ``code``; only ``dkv.api`` turns it into an HTTP response. The first paragraph of the
+docstring of an error that nodes answer with is also its description in the OpenAPI document.
 """
 
 from __future__ import annotations
@@ -32,10 +33,11 @@ class LeaderHint:
 
 
 class DkvError(Exception):
-    """What happened, what it means for the data, what to do.
+    """The base class of the errors that an operation can end with.
 
-    ``message`` is a sentence for a person. ``outcome`` and ``retryable`` default to the class's own.
-    ``retry_after_s`` is a hint for ``Retry-After``; ``leader`` goes into the body where it is known.
+    ``message`` tells a person what happened, what it means for the data, and what to do. ``outcome`` and ``retryable``
+    default to the class's own. ``retry_after_s`` is a hint for ``Retry-After``. ``leader`` goes into the response's
+    body if it is known.
     """
 
     code: str = "INTERNAL"
@@ -62,7 +64,7 @@ class DkvError(Exception):
         self.details: dict[str, Any] = {}
         """More fields of the JSON body: the present ``revision`` of a CAS mismatch, a batch's ``replies``."""
         self.node: str | None = None
-        """Clients only: the address (``host:port``) of the node that answered, or failed to, last."""
+        """Set by clients only: the address (``host:port``) of the last node that answered, or failed to."""
 
 
 class InternalError(DkvError):
@@ -79,8 +81,9 @@ class BadRequest(DkvError):
 
 
 class BadArgument(BadRequest, TypeError, ValueError):
-    """Raised by clients only: no node would take this argument, so nothing was sent. Whoever expects Python's own
-    errors for such a thing catches it too.
+    """An argument that no node would accept, so nothing was sent. Raised by clients only.
+
+    It is also a ``TypeError`` and a ``ValueError``, for callers that expect Python's own errors.
     """
 
 
@@ -109,8 +112,10 @@ class WrongCluster(DkvError):
 
 
 class ClusterReplaced(WrongCluster, BadRequest):
-    """Raised by watches only: another cluster answers where the watched one did. Nodes refuse such a watch with the
-    error of either base class, so whoever catches one of them catches this too."""
+    """Another cluster now answers at the address of the watched one. Raised by watches only.
+
+    Nodes refuse such a watch with the error of either base class, so a handler for either catches this too.
+    """
 
     retryable = False
 
@@ -295,7 +300,7 @@ class Unreachable(DkvError):
 
 
 class FatalError(Exception):
-    """A broken invariant, or a disk that did not keep its word: the process ends rather than go on (never caught)."""
+    """A broken invariant, or a disk that broke its guarantees. The process ends rather than continue."""
 
 
 class ForeignFiles(FatalError):
@@ -303,11 +308,14 @@ class ForeignFiles(FatalError):
 
 
 class StartupError(Exception):
-    """The node cannot start: wrong flags, a port in use, somebody else's data directory. One line, exit code 2."""
+    """The node cannot start, as with wrong flags, a port in use or another node's data directory.
+
+    It is reported in one line, with exit code 2.
+    """
 
 
 def _tree(root: type[DkvError]) -> dict[str, type[DkvError]]:
-    found = {root.code: root} if "code" in vars(root) else {}  # whoever inherits a code does not stand for it
+    found = {root.code: root} if "code" in vars(root) else {}  # A class that inherits its code is not listed for it.
     for child in root.__subclasses__():
         found.update(_tree(child))
     return found
@@ -317,12 +325,13 @@ BY_CODE: dict[str, type[DkvError]] = _tree(DkvError)
 """``code`` → class, for clients that turn a reply back into an exception."""
 
 
-# How the programs end. Scripts rely on the numbers: one may be added, none gets another meaning. What a help text or a
-# page of the manual says of them is held to this table by a test.
+# ---- Exit codes
+# Scripts rely on the numbers: new ones may be added, but none may change its meaning. A test checks the help texts and
+# the manual against these tables.
 
 
 class ExitCode(IntEnum):
-    """Those of one command, each with its ``meaning`` in a few words."""
+    """The base class for the exit codes of one command. Each member has a ``meaning`` of a few words."""
 
     meaning: str
 
@@ -333,7 +342,7 @@ class ExitCode(IntEnum):
 
 
 class NodeExit(ExitCode):
-    """``BROKEN`` is EX_SOFTWARE of sysexits.h: neither a crash nor a refusal to start."""
+    """The exit codes of ``dkv serve``. ``BROKEN`` is EX_SOFTWARE of sysexits.h, distinct from a crash or a refusal."""
 
     STOPPED = 0, "told to stop, or no member any more"
     REFUSED = 2, "it cannot start"
@@ -342,7 +351,7 @@ class NodeExit(ExitCode):
 
 
 class ClientExit(ExitCode):
-    """Of what asks a node."""
+    """The exit codes of the client commands, which send requests to a node."""
 
     DONE = 0, "done"
     REFUSED = 1, "not found or refused"
@@ -354,8 +363,10 @@ class ClientExit(ExitCode):
 
 
 class VerbExit(ExitCode):
-    """Of what the testbed does to a cluster. ``USAGE`` is EX_USAGE of sysexits.h, and not 2, as click has it: for the
-    testbed 2 says that an outcome, or a verdict, is unknown."""
+    """The exit codes of the testbed's commands that act on a cluster.
+
+    ``USAGE`` is EX_USAGE of sysexits.h rather than click's 2, which in the testbed means an unknown outcome or verdict.
+    """
 
     DONE = 0, "done"
     REFUSED = 1, "refused or failed"
@@ -365,7 +376,7 @@ class VerbExit(ExitCode):
 
 
 class VerdictExit(ExitCode):
-    """Of what judges. Invariant: 1 says that the system is wrong, and nothing else ever does."""
+    """The exit codes of commands that give a verdict. Invariant: 1, and only 1, says that the system is wrong."""
 
     VALID = 0, "valid"
     INVALID = 1, "invalid"
@@ -376,7 +387,7 @@ class VerdictExit(ExitCode):
 
 
 class DoctorExit(ExitCode):
-    """Of the examination of this machine."""
+    """The exit codes of ``dkv-harness doctor``, which checks which faults this machine supports."""
 
     ABLE = 0, "every kind of fault works, or a substitute does"
     UNABLE = 1, "some kind is not available"
@@ -386,7 +397,7 @@ class DoctorExit(ExitCode):
 
 
 class BenchExit(ExitCode):
-    """Of measuring: what was measured before trouble or Ctrl-C is kept."""
+    """The exit codes of the benchmarks. Results measured before trouble or Ctrl-C are kept."""
 
     DONE = 0, "done"
     TROUBLE = 3, "trouble"
@@ -395,7 +406,7 @@ class BenchExit(ExitCode):
 
 
 class CompareExit(ExitCode):
-    """Of comparing two measurements."""
+    """The exit codes of ``dkv-harness compare``, which compares two benchmark runs."""
 
     FINE = 0, "nothing of dkv is slower"
     SLOWER = 1, "something is"
@@ -418,16 +429,19 @@ EXIT_CODES: Mapping[str, type[ExitCode]] = {
     "dkv-harness loadtests": BenchExit,
     "dkv-harness compare": CompareExit,
 }
-"""Command → how it can end; ``dkv`` and ``dkv-harness`` stand for all their commands that have no line of their own."""
+"""Command → its exit codes. ``dkv`` and ``dkv-harness`` also stand for their subcommands that are not listed."""
 
 
 def exit_codes(command: str) -> str:
-    """For the end of its help text."""
+    """Return the sentence that lists a command's exit codes at the end of its help text."""
     return f"Exit codes: {', '.join(f'{code.value} {code.meaning}' for code in EXIT_CODES[command])}."
 
 
 def die(error: BaseException) -> NoReturn:
-    """End this node at once: it may send and answer nothing more. The diagnosis goes to stderr, past every queue."""
+    """End the process at once, so that the node sends and answers nothing more.
+
+    The diagnosis is written directly to stderr, bypassing the log's queue.
+    """
     if isinstance(error, ForeignFiles):
         text = f"this node stops: {error}"
     else:

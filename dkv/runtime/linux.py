@@ -1,7 +1,9 @@
-"""What is Linux's own, with what other systems get instead. The rest of dkv and its testbed needs only POSIX.
+"""Linux-specific system calls and files, with fallbacks for other systems. The rest of dkv and its testbed needs only
+POSIX.
 
-Each function looks for the call or file that it needs and not at the system's name, because sandboxes and some builds
-of Python lack them on Linux too. ``ctypes`` and ``psutil`` are imported where they are used: a node starts without.
+Each function tests for the call or file that it needs rather than for the system's name, because sandboxes and some
+builds of Python lack them on Linux too. ``ctypes`` and ``psutil`` are imported where they are used, so that a node
+starts without importing them.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from typing import Any, Final
 
 @functools.cache
 def _libc(name: str) -> Any:
-    """A function of the C library, None if there is none of that name."""
+    """Return the C library's function ``name``, or None if there is none."""
     import ctypes
 
     return getattr(ctypes.CDLL(None, use_errno=True), name, None)
@@ -47,7 +49,7 @@ def _read(path: Path) -> str:
 
 
 def scheduled_s() -> tuple[float, float]:
-    """How long this thread has run, and how long it was ready to and had no processor; zeros where that is unknown."""
+    """Return the seconds that this thread has run, and those it has waited for a processor; zeros if unknown."""
     ran_ns, waited_ns, *_ = _read(Path("/proc/thread-self/schedstat")).split() or ("0", "0")
     return int(ran_ns) / 1e9, int(waited_ns) / 1e9
 
@@ -59,9 +61,10 @@ _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOT
 
 
 def sync(descriptor: int) -> None:
-    """Make a file or a directory durable. On macOS ``fsync`` leaves it in the drive's cache, and F_FULLFSYNC does not.
+    """Make a file or a directory durable. On macOS this takes F_FULLFSYNC, as ``fsync`` leaves it in the drive's cache.
 
-    Only a file system without F_FULLFSYNC gets ``fsync``: after an I/O error a second flush could report a success.
+    The fallback to ``fsync`` is only for a file system without F_FULLFSYNC: after an I/O error a second flush could
+    falsely report success.
     """
     if _F_FULLFSYNC is not None:
         try:
@@ -74,17 +77,17 @@ def sync(descriptor: int) -> None:
 
 
 sync_data: Callable[[int], None] = getattr(os, "fdatasync", sync) if _F_FULLFSYNC is None else sync
-"""The same without the file's times, which would take a second write to the disk."""
+"""Like ``sync``, but skips the file's timestamps where possible, as they would take a second write to the disk."""
 
 
 def release_pages(descriptor: int, offset: int = 0, size_bytes: int = 0) -> None:
-    """Begin to write these pages of a file out, without waiting, and drop the clean ones. Elsewhere nothing happens."""
+    """Start writing these pages of a file out, and drop the clean ones. Does nothing without ``posix_fadvise``."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, size_bytes, os.POSIX_FADV_DONTNEED)
 
 
 def path_of_descriptor(descriptor: int) -> Path | None:
-    """A short path of what this process has open; None without ``/proc``."""
+    """Return a short path to the file that ``descriptor`` has open, or None without ``/proc``."""
     path = Path(f"/proc/self/fd/{descriptor}")
     return path if path.exists() else None
 
@@ -93,7 +96,7 @@ _IN_ACCESS: Final = 1
 
 
 def watch_reads(folder: Path) -> int:
-    """A descriptor that becomes readable when a file in this folder is read (inotify). Raises OSError."""
+    """Return an inotify descriptor that becomes readable when a file in ``folder`` is read. Raises OSError."""
     descriptor = _call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         _call("inotify_add_watch", descriptor, os.fsencode(folder), _IN_ACCESS)
@@ -107,7 +110,7 @@ def watch_reads(folder: Path) -> int:
 
 
 def keep_alive(sock: Any, idle_s: int, interval_s: int, probes: int) -> None:
-    """Have the kernel probe a silent connection. What the system cannot be told stays at its default."""
+    """Enable TCP keepalive on ``sock``. Options that the system lacks keep their defaults."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # the name on macOS
     for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s), ("TCP_KEEPCNT", probes)):
@@ -116,14 +119,19 @@ def keep_alive(sock: Any, idle_s: int, interval_s: int, probes: int) -> None:
 
 
 def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
-    """End a connection whose data is not acknowledged for so long. Elsewhere the kernel's own limit ends it, later."""
+    """Have the kernel close the connection when sent data stay unacknowledged for ``unacknowledged_ms``.
+
+    Without TCP_USER_TIMEOUT the kernel's own, longer limit applies.
+    """
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms)
 
 
 def bind_abstract(name: str) -> socket.socket:
-    """A unix socket that holds ``name`` and has no file. Raises OSError: EADDRINUSE if the name is taken, and another
-    number where there are no such sockets."""
+    """Return a Unix socket bound to ``name`` in the abstract namespace, where it has no file.
+
+    Raises OSError: EADDRINUSE if the name is taken, and another errno on systems without such sockets.
+    """
     holder = socket.socket(socket.AF_UNIX)
     try:
         holder.bind(f"\0{name}")
@@ -148,7 +156,7 @@ def shares_bound_ports() -> bool:
 
 
 def source_port_settings() -> tuple[str, str]:
-    """The range from which connections get their ports, and its exceptions; empty where the kernel does not tell."""
+    """Return the kernel's range of ephemeral ports and its reserved ports, as text; empty if they are unknown."""
     settings = Path("/proc/sys/net/ipv4")
     return _read(settings / "ip_local_port_range"), _read(settings / "ip_local_reserved_ports")
 
@@ -159,7 +167,10 @@ _BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def boot_time() -> float:
-    """Seconds that run on while the machine sleeps. On macOS CLOCK_MONOTONIC does, and ``time.monotonic`` does not."""
+    """Return the seconds of a monotonic clock that keeps running while the machine sleeps.
+
+    On macOS CLOCK_MONOTONIC is such a clock, whereas ``time.monotonic`` is not.
+    """
     return time.clock_gettime(_BOOT_CLOCK)
 
 
@@ -169,7 +180,7 @@ def has_timers() -> bool:
 
 
 def open_timer(period_ns: int) -> int:
-    """A descriptor that becomes readable at once and then every ``period_ns`` (timerfd). Raises OSError."""
+    """Return a timerfd that becomes readable at once and then every ``period_ns``. Raises OSError."""
     descriptor = _call("timerfd_create", time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
     # struct itimerspec: the interval, then the first expiration, each as seconds and nanoseconds
     _call("timerfd_settime", descriptor, 0, struct.pack("qqqq", *divmod(period_ns, 10**9), 0, 1), None)
@@ -182,17 +193,16 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def parent_death_signal() -> Callable[[], bool] | None:
-    """A call after which the kernel kills the caller when the thread that forked it ends; None where there is none.
+    """Return a function that has the kernel kill its caller when the thread that forked it ends; None if unsupported.
 
-    The call says whether it worked. It imports nothing, so it may be made between fork and exec.
+    The function returns whether it worked. It imports nothing, so it may be called between fork and exec.
     """
     prctl, kill = _libc("prctl"), int(signal.SIGKILL)
     return None if prctl is None else lambda: bool(prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) == 0)
 
 
 def open_process(pid: int) -> int | None:
-    """A descriptor that becomes readable when the process ends; None where there are none. Raises
-    ProcessLookupError."""
+    """Return a pidfd, which becomes readable when the process ends; None if unsupported. Raises ProcessLookupError."""
     try:
         return os.pidfd_open(pid)
     except ProcessLookupError:
@@ -202,7 +212,7 @@ def open_process(pid: int) -> int | None:
 
 
 def has_ended(child_pid: int) -> bool:
-    """Whether this child has ended. It is not reaped, so its id stays its own."""
+    """Whether this child has ended. It is not reaped, so its pid cannot be reused."""
     if hasattr(os, "waitid"):  # on macOS from Python 3.13 on
         return os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
     import psutil
@@ -214,7 +224,7 @@ def has_ended(child_pid: int) -> bool:
 
 
 def process_began() -> float:
-    """When this process was started, in seconds since the epoch. On Linux psutil's answer may be a second off."""
+    """Return this process's start time, in seconds since the epoch. On Linux psutil's answer may be a second off."""
     if stat := _read(Path("/proc/self/stat")):
         ticks = int(stat.rpartition(")")[2].split()[19])  # proc(5): starttime
         return time.time() - (boot_time() - ticks / os.sysconf("SC_CLK_TCK"))
@@ -224,7 +234,7 @@ def process_began() -> float:
 
 
 def processors() -> int:
-    """How many processors this process may use; elsewhere, how many the machine has."""
+    """Return how many processors this process may use or, if that is unknown, how many the machine has."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
@@ -235,13 +245,15 @@ _MADV_COLLAPSE: Final = 25
 
 
 def memory_limits(root: Path = Path("/")) -> list[int]:
-    """The limits in bytes that a container or a systemd unit sets for this process. Elsewhere there are none."""
+    """Return this process's cgroup memory limits in bytes, as set by a container or systemd unit. There may be none."""
     return [int(text) for text in map(_read, _limit_files(root)) if text.isdecimal() and int(text)]
 
 
 def _limit_files(root: Path) -> Iterator[Path]:
-    """Those of this process's cgroup and of all above it, because each of them binds. A container may see its own
-    cgroup at the top, whatever the path says. Without a limit, version 2 has "max" there, and version 1 a huge number.
+    """Yield the memory limit files of this process's cgroup and all its ancestors, since each of them applies.
+
+    A container may see its own cgroup at the root, whatever the path says. Without a limit, the file holds "max" in
+    cgroup v2, and a huge number in v1.
     """
     top = root / "sys/fs/cgroup"
     for line in _read(root / "proc/self/cgroup").splitlines() or ("0::/", "1:memory:/"):
@@ -249,16 +261,16 @@ def _limit_files(root: Path) -> Iterator[Path]:
         own = PurePosixPath(path.lstrip("/"))
         for group in (own, *own.parents):
             if not controllers:
-                # Beyond memory.high the kernel slows a process down so much that the others take it for dead.
+                # Beyond memory.high the kernel slows a process down so much that its peers consider it dead.
                 yield from (top / group / "memory.max", top / group / "memory.high")
             elif "memory" in controllers.split(","):
                 yield top / "memory" / group / "memory.limit_in_bytes"
 
 
 def free_memory_bytes(root: Path = Path("/")) -> int:
-    """Memory that can be had without swapping: the machine's, or what a container may still take of it.
+    """Return the memory available without swapping: the machine's, or less if a container's limit leaves less.
 
-    A container's page cache counts towards its use, but the kernel gives it back on demand, so it counts as free.
+    A container's page cache counts towards its use, but the kernel reclaims it on demand, so here it counts as free.
     """
     if available := _read(root / "proc/meminfo").partition("MemAvailable:")[2].split():
         free = int(available[0]) << 10
@@ -275,20 +287,25 @@ def free_memory_bytes(root: Path = Path("/")) -> int:
 
 
 def move_heap() -> None:
-    """Move the process's data into large pages. It blocks, about a second for 200 MB. Raises ``OSError`` where there
-    are none."""
+    """Move the process's heap into large pages. Blocks for about a second per 200 MB.
+
+    Raises ``OSError`` if the system has no transparent huge pages, or they are turned off.
+    """
     import ctypes
 
     path = Path("/sys/kernel/mm/transparent_hugepage/enabled")
     if not (setting := _read(path)) or "[never]" in setting:
         raise OSError(f"{path} says never" if setting else "this system has no transparent huge pages")
     for first, last in heap_ranges(Path("/proc/self/maps").read_text()):
-        with suppress(OSError):  # An error of one range (freed meanwhile, no large page left) is none of the others'.
+        with suppress(OSError):  # One range may fail (freed meanwhile, no large page left) and others work.
             _call("madvise", ctypes.c_void_p(first), ctypes.c_size_t(last - first), _MADV_COLLAPSE)
 
 
 def heap_ranges(maps: str) -> Iterator[tuple[int, int]]:
-    """What ``/proc/self/maps`` says → from where to where there are whole large pages of the process's own data."""
+    """Yield the (start, end) of each private anonymous mapping in ``maps``, trimmed to whole large pages.
+
+    ``maps`` is the text of ``/proc/self/maps``. Only writable mappings count.
+    """
     for line in maps.splitlines():
         addresses, rights, _, _, inode, *name = line.split(maxsplit=5)
         if rights != "rw-p" or inode != "0" or name not in ([], ["[heap]"]):
@@ -299,7 +316,7 @@ def heap_ranges(maps: str) -> Iterator[tuple[int, int]]:
             yield first, last
 
 
-# ---- Network namespaces, for which there is no substitute
+# ---- Network namespaces, which have no fallback on other systems
 
 _CLONE_NEWNET: Final = 0x40000000
 IP_FORWARD: Final = "/proc/sys/net/ipv4/ip_forward"
@@ -316,7 +333,7 @@ def unshare_network() -> None:
 
 
 def open_network() -> int:
-    """A descriptor of this thread's network namespace."""
+    """Open a descriptor of this thread's network namespace."""
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
 
@@ -326,10 +343,10 @@ def enter_network(network: int) -> None:
 
 
 def path_of_network(network: int) -> str:
-    """Where other processes find the namespace, while this one lives and keeps the descriptor open."""
+    """Return a path by which other processes can open the namespace, while this process keeps the descriptor open."""
     return f"/proc/{os.getpid()}/fd/{network}"
 
 
 def network_number() -> int:
-    """Which network namespace this process is in."""
+    """Return the inode number that identifies this process's network namespace."""
     return os.stat("/proc/self/ns/net").st_ino
