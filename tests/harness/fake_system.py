@@ -60,6 +60,7 @@ class FakeSystem:
     def __init__(self, count: int, seed: int = 0, bugs: Collection[str] = ()) -> None:
         self.members = {f"n{i}": FakeNode(f"n{i}") for i in range(1, count + 1)}
         self.rng, self.bugs = random.Random(seed), frozenset(bugs)
+        self.unmet_points: set[str] = set()
         self.log: list[Entry] = []
         self.cuts: frozenset[Link] = frozenset()
         self.shapes: dict[Link, Shape] = {}
@@ -254,7 +255,8 @@ class FakeSystem:
             asyncio.get_running_loop().call_later(0.05, lambda: self.log.append(Entry(key, value, now)))
         for node in self.members.values():
             node.hits += 1
-            if node.process == "running" and any(k <= node.hits for k in node.fault.get("points", {}).values()):
+            hits = [k for point, k in node.fault.get("points", {}).items() if point not in self.unmet_points]
+            if node.process == "running" and any(k <= node.hits for k in hits):
                 self.die(node)
         return Version(value, len(self.log))
 

@@ -202,6 +202,12 @@ def locks(client, key, value):
     assert client.lock_state(key, "strong").holder is None
 
 
+def ephemeral_keys(client, key, value):
+    with client.ephemeral(key, value, ttl=600) as registered:
+        assert client.get_row(key).revision == registered.revision
+    assert client.get(key) is None
+
+
 def locks_by_command(dkv, key, value):
     with dkv.process("lock", key, "--ttl", "600") as output:
         assert int(output.readline()) == dkv.client.lock_state(key).holder.token
@@ -281,6 +287,7 @@ OPERATIONS = {
     "txn": Operation(transactions, transactions_by_command),
     "watch": Operation(watches, watches_by_command),
     "lock, election": Operation(locks, locks_by_command, has_value=False),
+    "ephemeral": Operation(ephemeral_keys, None),
     "unlock": Operation(unlocking, unlocking_by_command, has_value=False, is_for_admins=True),
     "backup": Operation(None, backups_by_command, has_value=False, is_for_admins=True),
     "shards": Operation(shards, shards_by_command, has_value=False, is_for_admins=True, needs="groups"),

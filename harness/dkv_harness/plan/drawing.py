@@ -287,11 +287,10 @@ def draw(
 ) -> tuple[Plan, list[Operation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
-    ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``).
-
-    ``settings``: of the nodes, in place of drawn ones. ``every_s``: the faults come at this pace and not at a
-    drawn one. ``without``: operations that the system lacks. ``lasting_s``: of every fault. ``default_clients``:
-    every third client has the default settings of dkv's Python clients.
+    ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings`` replace
+    the nodes' drawn settings, ``every_s`` the drawn pace of faults, and ``lasting_s`` their drawn durations.
+    ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
+    settings of dkv's Python clients.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.

@@ -47,7 +47,7 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     ]  # fmt: skip
     assert f"dkv-harness chaos --replay {runs / 'violation'}" in found
     assert "it was: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found
-    assert "6 fired, 1 did not" in found
+    assert "5 fired, 1 did not, 1 undecided" in found
 
 
 def test_the_sub_history_lines_up(runs: Path) -> None:

@@ -83,6 +83,7 @@ def test_a_system_that_forgets_nothing_is_valid(tmp_path: Path, nodes: int) -> N
 def test_a_point_that_is_not_reached_is_told(tmp_path: Path) -> None:
     crashes = [named("fsync@1/leader/kill"), named("vote.after_commit@1/follower/power"), named("fsync@2/leader/kill")]
     system = FakeSystem(3)
+    system.unmet_points = {"vote.after_commit"}
     verdict, found = swept(tmp_path / "run", crashes, system)
     assert verdict.validity is Validity.UNKNOWN
     assert findings.REACHED in verdict.sentence

@@ -44,6 +44,7 @@ it.
 """
 AFTER_S = 3.0
 """How long the nodes are polled at the end, while the second leader restarts and is elected."""
+NO_SUCCESSOR = "no other node took over from"
 
 
 class FigureEight(Kind):
@@ -64,7 +65,7 @@ class FigureEight(Kind):
         others = [name for name in nodes if name != first]
         second = await self._tails(world, fault, first, others)
         if second is None:
-            return Injection(nodes, detail=f"no other node took over from {first}", at_s=world.clock())
+            return Injection(nodes, detail=f"{NO_SUCCESSOR} {first}", at_s=world.clock())
         company = [first, *rng.sample([name for name in others if name != second], len(nodes) // 2)]
         await _apart(world, fault, nodes, company)
         narrow = Shape(rate_bytes_s=fault.parameters["rate_bytes_s"])
@@ -96,7 +97,7 @@ class FigureEight(Kind):
         return second
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return None if injection.detail.startswith("nobody") else True
+        return None if injection.detail.startswith(NO_SUCCESSOR) else True
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
