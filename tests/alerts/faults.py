@@ -40,7 +40,8 @@ class Mistake(Kind):
         return Injection(nodes, at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return None
+        """The mistake was made, or ``inject`` would have raised. Its effect is the alert, which the trial demands."""
+        return True
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await self._stack.aclose()

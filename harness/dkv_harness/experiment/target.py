@@ -139,7 +139,6 @@ def build(
 
     - ``kernel``: the network that the nodes run in, if any.
     - ``settings``: the nodes' settings, under the system's own names. For dkv they are ``[raft_options]``.
-    - ``workload``: the workload that the clients are made for.
     - ``fuse``: whether the nodes' data are on the testbed's FUSE disks.
     - ``kinds``: the planned fault kinds. A foreign system gets FUSE disks and settable clocks if these need them.
     - ``writeback_s``: see ``Disks``. The default is the adapter's.
