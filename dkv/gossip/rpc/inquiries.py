@@ -1,4 +1,4 @@
-"""The queries that one RPC connection asks, about keys or anything else, and how their answers get back to it."""
+"""Runs the queries of an RPC client, including those about keys, and routes their answers back to it."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ class KeyTally:
 
     @property
     def complete(self) -> bool:
-        """Everybody answered; more cannot come."""
+        """Whether all members have answered."""
         return self._responses >= self._nodes
 
     def count(self, node: str, payload: bytes) -> None:
-        """One member's answer."""
+        """Count one member's answer."""
         self._responses += 1
         try:
             response = decode_key_response(payload)
@@ -58,7 +58,7 @@ class KeyTally:
         )
 
     def error(self) -> str:
-        """What the operator's command fails with, in the agent's words; empty if it did not."""
+        """Return the command's error message in Serf's wording, or "" if all members succeeded."""
         if self._errors:
             return f"{self._errors}/{self._nodes} nodes reported failure"
         if self._responses != self._nodes:
@@ -87,7 +87,7 @@ class RpcInquiries:
         self._tallies: dict[QueryKey, tuple[int, KeyTally]] = {}
 
     def ask(self, sequence: int, command: Ask, now: float) -> None:
-        """Raises ``Refused``, ``TooLarge``, ``TooManyQueries``."""
+        """Start a client's query. Raises ``Refused``, ``TooLarge`` or ``TooManyQueries``."""
         is_ping = command.name == InternalQuery.PING and not command.payload
         if command.name.startswith(PREFIX) and not is_ping:
             raise Refused(f"Queries cannot contain the '{PREFIX}' prefix")
@@ -105,7 +105,7 @@ class RpcInquiries:
         self._answer(sequence, "", b"")
 
     def ask_about_keys(self, sequence: int, command: ListKeys | ChangeKeys, now: float) -> None:
-        """The answer comes when all members have answered, or the time is over."""
+        """Start a key query. The client gets its response when all members have answered, or at the timeout."""
         present = [member for member in self._serf.members() if member.status in (Status.ALIVE, Status.LEAVING)]
         tally = KeyTally(len(present), lists=isinstance(command, ListKeys))
         try:

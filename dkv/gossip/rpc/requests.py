@@ -1,7 +1,7 @@
-"""What the `serf` command asks an agent over its RPC port: msgpack structs one after another, no framing.
+"""The requests that the `serf` command sends to an agent's RPC port, and their parser.
 
-A request is a header (Command, Seq) and, if the command has one, a body. Unlike gossip this dialect knows text from
-bytes when it writes; what is read may be of either kind.
+The stream is a series of msgpack structs without framing. A request is a header (Command, Seq), followed by a body if
+the command has one. Unlike gossip, RPC writes text and bytes as different types. The parser accepts either for bytes.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class ForceLeave(msgspec.Struct, frozen=True):
-    """Take a failed member as left; ``prune``: forget it."""
+    """Mark a failed member as left. With ``prune``, also drop it from the member list."""
 
     node: str
     prune: bool
 
 
 class Join(msgspec.Struct, frozen=True):
-    """Join through ``existing`` (``host:port``); ``replay``: deliver old events."""
+    """Join the cluster through ``existing`` (``host:port``). With ``replay``, earlier user events are delivered."""
 
     existing: tuple[str, ...]
     replay: bool
@@ -66,25 +66,25 @@ class Tags(msgspec.Struct, frozen=True):
 
 
 class Stream(msgspec.Struct, frozen=True):
-    """Send records of what happens: ``*``, or kinds of events with commas between."""
+    """Subscribe to events. ``kinds`` is ``*`` or a comma-separated list of event kinds."""
 
     kinds: str
 
 
 class Monitor(msgspec.Struct, frozen=True):
-    """Send records of the log."""
+    """Subscribe to the log lines of ``level`` and above."""
 
     level: str
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """End the stream or monitor of that request."""
+    """End the stream or monitor that the request ``sequence`` opened."""
 
     sequence: int
 
 
 class Ask(msgspec.Struct, frozen=True, kw_only=True):
-    """Ask the members a query. ``timeout_ns`` 0: the default."""
+    """Send a query to the members. A ``timeout_ns`` of 0 means the default."""
 
     name: str
     payload: bytes
@@ -96,7 +96,7 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Respond(msgspec.Struct, frozen=True):
-    """Answer the query of that record."""
+    """Answer a query that a stream delivered under this ``id``."""
 
     id: int
     payload: bytes
@@ -109,11 +109,11 @@ class GetCoordinate(msgspec.Struct, frozen=True):
 
 
 class Leave(msgspec.Struct, frozen=True):
-    """Leave the cluster, then end."""
+    """Leave the cluster, then shut down."""
 
 
 class Stats(msgspec.Struct, frozen=True):
-    """For `serf info`."""
+    """Ask for the statistics that `serf info` shows."""
 
 
 class ListKeys(msgspec.Struct, frozen=True):
@@ -163,7 +163,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class RequestReader:
-    """The requests of one connection. Feed it bytes as they come."""
+    """Parses the requests of one connection incrementally."""
 
     def __init__(self) -> None:
         self._data = bytearray()
@@ -171,7 +171,7 @@ class RequestReader:
         self._header: tuple[int, str] | None = None
 
     def feed(self, data: bytes) -> list[Request]:
-        """Bytes → the requests that are now complete. Raises ``BadPacket``: close the connection."""
+        """Add received bytes, and return the requests now complete. After ``BadPacket``, close the connection."""
         self._data += data
         requests = []
         while True:
@@ -188,7 +188,7 @@ class RequestReader:
         return requests
 
     def _take(self, fields: Fields) -> Request | None:
-        """A header, or the body of the header before."""
+        """Handle one struct, which is a header or the last header's body. Return the request if it is complete."""
         if self._header is None:
             sequence, command = fields["Seq"].integer(U64_MAX), fields["Command"].text(NAME_BYTES_MAX)
             if command in _WITHOUT_BODY:

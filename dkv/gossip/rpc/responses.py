@@ -1,7 +1,7 @@
-"""What an agent answers the `serf` command over its RPC port: a header (Error, Seq), and a body if the command has one.
+"""Encodes the responses of an agent's RPC port: a header (Error, Seq), and a body if the command has one.
 
-Streams go on with a header and a record each, under the sequence of the request that began them. Text and bytes have
-the types of today's msgpack here.
+A stream continues with records, each behind a header with the sequence number of the request that opened the stream.
+Text and bytes have the separate types of current msgpack.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ def joined_body(count: int) -> bytes:
 
 
 def members_body(members: Sequence[Member]) -> bytes:
-    """Those that a ``Members`` request selects."""
+    """Encode the response to a ``Members`` request."""
     return msgpack.fields({"Members": array([_pack_member(member) for member in members])})
 
 
 def stats_body(stats: Mapping[str, Mapping[str, str]]) -> bytes:
-    """Sections of names and values; agents have ``agent``, ``runtime``, ``serf``, ``tags``, ``event_handlers``."""
+    """Encode statistics by section. Serf has ``agent``, ``runtime``, ``serf``, ``tags`` and ``event_handlers``."""
     return msgpack.mapping((new_text(section), _pack_texts(values)) for section, values in stats.items())
 
 
@@ -67,12 +67,12 @@ def no_coordinate_body() -> bytes:
 
 
 def member_record(event: str, members: Sequence[Member]) -> bytes:
-    """``event``: member-join, member-leave, member-failed, member-update, member-reap."""
+    """Encode a stream's record of a member event. ``event`` is a value of ``MemberChange``."""
     return msgpack.fields({"Event": new_text(event), "Members": array([_pack_member(member) for member in members])})
 
 
 def user_record(ltime: int, name: str, payload: bytes, *, coalesce: bool) -> bytes:
-    """A user event."""
+    """Encode a stream's record of a user event."""
     return msgpack.fields(
         {
             "Event": new_text("user"),
@@ -85,7 +85,7 @@ def user_record(ltime: int, name: str, payload: bytes, *, coalesce: bool) -> byt
 
 
 def query_record(id: int, ltime: int, name: str, payload: bytes) -> bytes:
-    """A query that was asked us; ``id`` is the connection's own, for ``Respond``."""
+    """Encode a stream's record of a received query. The client passes ``id`` to ``Respond`` on this connection."""
     return msgpack.fields(
         {
             "Event": new_text("query"),
@@ -104,7 +104,7 @@ def answer_record(kind: str, from_node: str = "", payload: bytes | None = None) 
 
 
 def log_record(line: str) -> bytes:
-    """A line of the log."""
+    """Encode a monitor's record of a log line."""
     return msgpack.fields({"Log": new_text(line)})
 
 

@@ -78,17 +78,21 @@ def _whole(pattern: str) -> Expression:
 VERSION: Final = 1
 
 RECORDS_BYTES_MAX: Final = 1024 * 1024
-"""Unsent bytes beyond which records are dropped, as agents drop them: a watcher that does not read must not cost us
-our memory."""
+"""The unsent bytes beyond which records are dropped, as by Serf's agents. It bounds the memory for a client that does
+not read.
+"""
 
 OUTPUT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Unsent bytes at which the connection ends: several answers about the largest cluster."""
+"""The unsent bytes beyond which the connection is closed. It holds several responses about the largest cluster."""
 
 NO_COORDINATES: Final = "this member keeps no network coordinates"
 
 
 class PendingJoin(msgspec.Struct, frozen=True):
-    """Look up ``places`` (``HOST:PORT``, ``HOST`` or an address) and report with ``RpcSession.looked_up``."""
+    """A join that waits for the shell to resolve ``places`` (``HOST:PORT``, ``HOST`` or an address).
+
+    The shell reports the result with ``RpcSession.looked_up``.
+    """
 
     sequence: int
     places: tuple[str, ...]
@@ -125,7 +129,7 @@ class RpcSession:
     # --- for the shell ------------------------------------------------------------------------------------------------
 
     def receive(self, data: bytes, now: float) -> None:
-        """Bytes as they come."""
+        """Add received bytes, and serve the requests that are complete."""
         try:
             requests = self._reader.feed(data)
         except BadPacket:
@@ -137,7 +141,7 @@ class RpcSession:
             self._serve(request, now)
 
     def data_to_send(self) -> bytes:
-        """All that is to be sent now."""
+        """Take the pending output."""
         data = bytes(self._output)
         self._output.clear()
         return data
@@ -159,7 +163,7 @@ class RpcSession:
         self._joins[number] = wish.sequence, failures
 
     def deliver(self, event: KernelEvent, now: float) -> None:
-        """Something happened; every session hears of everything."""
+        """Handle an event of the gossip kernel. Every session gets every event, and picks what concerns it."""
         match event:
             case MemberEvent() | UserEventReceived() | QueryReceived():
                 for record in self._subscriptions.records(event):
@@ -174,7 +178,7 @@ class RpcSession:
                 self._leaves.clear()
 
     def log(self, line: LogLine) -> None:
-        """A new line of the log."""
+        """Send a new log line to the client, if it monitors the log."""
         for record in self._subscriptions.log_records(line):
             self._record(record)
 
@@ -191,12 +195,12 @@ class RpcSession:
         except (Refused, Leaving, ResponseRefused, TooLarge, TooManyQueries) as error:
             self._answer(sequence, str(error))
         except BadExpression:
-            self.closed = True  # the agent says nothing either
+            self.closed = True  # Serf's agent also closes without a response.
         if isinstance(command, Unsupported):
             self.closed = True
 
     def _refusal(self, request: Request) -> str:
-        """Why a command is not even looked at; empty if it is."""
+        """Return the error for a command that is not allowed in the connection's state, or "" if it is allowed."""
         command = request.command
         if isinstance(command, Handshake):
             if self._shook_hands:
@@ -236,7 +240,7 @@ class RpcSession:
         self._answer(sequence)
 
     def _perform_with_body(self, request: Request, now: float) -> None:
-        """Commands whose answers have a body, come later, or go on."""
+        """Perform a command whose response has a body, comes later, or is followed by records."""
         sequence, command = request.sequence, request.command
         match command:
             case Members():

@@ -1,4 +1,4 @@
-"""What one RPC connection listens to: streams of events by their kinds, and the log."""
+"""An RPC connection's subscriptions to events and to the log."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from dkv.gossip.serf.events import MemberChange, MemberEvent, QueryKey, QueryRec
 from dkv.gossip.serf.queries import PENDING_MAX
 
 LINES_MAX: Final = 512
-"""The size of Serf's own log buffer."""
+"""The number of log lines kept, as in Serf's log buffer."""
 
 LEVELS: Final = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
-"""By the agent's names, from the least to the most important."""
+"""Serf's log levels, from the least to the most important."""
 
 
 class LogLine(msgspec.Struct, frozen=True):
-    """``text``: the whole line, as ``2026/11/23 08:09:25 [INFO] agent: ...``. ``level``: one of ``LEVELS``."""
+    """A log line. ``text`` is complete, as ``2026/11/23 08:09:25 [INFO] agent: ...``; ``level`` is in ``LEVELS``."""
 
     level: str
     text: str
 
 
 def is_at_least(line: LogLine, level: str) -> bool:
-    """Does somebody who watches from ``level`` on see ``line``?"""
+    """Return whether ``line`` has ``level`` or a more important one."""
     return LEVELS.index(line.level) >= LEVELS.index(level)
 
 
@@ -41,15 +41,15 @@ class LogTail:
         self._lines.append(line)
 
     def since(self, level: str) -> list[LogLine]:
-        """The lines that matter from ``level`` on, oldest first."""
+        """Return the lines of ``level`` and above, oldest first."""
         return [line for line in self._lines if is_at_least(line, level)]
 
 
 STREAMS_MAX: Final = 64
-"""Of one connection; the `serf` command has one."""
+"""The most streams of one connection. The `serf` command opens one."""
 
 KINDS_MAX: Final = 64
-"""In the request for one stream."""
+"""The most event kinds in the request for one stream."""
 
 _USER, _QUERY, _ALL = "user", "query", "*"
 _NAMED: Final = (_USER, _QUERY)
@@ -73,7 +73,7 @@ class _Filter(msgspec.Struct, frozen=True):
 
 
 def _read_filters(kinds: str) -> tuple[_Filter, ...]:
-    """``member-join,user:deploy``. Raises ``Refused``."""
+    """Parse a list of event filters, such as ``member-join,user:deploy``. Raises ``Refused``."""
     filters = []
     for each in kinds.split(",", KINDS_MAX):
         kind, _, name = each.strip().partition(":")
@@ -93,7 +93,7 @@ class Subscriptions:
         self._ids = 0
 
     def open_stream(self, sequence: int, kinds: str) -> None:
-        """Raises ``Refused``."""
+        """Subscribe to the events of ``kinds``. Raises ``Refused``."""
         if sequence in self._streams:
             raise Refused("Stream with given sequence exists")
         if len(self._streams) >= STREAMS_MAX:
@@ -116,7 +116,7 @@ class Subscriptions:
             self._monitor = None
 
     def query(self, id: int) -> QueryKey | None:
-        """Which query a client means by ``id``."""
+        """Return the query that was streamed to the client under ``id``, if it is still known."""
         return self._queries.get(id)
 
     def records(self, event: StreamedEvent) -> list[bytes]:
@@ -145,7 +145,7 @@ class Subscriptions:
                 return rpc_responses.query_record(self._number(event.key), event.key.ltime, event.name, event.payload)
 
     def _number(self, key: QueryKey) -> int:
-        """The connection's own id for a query; the oldest are forgotten."""
+        """Assign a query the id by which the client can answer it. Only the last ``PENDING_MAX`` are kept."""
         self._ids += 1
         self._queries[self._ids] = key
         self._queries.pop(self._ids - PENDING_MAX, None)
@@ -153,7 +153,7 @@ class Subscriptions:
 
 
 def _kind(event: StreamedEvent) -> tuple[str, str]:
-    """The kind by its name in filters, and the name of the event itself."""
+    """Return an event's kind, as filters name it, and the name of the user event or query."""
     match event:
         case MemberEvent():
             return event.change, ""

@@ -1,4 +1,4 @@
-"""What ``Serf`` tells its user (what happened) and asks of the shell below (what to do). Values only."""
+"""The outputs of the ``Serf`` state machine: events for its user, and actions for the layers below it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Level(StrEnum):
 
 
 class QueryKey(msgspec.Struct, frozen=True):
-    """One query, among all that are under way."""
+    """Identifies a query by its Lamport time and its random id."""
 
     ltime: int
     id: int
@@ -42,7 +42,7 @@ class QueryKey(msgspec.Struct, frozen=True):
 
 
 class MemberEvent(msgspec.Struct, frozen=True):
-    """A member's status or tags changed; ``member`` as it is now (of a reap: as it was)."""
+    """A member's status or tags changed. ``member`` has the new state, or the last one if the member was reaped."""
 
     change: MemberChange
     member: Member
@@ -58,7 +58,10 @@ class UserEventReceived(msgspec.Struct, frozen=True):
 
 
 class QueryReceived(msgspec.Struct, frozen=True):
-    """Somebody asks us; answer with ``Serf.respond`` before ``deadline``, at most once. Internal ones do not show."""
+    """A query arrived. Answer it at most once, with ``Serf.respond``, before ``deadline``.
+
+    Internal queries are answered by Serf itself and cause no such event.
+    """
 
     key: QueryKey
     name: str
@@ -68,14 +71,14 @@ class QueryReceived(msgspec.Struct, frozen=True):
 
 
 class QueryAcked(msgspec.Struct, frozen=True):
-    """``node`` got the query that we asked."""
+    """The member ``node`` acknowledged one of our queries."""
 
     key: QueryKey
     node: str
 
 
 class QueryAnswered(msgspec.Struct, frozen=True):
-    """``node`` answered the query that we asked."""
+    """The member ``node`` answered one of our queries."""
 
     key: QueryKey
     node: str
@@ -83,15 +86,16 @@ class QueryAnswered(msgspec.Struct, frozen=True):
 
 
 class QueryFinished(msgspec.Struct, frozen=True):
-    """The time of the query that we asked is over."""
+    """One of our queries has reached its timeout, and takes no more answers."""
 
     key: QueryKey
 
 
 class NameConflictSettled(msgspec.Struct, frozen=True):
-    """Another member uses our name; ``matching`` of ``responses`` members have our address under it.
+    """The result of a vote on our name, which another member also uses.
 
-    If it is ``lost``, Serf's agents end, and so should we: two members of one name cannot both be seen.
+    ``matching`` of the ``responses`` gave our address for the name. If the vote is ``lost``, this member should shut
+    down as Serf's agents do, because the cluster can see only one member per name.
     """
 
     lost: bool
@@ -100,7 +104,7 @@ class NameConflictSettled(msgspec.Struct, frozen=True):
 
 
 class Departed(msgspec.Struct, frozen=True):
-    """Our leaving is over: everybody had the time to hear of it. The sockets may close."""
+    """Our graceful leave is complete: the others had time to learn of it, and the sockets may close."""
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -122,14 +126,14 @@ class JoinSettled(msgspec.Struct, frozen=True):
 
 
 class SendUserMessage(msgspec.Struct, frozen=True):
-    """Send ``payload`` as a user message of its own over UDP, once."""
+    """Send ``payload`` once over UDP, as a user message in a packet of its own."""
 
     address: Address
     payload: bytes
 
 
 class Reconnect(msgspec.Struct, frozen=True):
-    """Try a push/pull with a failed member (``Swim.join``); nobody waits for the outcome."""
+    """Try a push/pull with a failed member (``Swim.join``). Its result is not reported."""
 
     address: Address
 
@@ -141,13 +145,13 @@ class Advertise(msgspec.Struct, frozen=True):
 
 
 class Rekey(msgspec.Struct, frozen=True):
-    """From now on this is the keyring of packets and streams; keep it on disk too."""
+    """Use this keyring for packets and streams from now on, and save it to disk."""
 
     keyring: Keyring
 
 
 class LeaveSwim(msgspec.Struct, frozen=True):
-    """The leave intent is out: now say that we are dead (``Swim.leave``)."""
+    """Our leave intent has been broadcast, so announce our death in SWIM (``Swim.leave``)."""
 
 
 SerfEvent = (

@@ -9,13 +9,15 @@ from __future__ import annotations
 from typing import Final
 
 EXPRESSION_CHARACTERS_MAX: Final = 1024
-"""A query, with all its filters, has no more bytes. The limit bounds the time to parse an expression."""
+"""The longest expression, which bounds the time to parse one. A whole query has no more bytes than this."""
 
 STATES_MAX: Final = 1000
-"""Instructions of a compiled expression, which bound the time to search a byte. A letter takes one, ``.`` eight."""
+"""The most instructions of a compiled expression, which bounds the search time per byte. A letter takes one
+instruction, and ``.`` takes eight.
+"""
 
 MEMORY_BYTES_MAX: Final = 64 * 1024
-"""Memory of one compiled expression with its automaton. The library keeps the last 128, so 8 MiB in all."""
+"""The memory limit of one compiled expression. The library caches the last 128, which makes 8 MiB in all."""
 
 
 class BadExpression(ValueError):
@@ -46,5 +48,5 @@ class Expression:
             raise BadExpression("it is too large")
 
     def found_in(self, text: str) -> bool:
-        """Is there a place in ``text`` where the expression matches?"""
+        """Return whether the expression matches anywhere in ``text``."""
         return self._compiled.search(text.encode()) is not None

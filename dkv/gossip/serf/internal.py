@@ -23,10 +23,12 @@ from dkv.gossip.wire.internal_queries import (
 from dkv.gossip.wire.limits import BadPacket
 
 PREFIX: Final = "_serf_"
-"""Names that begin with it are never shown to users, and users cannot ask them."""
+"""The prefix of internal queries' names. Users neither see nor send such queries."""
 
 KEY_LIST_BYTES_MAX: Final = 600
-"""Of all keys in base64 in one answer, which has 1,024 bytes with the primary key, a message and our name in it."""
+"""The limit for the base64 keys in an answer to list-keys. The answer's 1,024 bytes must also hold the primary key, a
+message and our name.
+"""
 
 _NO_KEYRING: Final = "No keyring to modify (encryption not enabled)"
 _EMPTY_KEYRING: Final = "Keyring is empty (encryption not enabled)"

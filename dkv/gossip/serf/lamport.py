@@ -16,7 +16,7 @@ time that can be encoded. Real clocks count messages and never come near. Our ow
 
 
 def is_plausible(ltime: int) -> bool:
-    """Whether a time that a stranger names may be taken, and the one after it."""
+    """Return whether a received time is low enough that it and its successor can be used."""
     return ltime < LTIME_MAX
 
 
@@ -30,7 +30,7 @@ class LamportClock:
 
     @property
     def time(self) -> int:
-        """What a message that is sent now would carry."""
+        """The time that the next message will carry."""
         return self._time
 
     def witness(self, ltime: int) -> None:

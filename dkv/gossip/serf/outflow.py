@@ -10,10 +10,10 @@ from dkv.gossip.wire.encryption import SEALED_OVERHEAD_BYTES
 from dkv.gossip.wire.limits import PACKET_BYTES_MAX
 
 QUEUED_MAX: Final = 4096
-"""Of each queue: Serf's MaxQueueDepth."""
+"""The most messages in each queue (Serf's MaxQueueDepth)."""
 
 _FRAME_BYTES: Final = 2 + 2 + 1 + SEALED_OVERHEAD_BYTES
-"""Around the only message of a packet: compound, its part, the type of a user message, encryption."""
+"""The overhead of a packet with one message: compound header, part length, type byte and encryption."""
 
 GOSSIPED_BYTES_MAX: Final = PACKET_BYTES_MAX - _FRAME_BYTES
 """The largest broadcast. A larger one fits no packet and would stay queued forever, so only push/pull carries it."""
@@ -22,7 +22,7 @@ _LEAVE: Final = "leave"
 
 
 class Outflow:
-    """Encoded Serf messages, each sent a limited number of times."""
+    """The queues of encoded Serf messages to broadcast. Each message is sent a limited number of times."""
 
     def __init__(self, profile: Profile) -> None:
         self._profile = profile
@@ -50,7 +50,10 @@ class Outflow:
         return not (self.intents or self.queries or self.events)
 
     def take(self, overhead_bytes: int, limit_bytes: int, members: int) -> list[bytes]:
-        """Payloads for one packet; each costs its size and the overhead. ``members``: how many there are."""
+        """Take the payloads for one packet of ``limit_bytes``, in which each also needs ``overhead_bytes``.
+
+        ``members`` is the cluster's size, which determines how often a message is sent.
+        """
         transmits_max = self._profile.retransmit_limit(members)
         taken: list[bytes] = []
         for queue in (self.intents, self.queries, self.events):

@@ -53,13 +53,13 @@ if TYPE_CHECKING:
 
 
 SLOTS: Final = 512
-"""Serf's QueryBuffer."""
+"""The number of Lamport times for which queries are remembered (Serf's QueryBuffer)."""
 
 QUERIES_PER_TIME_MAX: Final = 256
-"""Different queries of one Lamport time that we take: as many members would have to ask at once."""
+"""The most queries accepted with one Lamport time. To reach it, that many members would have to ask at once."""
 
 PENDING_MAX: Final = 1024
-"""Queries that wait for an answer of ours. Nobody has to answer; they go at their deadlines, or the oldest first."""
+"""The most received queries kept for users to answer. They expire at their deadlines, or else the oldest goes."""
 
 TIMEOUT_MAX_S: Final = 600.0
 """The longest timeout of a query, whatever the asker requests."""
@@ -68,7 +68,7 @@ _NS: Final = 1_000_000_000
 
 
 class ResponseRefused(Exception):
-    """An answer that cannot be given, in the agent's words (which speak of keys whatever was asked)."""
+    """A query cannot be answered. The message has Serf's wording, which mentions keys for every kind of query."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"failed to respond to key query: {reason}")
@@ -83,16 +83,16 @@ class QueryRing:
         self._ltime_min = 0
 
     def skip_before(self, ltime: int) -> None:
-        """Queries before ``ltime`` were asked before our restart."""
+        """Ignore queries before ``ltime``, which were asked before our restart."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, key: QueryKey) -> bool:
-        """Whether it is new. The clock witnesses it in any case."""
+        """Record a query, and return whether it is new. The clock witnesses its time in any case."""
         self._clock.witness(key.ltime)
         if key.ltime < max(self._ltime_min, self._clock.time - SLOTS):
             return False
         ltime, seen = self._slots.get(key.ltime % SLOTS, (key.ltime, set[int]()))
-        if ltime != key.ltime:  # too old by now: within the window no two times share a slot
+        if ltime != key.ltime:  # The slot's time has left the window, in which no two times share a slot.
             seen = set()
         if key.id in seen or len(seen) >= QUERIES_PER_TIME_MAX:
             return False
@@ -123,7 +123,7 @@ def is_for(filters: Sequence[Filter], name: str, tags: Mapping[str, str]) -> boo
 
 
 class Pending(msgspec.Struct, frozen=True, kw_only=True):
-    """A query for us that we may still answer. ``deadline``: by our own clock."""
+    """A received query that may still be answered. ``deadline`` is on our own clock."""
 
     key: QueryKey
     address: Address
@@ -167,7 +167,7 @@ class PendingQueries:
 
 
 def pending(query: Query, now: float) -> Pending:
-    """What it takes to answer ``query``, which came now."""
+    """Extract what is needed to answer a query that has just arrived."""
     return Pending(
         key=QueryKey(query.ltime, query.id),
         address=query.address,
@@ -186,7 +186,7 @@ def is_gossiped_on(query: Query) -> bool:
 
 
 def response(query: Pending, name: str, payload: bytes | None, flags: int = 0) -> QueryResponse:
-    """Our answer. Raises ``TooLarge`` with the agent's words."""
+    """Build our response to a query. Raises ``TooLarge`` with Serf's wording."""
     answer = QueryResponse(ltime=query.key.ltime, id=query.key.id, from_node=name, flags=flags, payload=payload)
     if len(encode(answer)) > QUERY_RESPONSE_BYTES_MAX:
         raise TooLarge(f"response exceeds limit of {QUERY_RESPONSE_BYTES_MAX} bytes")
@@ -197,14 +197,14 @@ QUERY_TIMEOUT_MULT: Final = 16
 """Serf's QueryTimeoutMult: a query reaches all members in a few gossip rounds, and answers return directly."""
 
 OPEN_MAX: Final = 1024
-"""Queries of ours under way: whoever asks faster than they end has to wait."""
+"""The most open queries of our own. Further ones are refused until some have ended."""
 
 ANSWERERS_MAX: Final = 16 * 1024
 """The most members whose answers to one query are accepted, since answers can be forged."""
 
 
 class TooManyQueries(Exception):
-    """``OPEN_MAX`` are under way."""
+    """A query is refused because ``OPEN_MAX`` queries of ours are open."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
@@ -219,12 +219,12 @@ class Question(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def default_timeout_s(profile: Profile, members: int) -> float:
-    """Serf's: longer the more members there are, by the rounds that gossip takes."""
+    """Return Serf's default query timeout, which grows with the gossip rounds needed to reach all members."""
     return profile.gossip_interval_s * QUERY_TIMEOUT_MULT * math.ceil(math.log10(members + 1))
 
 
 def query_of(question: Question, key: QueryKey, address: Address, name: str, timeout_s: float) -> Query:
-    """The message, from the member ``name`` at ``address``. Raises ``TooLarge`` with the agent's words."""
+    """Build the query message of the member ``name`` at ``address``. Raises ``TooLarge`` with Serf's wording."""
     query = Query(
         ltime=key.ltime,
         id=key.id,
@@ -243,6 +243,8 @@ def query_of(question: Question, key: QueryKey, address: Address, name: str, tim
 
 
 class _Open:
+    """An open query's deadline, and the members that have acknowledged or answered it."""
+
     __slots__ = ("acked", "answered", "deadline")
 
     def __init__(self, deadline: float) -> None:
@@ -258,7 +260,7 @@ class OpenQueries:
         self._by_key: dict[QueryKey, _Open] = {}
 
     def open(self, key: QueryKey, deadline: float) -> None:
-        """Raises ``TooManyQueries``."""
+        """Begin to accept responses to a query. Raises ``TooManyQueries``."""
         if len(self._by_key) >= OPEN_MAX:
             raise TooManyQueries(f"{OPEN_MAX} queries are under way")
         self._by_key[key] = _Open(deadline)
@@ -282,7 +284,7 @@ class OpenQueries:
         return min((query.deadline for query in self._by_key.values()), default=None)
 
     def close_due(self, now: float) -> Iterator[QueryKey]:
-        """Those whose time is over: nothing is taken for them any more."""
+        """Close the queries whose deadline has passed, and yield their keys."""
         for key in [key for key, query in self._by_key.items() if query.deadline <= now]:
             del self._by_key[key]
             yield key
@@ -299,7 +301,7 @@ class Vote:
         self._responses = self._matching = 0
 
     def count(self, payload: bytes) -> None:
-        """One member's answer; what cannot be read is none."""
+        """Count one member's answer. An unreadable answer is ignored."""
         try:
             member = decode_member(payload)
         except BadPacket:
@@ -346,7 +348,7 @@ class Inquiries:
     # --- asking -------------------------------------------------------------------------------------------------------
 
     def ask(self, question: Question, now: float) -> QueryKey:
-        """Ask everybody, ourselves too. Raises ``TooLarge``, ``TooManyQueries``."""
+        """Send a query to all members, including this one. Raises ``TooLarge`` or ``TooManyQueries``."""
         key = QueryKey(self.clock.time, self._rng.getrandbits(31))
         present = len(self._roster.with_status(Status.ALIVE, Status.LEAVING))
         timeout_s = min(question.timeout_s or default_timeout_s(self._profile, present), TIMEOUT_MAX_S)
@@ -356,7 +358,7 @@ class Inquiries:
         return key
 
     def take_response(self, answer: QueryResponse) -> None:
-        """An ack or an answer to a query of ours, perhaps by way of others."""
+        """Handle an ack or an answer to one of our queries, whether it came directly or through a relay."""
         event = self._open.take(answer)
         if event is None:
             return
@@ -379,7 +381,7 @@ class Inquiries:
     # --- answering ----------------------------------------------------------------------------------------------------
 
     def take_query(self, query: Query, encoded: bytes, now: float) -> None:
-        """Somebody's query: on to the others if it is new, and an answer if it is for us."""
+        """Handle a query: if it is new, gossip it on, and deliver it if this member passes its filters."""
         if not self.ring.take(QueryKey(query.ltime, query.id)):
             return
         if is_gossiped_on(query):
@@ -397,7 +399,7 @@ class Inquiries:
         self._emit(QueryReceived(asked.key, query.name, query.payload, query.source_node, asked.deadline))
 
     def respond(self, key: QueryKey, payload: bytes, now: float) -> None:
-        """Our answer to a query. Raises ``ResponseRefused``."""
+        """Send a user's answer to a query. Raises ``ResponseRefused``."""
         asked, answer = self._pending.settle(key, self._name, payload, now)
         self._send(asked, answer)
 
@@ -413,7 +415,7 @@ class Inquiries:
         return math.inf if deadline is None else deadline
 
     def fire_timer(self, now: float) -> None:
-        """Queries whose time is over."""
+        """Close the received and the own queries whose deadline has passed."""
         self._pending.expire(now)
         for key in self._open.close_due(now):
             if self._vote is not None and key == self._vote.key:

@@ -1,4 +1,6 @@
-"""The members as Serf sees them: SWIM says who is there, intents say who means to be, and both together the status.
+"""Serf's member list. A member's status follows from what SWIM reports and from the member's intents.
+
+The table gives the next status. "stamp" means that only the intent's Lamport time is recorded.
 
 ========  ===============  =================  ================  =================
 status    SWIM: joined     SWIM: gone         join intent       leave intent
@@ -49,7 +51,9 @@ if TYPE_CHECKING:
 
 
 RECENT_INTENT_TIMEOUT_S: Final = 300.0
-"""Serf's RecentIntentTimeout: an intent travels in seconds, the member that it is about not much slower."""
+"""How long an intent about an unknown member is kept (Serf's RecentIntentTimeout). SWIM reports the member within
+seconds of its intent.
+"""
 
 RECENT_INTENTS_MAX: Final = 4096
 """The most intents kept about unknown members, since they can be forged. It equals the size of Serf's queue."""
@@ -58,7 +62,7 @@ Intent = JoinIntent | LeaveIntent
 
 
 class Verdict(Enum):
-    """What an intent about a known member comes to."""
+    """The effect of an intent on a known member."""
 
     IGNORE = "not newer than what is known"
     REFUTE = "says that we leave, and we do not"
@@ -82,12 +86,14 @@ def judge(intent: Intent, status: Status, status_ltime: int, *, about_us_staying
 
 
 class _Remembered(NamedTuple):
+    """An intent, and the time of its arrival."""
+
     intent: Intent
     since: float
 
 
 class RecentIntents:
-    """The newest intent about each name that is no member yet. The oldest make room for new names."""
+    """The newest intent about each member that SWIM has not reported yet. When full, it drops the oldest."""
 
     def __init__(self) -> None:
         self._by_name: dict[str, _Remembered] = {}
@@ -96,7 +102,7 @@ class RecentIntents:
         return len(self._by_name)
 
     def remember(self, intent: Intent, now: float) -> bool:
-        """Whether it was new: only then is it gossiped on."""
+        """Store an intent, and return whether it is new. Only a new one is gossiped on."""
         known = self._by_name.get(intent.node)
         if known is not None and intent.ltime <= known.intent.ltime:
             return False
@@ -112,7 +118,7 @@ class RecentIntents:
         return known.intent if known else None
 
     def expire(self, now: float) -> None:
-        """Forgets what is too old; they stand in the order of their times."""
+        """Drop the expired intents. They are stored in the order of their arrival."""
         while self._by_name:
             name = next(iter(self._by_name))
             if now - self._by_name[name].since < RECENT_INTENT_TIMEOUT_S:
@@ -121,14 +127,16 @@ class RecentIntents:
 
 
 MEMBERS_MAX: Final = NODES_MAX
-"""SWIM's table has the same limit, but drops dead members within seconds. Here the longest-gone makes room."""
+"""The most members listed. At the limit, the member that failed or left longest ago is dropped. SWIM's table has the
+same limit, but drops dead members within seconds.
+"""
 
 _UNTOLD: Final = Versions(0, 0, 0, 0, 0, 0)
 _GONE: Final = (Status.FAILED, Status.LEFT)
 
 
 class Entry(msgspec.Struct):
-    """What is known about one member. ``gone_since``: when it failed or left."""
+    """One member's entry, with the Lamport time of its last intent and the time at which it failed or left."""
 
     member: Member
     status_ltime: int = 0
@@ -151,7 +159,7 @@ class Roster:
         self._recent = RecentIntents()
         self._prune_due: dict[str, float] = {}
         self.version = 0
-        """Grows with each change of a member's status, address or tags."""
+        """A counter that grows with each change of a member's status, address or tags."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -163,7 +171,7 @@ class Roster:
         return self._entries.get(name)
 
     def members(self) -> list[Member]:
-        """All, ourselves among them, whatever their status."""
+        """Return all members of any status, including this one."""
         return [entry.member for entry in self]
 
     def with_status(self, *statuses: Status) -> list[Member]:
@@ -172,7 +180,7 @@ class Roster:
     # --- what SWIM says -----------------------------------------------------------------------------------------------
 
     def joined(self, told: events.Member) -> list[MemberEvent]:
-        """A member is there, for the first time or again. An intent may have come before it."""
+        """Handle SWIM's report that a member has joined or is back. Its intent may have arrived earlier."""
         entry, status, happened = self._entries.get(told.name), Status.ALIVE, list[MemberEvent]()
         if entry is None:
             happened += self._make_room()
@@ -187,7 +195,7 @@ class Roster:
         return [*happened, MemberEvent(MemberChange.JOIN, entry.member)]
 
     def updated(self, told: events.Member) -> list[MemberEvent]:
-        """A member says something else about itself."""
+        """Handle SWIM's report that a member's tags or other details have changed."""
         entry = self._entries.get(told.name)
         if entry is None:
             return []
@@ -196,9 +204,7 @@ class Roster:
         return [MemberEvent(MemberChange.UPDATE, entry.member)]
 
     def gone(self, name: str, now: float) -> list[MemberEvent]:
-        """Handle SWIM's report that a member is gone. It has left if its leave intent came first, else it has
-        failed.
-        """
+        """Handle SWIM's report that a member is gone: it has left if its leave intent came first, else failed."""
         entry = self._entries.get(name)
         if entry is None or entry.status in _GONE:
             return []
@@ -232,11 +238,11 @@ class Roster:
     # --- time ---------------------------------------------------------------------------------------------------------
 
     def next_prune(self) -> float | None:
-        """When a leaving member's farewell is over."""
+        """Return when the next leaving member is due to be pruned."""
         return min(self._prune_due.values(), default=None)
 
     def prune(self, now: float) -> list[MemberEvent]:
-        """Forgets the leaving and left members that are to be pruned by now; who is alive again stays."""
+        """Drop the members whose prune delay has passed, unless they are alive again."""
         due = [name for name, at in self._prune_due.items() if at <= now]
         for name in due:
             del self._prune_due[name]
@@ -292,7 +298,7 @@ def _begin_leaving(entry: Entry) -> list[MemberEvent]:
 
 
 def _take_as_left(entry: Entry) -> list[MemberEvent]:
-    """Its tombstone keeps the age of its failure."""
+    """Mark a failed member as left. It is still reaped by the time of its failure."""
     entry.become(Status.LEFT)
     return [MemberEvent(MemberChange.LEAVE, entry.member)]
 
@@ -306,14 +312,14 @@ _CHANGES: Final = {
 
 
 BROADCAST_TIMEOUT_S: Final = 5.0
-"""Serf's BroadcastTimeout, of the intent and of the death each."""
+"""The longest wait for our leave intent to be broadcast, and again for our death (Serf's BroadcastTimeout)."""
 
 PROPAGATE_DELAY_S: Final = 1.0
-"""Serf's LeavePropagateDelay: pings are answered until the last member has heard of the death."""
+"""How long pings are still answered after that, so that all learn of the leave (Serf's LeavePropagateDelay)."""
 
 
 class Stage(Enum):
-    """Where a departure stands."""
+    """The stages of a graceful leave."""
 
     STAYING = "not leaving"
     INTENT = "telling that we mean to leave"
@@ -327,7 +333,7 @@ _STEPS: Final = {
     Stage.DEATH: (Stage.LINGERING, PROPAGATE_DELAY_S),
     Stage.LINGERING: (Stage.GONE, None),
 }
-"""Stage → the next one, and how long that may last."""
+"""Maps each stage to the next one and that one's timeout."""
 
 
 class Departure:
@@ -344,7 +350,7 @@ class Departure:
         return self.stage is Stage.STAYING
 
     def next_timer(self) -> float:
-        """When the present stage is over at the latest."""
+        """Return the current stage's deadline."""
         return self._due
 
     def begin(self, now: float) -> None:
@@ -352,7 +358,7 @@ class Departure:
         self.stage, self._due = Stage.INTENT, now + BROADCAST_TIMEOUT_S
 
     def advance(self, now: float, *, intent_is_told: bool, death_is_told: bool) -> Stage | None:
-        """The stage that begins now, if one does."""
+        """Move to the next stage if the current one is complete or timed out. Return the new stage, or None."""
         told = {Stage.INTENT: intent_is_told, Stage.DEATH: death_is_told}
         if self.stage not in _STEPS or not (told.get(self.stage, False) or now >= self._due):
             return None
@@ -392,11 +398,11 @@ class Presence:
 
     @property
     def stage(self) -> Stage:
-        """Of our departure."""
+        """The stage of this member's graceful leave."""
         return self._departure.stage
 
     def see(self, seen: Seen, now: float) -> None:
-        """What SWIM says about a member, or about us."""
+        """Apply SWIM's report about a member, which may be this one."""
         match seen:
             case events.MemberJoined():
                 self._tell(self.roster.joined(seen.member))
@@ -408,8 +414,9 @@ class Presence:
     # --- intents ------------------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, payload: bytes | None, now: float) -> None:
-        """Handle an intent, and broadcast its encoded ``payload`` if it is new. That is None if a push/pull brought
-        it.
+        """Handle an intent, and broadcast its encoded ``payload`` if it is new.
+
+        ``payload`` is None for an intent from a push/pull, which is not broadcast.
         """
         self.clock.witness(intent.ltime)
         verdict, happened = self.roster.hear(intent, now, staying=self._departure.staying)
@@ -440,28 +447,28 @@ class Presence:
             self.hear(intent, encode(intent), now)
 
     def force_leave(self, name: str, now: float, *, prune: bool) -> None:
-        """An operator says that ``name`` is gone for good."""
+        """Broadcast a leave intent for ``name``, which an operator has declared gone for good."""
         intent = LeaveIntent(ltime=self.clock.time, node=name, prune=prune)
         self.hear(intent, encode(intent), now)
 
-    # --- our going ----------------------------------------------------------------------------------------------------
+    # --- our own leave ------------------------------------------------------------------------------------------------
 
     def leave(self, now: float) -> None:
-        """Begin to go; a second time nothing happens."""
+        """Begin a graceful leave. Calling it again has no effect."""
         if not self._departure.staying:
             return
         self._departure.begin(now)
         intent = LeaveIntent(ltime=self.clock.time, node=self.name)
         self.clock.witness(intent.ltime)
         self._tell(self.roster.hear(intent, now, staying=False)[1])
-        others = self.roster.with_status(Status.ALIVE)  # we ourselves are leaving by now
+        others = self.roster.with_status(Status.ALIVE)  # This excludes us, as our status is now leaving.
         if others:
             self._outflow.own_leave(encode(intent))
         for member in others if len(others) <= DIRECT_LEAVES_MAX else ():
             self._emit(SendUserMessage(member.address, encode(intent)))
 
     def advance_departure(self, now: float, *, death_is_told: bool) -> None:
-        """On to the next stage, if it is time."""
+        """Move our graceful leave to its next stage, if that is due."""
         told = self._outflow.own_leave_is_sent
         match self._departure.advance(now, intent_is_told=told, death_is_told=death_is_told):
             case Stage.DEATH:

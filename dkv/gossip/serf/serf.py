@@ -66,7 +66,7 @@ class Serf:
         keyring: Keyring | None = None,
         recovered: Clocks | None = None,
     ) -> None:
-        """``address``: where others reach us, as SWIM tells them."""
+        """Create the layer. ``address`` is the one that SWIM advertises for this member."""
         self._events: deque[SerfEvent] = deque()
         emit = self._events.append
         self._outflow = Outflow(profile)
@@ -91,11 +91,11 @@ class Serf:
     # --- the machine --------------------------------------------------------------------------------------------------
 
     def next_event(self) -> SerfEvent | None:
-        """The oldest that was not taken yet."""
+        """Take the oldest pending event, if there is one."""
         return self._events.popleft() if self._events else None
 
     def next_timer(self) -> float:
-        """When ``fire_timer`` is due."""
+        """Return when ``fire_timer`` must be called."""
         return min(self._presence.next_timer(), self._inquiries.next_timer())
 
     def fire_timer(self, now: float) -> None:
@@ -104,7 +104,7 @@ class Serf:
         self._presence.fire_timer(now)
 
     def receive(self, event: events.Event, now: float) -> None:
-        """What SWIM saw. Its other events are not for us."""
+        """Handle an event of SWIM. Events that do not concern Serf are ignored."""
         match event:
             case events.MemberJoined() | events.MemberUpdated() | events.MemberFailed() | events.MemberLeft():
                 self._presence.see(event, now)
@@ -118,7 +118,7 @@ class Serf:
     # --- for SWIM -----------------------------------------------------------------------------------------------------
 
     def get_broadcasts(self, overhead_bytes: int, limit_bytes: int) -> list[bytes]:
-        """Payloads to gossip, Serf's type byte first; each costs its size and the overhead."""
+        """Take encoded messages to gossip. With ``overhead_bytes`` for each, they fit into ``limit_bytes``."""
         return self._outflow.take(overhead_bytes, limit_bytes, max(1, len(self._presence.roster)))
 
     def has_broadcasts(self) -> bool:
@@ -146,13 +146,16 @@ class Serf:
     # --- what users want ----------------------------------------------------------------------------------------------
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool) -> None:
-        """Tell everybody, ourselves too. Raises ``limits.TooLarge``."""
+        """Broadcast a user event, and deliver it here too. Raises ``limits.TooLarge``."""
         event = UserEvent(ltime=self._event_clock.time, name=name, payload=payload, coalesce=coalesce)
         check_size(event)
         self._receive_event(event, encode(event))
 
     def ask(self, question: Question, now: float) -> QueryKey:
-        """Ask everybody, ourselves too; the answers come as events. Raises ``limits.TooLarge``, ``TooManyQueries``."""
+        """Send a query to all members, including this one. The answers come as events.
+
+        Raises ``limits.TooLarge`` or ``TooManyQueries``.
+        """
         return self._inquiries.ask(question, now)
 
     def respond(self, key: QueryKey, payload: bytes, now: float) -> None:
@@ -160,7 +163,7 @@ class Serf:
         self._inquiries.respond(key, payload, now)
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
-        """Our tags from now on. Raises ``limits.TooLarge``, ``Leaving``."""
+        """Replace this member's tags. Raises ``limits.TooLarge`` or ``Leaving``."""
         self._must_stay("change tags")
         self._events.append(Advertise(encode_tags(tags)))
 
@@ -176,15 +179,18 @@ class Serf:
             self._presence.tell_that_we_stay(now)
 
     def force_leave(self, name: str, now: float, *, prune: bool = False) -> None:
-        """An operator says that ``name``, which failed, is gone for good; ``prune``: and to be forgotten."""
+        """Mark the failed member ``name`` as left in the whole cluster. With ``prune``, also drop it from the list."""
         self._presence.force_leave(name, now, prune=prune)
 
     def leave(self, now: float) -> None:
-        """Go; ``Departed`` says when it is over. A second time nothing happens."""
+        """Begin a graceful leave, which ends with a ``Departed`` event. Calling it again has no effect."""
         self._presence.leave(now)
 
     def advance_departure(self, now: float, *, death_is_told: bool) -> None:
-        """To be called after anything was sent, and at ``next_timer``. ``death_is_told``: ``Swim.leave_is_told``."""
+        """Move a graceful leave on. Call this after each send, and at ``next_timer``.
+
+        Pass ``Swim.leave_is_told`` as ``death_is_told``.
+        """
         self._presence.advance_departure(now, death_is_told=death_is_told)
 
     # --- what we know -------------------------------------------------------------------------------------------------
@@ -195,7 +201,7 @@ class Serf:
 
     @property
     def stage(self) -> Stage:
-        """Of our departure."""
+        """The stage of this member's graceful leave."""
         return self._presence.stage
 
     @property
@@ -204,12 +210,12 @@ class Serf:
 
     @property
     def ourselves(self) -> Member | None:
-        """None before SWIM told us of ourselves, its first event."""
+        """This member's own entry. It is None until SWIM's first event, which reports this member."""
         entry = self._presence.roster.get(self.name)
         return entry.member if entry else None
 
     def members(self) -> list[Member]:
-        """All that are remembered, ourselves among them, whatever their status."""
+        """Return all members of any status, including this one."""
         return self._presence.roster.members()
 
     @property
@@ -218,16 +224,16 @@ class Serf:
         return self._presence.roster.version
 
     def status_ltime(self, name: str) -> int | None:
-        """The time of the last intent about a member; 0: none was seen, None: no such member."""
+        """Return the Lamport time of a member's last intent: 0 if there was none, and None for an unknown member."""
         entry = self._presence.roster.get(name)
         return entry.status_ltime if entry else None
 
     def clocks(self) -> Clocks:
-        """The last times seen, for the snapshot file."""
+        """Return the last Lamport times seen, for the snapshot file."""
         return Clocks(self._presence.clock.time - 1, self._event_clock.time - 1, self._inquiries.clock.time - 1)
 
     def stats(self) -> dict[str, int]:
-        """By the names of ``serf info``."""
+        """Return the statistics of ``serf info``, under its names."""
         return {
             "members": len(self._presence.roster),
             "failed": len(self._presence.roster.with_status(Status.FAILED)),
@@ -288,7 +294,7 @@ class Serf:
         left = ((name, state.status_ltimes.get(name, 0)) for name in state.left_members)
         for name, ltime in filter(_plausible, left):
             self._presence.merge_left(name, ltime, now)
-        for name, ltime in filter(_plausible, state.status_ltimes.items()):  # the left ones' are no news by now
+        for name, ltime in filter(_plausible, state.status_ltimes.items()):  # Those of left members are known by now.
             self._presence.hear(JoinIntent(ltime=ltime, node=name), None, now)
         if join and self._joins_without_history and is_plausible(state.event_ltime):
             self._ring.skip_before(state.event_ltime)
@@ -322,7 +328,7 @@ class Serf:
 
     def _conflict(self, conflict: events.NameConflict, now: float) -> None:
         name, ours, other = conflict.existing.name, conflict.existing.address, conflict.other.address
-        if (name, other) != self._last_conflict:  # it is heard again and again
+        if (name, other) != self._last_conflict:  # Log a conflict once, although gossip repeats it.
             text = f"name conflict: {name} is at {ours.host}:{ours.port} and at {other.host}:{other.port}"
             self._events.append(Note(Level.WARN, text))
             self._last_conflict = name, other

@@ -1,11 +1,11 @@
-"""Serf's snapshot file: who was there, and how late it was, so that a restarted member rejoins alone.
+"""Serf's snapshot file, which records the members and the Lamport clocks so that a restarted member can rejoin.
 
-Text, one line a change, appended; replayed from the top at the start. Written anew (compacted) when it has grown to
-twice what its content needs. Compatible with the agent's own: either can go on with the other's file.
+Each change appends a line of text, and the lines are replayed at the start. The file is rewritten (compacted) when it
+has twice the size that its content needs. The format is that of Serf's agent, so either can use the other's file.
 
-``alive: NAME HOST:PORT`` · ``not-alive: NAME`` · ``clock: N`` · ``event-clock: N`` · ``query-clock: N`` · ``leave`` ·
-``# a comment``. Clocks are the last times *seen*. A line that is not understood, as the last one after a crash often
-is, is skipped.
+The lines are ``alive: NAME HOST:PORT``, ``not-alive: NAME``, ``clock: N``, ``event-clock: N``, ``query-clock: N``,
+``leave`` and ``# a comment``. Clocks are the last times *seen*. An invalid line, such as a crash may leave at the end,
+is skipped.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from dkv.gossip.wire.limits import NAME_BYTES_MAX, NODES_MAX
 from dkv.gossip.wire.particulars import U16_MAX, Address
 
 COMPACTION_BYTES_MIN: Final = 128 * 1024
-"""Serf's minCompactSize: below it is not worth the trouble."""
+"""A smaller file is never compacted (Serf's minCompactSize)."""
 
 MEMBER_BYTES: Final = 128
-"""Serf's snapshotBytesPerNode: what a member's line takes, about."""
+"""The estimated size of a member's line (Serf's snapshotBytesPerNode)."""
 
 _GROWTH: Final = 2
 
@@ -53,7 +53,7 @@ class SnapshotFile:
 
     @classmethod
     def replay(cls, text: str, *, rejoin_after_leave: bool = False) -> SnapshotFile:
-        """What a file says. Never fails."""
+        """Parse a snapshot file. This never fails, because invalid lines are skipped."""
         snapshot = cls(rejoin_after_leave=rejoin_after_leave)
         for line in text.splitlines():
             snapshot._replay(line)
@@ -65,7 +65,7 @@ class SnapshotFile:
 
     @property
     def alive(self) -> dict[str, Address]:
-        """Whom to try, in any order, at a restart: by name, ourselves perhaps among them."""
+        """The addresses to rejoin through after a restart, by member name. They may include our own."""
         return dict(self._alive)
 
     def member(self, event: MemberEvent) -> str:
@@ -94,12 +94,12 @@ class SnapshotFile:
         return lines
 
     def leave(self) -> str:
-        """We leave on purpose: nobody is to be rejoined after that."""
+        """Record our graceful leave, after which a restart rejoins no member unless ``rejoin_after_leave`` is set."""
         self._forget()
         return "leave\n"
 
     def compacted(self) -> str:
-        """The whole content of a new file."""
+        """Return the shortest file with the same content."""
         members = "".join(_alive_line(*entry) for entry in self._alive.items())
         clocks = "".join(f"{label}: {getattr(self._clocks, field)}\n" for label, field in _CLOCK_LINES.items())
         return members + clocks

@@ -14,20 +14,20 @@ from dkv.gossip.wire.push_pull import PastEvent, PastEvents
 from dkv.gossip.wire.serf_messages import UserEvent, encode
 
 SLOTS: Final = 512
-"""Serf's EventBuffer."""
+"""The size of the ring (Serf's EventBuffer)."""
 
 EVENT_ACCEPTED_BYTES_MAX: Final = 9 * 1024
-"""Name and payload of somebody else's event: Serf's hard limit, whatever it is configured to."""
+"""The limit for the name and payload of a received event. No configuration of Serf allows more."""
 
 RING_BYTES_MAX: Final = 512 * 1024
 """The most bytes of events kept: half of a push/pull's user state. Events of the normal size take half of this."""
 
 _EVENT_OVERHEAD_BYTES: Final = 16
-"""Of an event without name and payload in a push/pull, about."""
+"""The approximate bytes that an event takes in a push/pull, besides its name and payload."""
 
 
 def check_size(event: UserEvent) -> None:
-    """Of an event of ours. Raises ``TooLarge`` with the agent's own words."""
+    """Check the size of an event that this member sends. Raises ``TooLarge`` with Serf's wording."""
     if _size(event) > USER_EVENT_BYTES_MAX:
         raise TooLarge(f"user event exceeds configured limit of {USER_EVENT_BYTES_MAX} bytes before encoding")
     if len(encode(event)) > USER_EVENT_BYTES_MAX:
@@ -35,7 +35,7 @@ def check_size(event: UserEvent) -> None:
 
 
 class _Slot:
-    """The events of one time."""
+    """The events of one Lamport time."""
 
     __slots__ = ("events", "ltime")
 
@@ -57,7 +57,7 @@ class EventRing:
         self._ltime_min = 0
 
     def skip_before(self, ltime: int) -> None:
-        """Events before ``ltime`` are none of our business: we joined later, or had them before a restart."""
+        """Ignore events before ``ltime``: they precede our join, or were delivered before our restart."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, event: UserEvent) -> bool:
@@ -77,7 +77,7 @@ class EventRing:
         return True
 
     def told(self) -> tuple[PastEvents, ...]:
-        """For a push/pull."""
+        """Return the events that a push/pull carries."""
         oldest = self._oldest()
         return tuple(PastEvents(s.ltime, tuple(s.events)) for s in self._slots.values() if s.ltime >= oldest)
 

@@ -1,1 +1,1 @@
-"""Bytes: every message of memberlist and Serf, packets and streams, encryption, and the limits of all of them."""
+"""The wire formats of memberlist and Serf: messages, packets, streams, encryption, and their limits."""

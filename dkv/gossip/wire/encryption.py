@@ -1,7 +1,8 @@
-"""AES-GCM around packets and streams, and the keyring that rotates its keys. The one door to ``cryptography``.
+"""AES-GCM encryption of packets and streams, and the keyring that lets keys be rotated.
 
-A sealed message is ``version u8 | nonce 12 | ciphertext | tag 16``. The key's size selects AES-128, -192 or -256.
-Version 1 is what everybody sends; version 0 pads to blocks (PKCS #7) and is only understood.
+An encrypted ("sealed") message is ``version u8 | nonce 12 | ciphertext | tag 16``. The key's size selects AES-128, -192
+or -256. All members send version 1. Version 0, which pads to blocks (PKCS #7), is only read. No other gossip module
+imports ``cryptography``.
 """
 
 from __future__ import annotations
@@ -18,27 +19,27 @@ from dkv.gossip.wire.limits import BadPacket, NotOurKey
 
 NONCE_BYTES: Final = 12
 SEALED_OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + 16
-"""What version 1 adds to a message."""
+"""The bytes that encryption of version 1 adds to a message."""
 
 KEY_BYTES: Final = (16, 24, 32)
 KEYS_MAX = 16
-"""Of a ring: every packet that no key opens is tried with each of them."""
+"""The most keys in a keyring. It bounds the work for a packet that cannot be decrypted, as every key is tried."""
 
 _PADDED, _UNPADDED = 0, 1
 _BLOCK_BYTES = 16
 
 
 class KeyringError(ValueError):
-    """A change of keys that makes no sense; the texts are the agent's, operators read them in ``serf keys``."""
+    """An invalid key or change of keys. The messages have Serf's wording, since ``serf keys`` shows them."""
 
 
 class Keyring:
-    """Keys in order, the primary first; it seals, all of them open. Immutable: each change gives another ring."""
+    """An immutable list of keys. The first is the primary key and encrypts; all of them are tried to decrypt."""
 
     __slots__ = ("_ciphers", "keys")
 
     def __init__(self, *keys: bytes) -> None:
-        """Raises ``KeyringError`` for no key, too many, or one of a wrong size. Doubles are dropped."""
+        """Create a keyring, dropping duplicates. Raises ``KeyringError`` for no key, too many, or a wrong size."""
         self.keys: Final = tuple(dict.fromkeys(keys))
         if not self.keys:
             raise KeyringError("Empty primary key not allowed")
@@ -55,36 +56,36 @@ class Keyring:
         return hash(self.keys)
 
     def __repr__(self) -> str:
-        return f"<Keyring of {len(self.keys)}>"  # never the keys: this ends up in logs
+        return f"<Keyring of {len(self.keys)}>"  # Never show the keys: this ends up in logs.
 
     @property
     def primary(self) -> bytes:
-        """The key that we send with."""
+        """The key that encrypts outgoing messages."""
         return self.keys[0]
 
     def install(self, key: bytes) -> Keyring:
-        """The ring that opens with ``key`` too; the same if it has it."""
+        """Return a keyring that also has ``key``."""
         return Keyring(*self.keys, key)
 
     def use(self, key: bytes) -> Keyring:
-        """The ring whose primary is ``key``."""
+        """Return a keyring whose primary key is ``key``, which must be installed."""
         if key not in self.keys:
             raise KeyringError("Requested key is not in the keyring")
         return Keyring(key, *self.keys)
 
     def remove(self, key: bytes) -> Keyring:
-        """The ring without ``key``; the same if it does not have it."""
+        """Return a keyring without ``key``. A key that is not installed is no error."""
         if key == self.primary:
             raise KeyringError("Removing the primary key is not allowed")
         return Keyring(*(kept for kept in self.keys if kept != key))
 
     def seal(self, plain: bytes, *, nonce: bytes, associated: bytes = b"") -> bytes:
-        """Version 1 under the primary key. ``nonce``: 12 bytes from the system's generator, never used twice."""
+        """Encrypt with the primary key. ``nonce`` must be 12 random bytes from the system, never used twice."""
         assert len(nonce) == NONCE_BYTES, f"a nonce of {len(nonce)} bytes"
         return bytes((_UNPADDED,)) + nonce + self._ciphers[0].encrypt(nonce, plain, associated)
 
     def open(self, sealed: bytes, *, associated: bytes = b"") -> bytes:
-        """What was sealed under any of the keys. Raises ``BadPacket``."""
+        """Decrypt with whichever key fits. Raises ``BadPacket``."""
         version = sealed[0] if sealed else _UNPADDED
         if version > _UNPADDED:
             raise NotOurKey("an unknown version of encryption, or none at all")
@@ -108,7 +109,7 @@ def _unpadded(plain: bytes) -> bytes:
 
 
 def key_from_text(text: str) -> bytes:
-    """The key that an operator writes in base64 (``serf keygen``). Raises ``KeyringError``."""
+    """Decode a key from base64, as ``serf keygen`` prints it. Raises ``KeyringError``."""
     try:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
@@ -119,12 +120,12 @@ def key_from_text(text: str) -> bytes:
 
 
 def key_as_text(key: bytes) -> str:
-    """Base64, as ``serf keys`` shows it."""
+    """Encode a key in base64, as ``serf keys`` shows it."""
     return base64.b64encode(key).decode()
 
 
 def keyring_from_json(text: str) -> Keyring:
-    """The agent's keyring file: a JSON list of keys in base64, the primary first. Raises ``KeyringError``."""
+    """Parse Serf's keyring file, a JSON list of keys in base64 with the primary first. Raises ``KeyringError``."""
     try:
         keys = json.loads(text)
     except ValueError:
@@ -135,5 +136,5 @@ def keyring_from_json(text: str) -> Keyring:
 
 
 def keyring_as_json(keyring: Keyring) -> str:
-    """The text of the agent's keyring file."""
+    """Format a keyring as Serf's keyring file."""
     return json.dumps([key_as_text(key) for key in keyring.keys], indent=2)

@@ -22,11 +22,14 @@ from dkv.gossip.wire.particulars import (
 from dkv.gossip.wire.serf_messages import SerfType
 
 VERSION_FIELDS = ("ProtocolMin", "ProtocolMax", "ProtocolCur", "DelegateMin", "DelegateMax", "DelegateCur")
-"""In the order of ``Versions``."""
+"""The wire names of a member's protocol versions, in the order of the fields of ``Versions``."""
 
 
 class InternalQuery(StrEnum):
-    """The names of internal queries. ``PING`` is only acked, ``CONFLICT`` carries a name, the rest a ``KeyRequest``."""
+    """The names of internal queries.
+
+    ``PING`` is only acknowledged. ``CONFLICT`` carries a member's name, and the others carry a ``KeyRequest``.
+    """
 
     PING = "_serf_ping"
     CONFLICT = "_serf_conflict"
@@ -57,7 +60,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeyRequest(msgspec.Struct, frozen=True):
-    """The key to install, use or remove, raw; empty for a list."""
+    """The payload of a key query: the raw key to install, use or remove. It is empty for list-keys."""
 
     key: bytes = b""
 
@@ -72,29 +75,29 @@ class KeyResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def encode_member(member: Member | None) -> bytes:
-    """The answer to a name conflict; None: nobody of that name."""
+    """Encode the answer to a name conflict query. ``member`` is None if no member of that name is known."""
     body = msgpack.NIL if member is None else msgpack.fields(_write_member(member))
     return bytes((SerfType.CONFLICT_RESPONSE,)) + body
 
 
 def decode_member(payload: bytes) -> Member | None:
-    """The payload of an answer to a name conflict → member. Raises ``BadPacket``."""
+    """Decode the answer to a name conflict query. Raises ``BadPacket``."""
     value = _body(payload, SerfType.CONFLICT_RESPONSE)
     return None if value.is_nil() else _read_member(value.fields())
 
 
 def encode_key_request(request: KeyRequest) -> bytes:
-    """Request → the payload of a key query."""
+    """Encode the payload of a key query."""
     return bytes((SerfType.KEY_REQUEST,)) + msgpack.fields({"Key": msgpack.raw(request.key)})
 
 
 def decode_key_request(payload: bytes) -> KeyRequest:
-    """The payload of a key query → request. Raises ``BadPacket``; whether it is a key is the keyring's to say."""
+    """Decode the payload of a key query. Raises ``BadPacket``. The key itself is validated by the keyring."""
     return KeyRequest(_body(payload, SerfType.KEY_REQUEST).fields()["Key"].raw())
 
 
 def encode_key_response(response: KeyResponse) -> bytes:
-    """Response → the payload of the answer to a key query."""
+    """Encode the answer to a key query."""
     values = {
         "Result": boolean(response.result),
         "Message": text(response.message),
@@ -105,7 +108,7 @@ def encode_key_response(response: KeyResponse) -> bytes:
 
 
 def decode_key_response(payload: bytes) -> KeyResponse:
-    """The payload of the answer to a key query → response. Raises ``BadPacket``."""
+    """Decode the answer to a key query. Raises ``BadPacket``."""
     fields = _body(payload, SerfType.KEY_RESPONSE).fields()
     return KeyResponse(
         result=fields["Result"].boolean(),

@@ -10,9 +10,10 @@ from typing import ClassVar
 
 
 class BadPacket(Exception):
-    """Bytes that no well-behaved member sends. The text is the reason, for a log line; it quotes no text received.
+    """Received bytes that no well-behaved member sends.
 
-    ``kind``: the reason as one of few words, to count by.
+    The message gives the reason for the log, and never quotes received text. ``kind`` is the label under which the
+    packet is counted.
     """
 
     kind: ClassVar[str] = "malformed"
@@ -43,7 +44,7 @@ class TooLarge(ValueError):
 # --- what is received -------------------------------------------------------------------------------------------------
 
 DATAGRAM_BYTES_MAX = 65_535
-"""The largest UDP payload; agents take any size too, although they send 1,405 bytes at most."""
+"""The largest UDP payload. Serf's agents also accept any size, although they send at most 1,405 bytes."""
 
 UNWRAPPED_BYTES_MAX = 64 * 1024
 """The most that one datagram may decompress to, which is what it could hold uncompressed. Members fill packets to 1,400
@@ -51,20 +52,21 @@ bytes before compressing, but LZW can expand 1,400 bytes to 400 KB.
 """
 
 WRAPS_MAX = 4
-"""Compounds and compressions inside one another. Agents send two (a compressed compound)."""
+"""How deeply compounds and compressions may be nested. Serf's agents nest two (a compressed compound)."""
 
 MESSAGES_MAX = 512
-"""Of one datagram, over all its compounds, understood or not: twice what the one byte of a compound's count can say."""
+"""The most messages in one datagram, valid or not: twice what a compound's one-byte count can express."""
 
 NODES_MAX = 16 * 1024
-"""Members in one push/pull. Reading one takes 30 to 60 microseconds, whoever sent it."""
+"""The most members in one push/pull. Reading each takes 30 to 60 microseconds, and the sender may be anyone."""
 
 STREAM_BYTES_MAX = 2 * 1024 * 1024
-"""Of one message over TCP, decrypted and decompressed: ``NODES_MAX`` members of 100 bytes each. Newer agents stop at
-20 MiB; in Python that would be half a minute."""
+"""The largest TCP message after decryption and decompression: ``NODES_MAX`` members of 100 bytes each. Newer agents
+accept 20 MiB, which would take Python half a minute to read.
+"""
 
 USER_STATE_BYTES_MAX = 1024 * 1024
-"""Serf's part of a push/pull: 20 bytes a member, and 512 events of at most 512 bytes."""
+"""The limit for Serf's part of a push/pull, which has 20 bytes per member and 512 events of at most 512 bytes."""
 
 COMPRESSED_BYTES_MAX = 256 * 1024
 """The largest compressed TCP message. Decompressing it takes half a second. Member entries compress at least four to
@@ -72,42 +74,44 @@ one, so it holds ten thousand.
 """
 
 STRUCT_BYTES_MAX = 64 * 1024
-"""Of one struct over TCP (a member, a header, a ping), with all fields that we do not know."""
+"""The largest struct in a TCP message (a member, a header, a ping), including unknown fields."""
 
 FIELDS_MAX = 32
-"""Of one msgpack struct: the largest known one has 11; the rest is room for newer versions' extra fields."""
+"""The most fields in a msgpack struct. The largest known struct has 11; the rest is room for newer versions."""
 
 NAME_BYTES_MAX = 255
-"""Of a node's name: agents take the host name (253 at most), newer ones refuse more than 128 bytes."""
+"""The longest member name. Agents use the host name (at most 253 bytes); newer ones refuse more than 128."""
 
 META_ACCEPTED_BYTES_MAX = 1400
-"""Agents accept any size; what is larger than a packet could never be gossiped on."""
+"""The largest metadata accepted. Agents accept any size, but what exceeds a packet could never be gossiped on."""
 
 TAGS_MAX = META_ACCEPTED_BYTES_MAX // 2
-"""Of a member: more do not fit its meta."""
+"""The most tags of a member. More would not fit into its metadata."""
 
 FILTERS_MAX = 64
-"""Of a query, and names in one of them: an encoded query has 1,024 bytes at most."""
+"""The most filters in a query, and the most names in a filter. An encoded query has at most 1,024 bytes."""
 
 KEYS_TOLD_MAX = 64
-"""Keys in a member's list of its keys: a response has 1,024 bytes at most, a key 25 or more."""
+"""The most keys in an answer to list-keys. An answer has at most 1,024 bytes, and a key takes 25 or more."""
 
 EVENTS_MAX = 4096
-"""Lamport times in a push/pull's ring of events, and events of one time. Serf's EventBuffer is 512, and can be set."""
+"""The most Lamport times in a push/pull's event buffer, and the most events of one time. Serf's EventBuffer is 512 by
+default, but can be raised.
+"""
 
 # --- what is sent -----------------------------------------------------------------------------------------------------
 
 PACKET_BYTES_MAX = 1400
-"""memberlist's UDPBufferSize: what fits an Ethernet frame under any usual tunnel."""
+"""The largest packet sent (memberlist's UDPBufferSize). It fits an Ethernet frame under any usual tunnel."""
 
 PARTS_MAX = 127
 """The most parts of a compound. memberlist before 0.3.1 doubles the count in 8 bits, and misreads larger packets."""
 
 META_BYTES_MAX = 512
-"""memberlist's MetaMaxSize, for our own tags."""
+"""The limit for our own encoded tags (memberlist's MetaMaxSize)."""
 
 USER_EVENT_BYTES_MAX = 512
-"""Name and payload of an event that we originate (Serf's UserEventSizeLimit)."""
+"""The limit for the name and payload of our own user events (Serf's UserEventSizeLimit)."""
 
 QUERY_BYTES_MAX = QUERY_RESPONSE_BYTES_MAX = 1024
-"""Encoded (Serf's QuerySizeLimit, QueryResponseSizeLimit)."""
+"""The limits for an encoded query and response (Serf's QuerySizeLimit and QueryResponseSizeLimit)."""

@@ -1,8 +1,8 @@
-"""What memberlist members say to each other, and the bytes of each message: a type byte and a msgpack struct.
+"""memberlist's messages and their encoding: a type byte followed by a msgpack struct.
 
-Names are memberlist's, with three liberties: ``sequence`` is its SeqNo, an ``Address`` its pair of address and port,
-``Versions`` its Vsn. Decoding refuses what no member sends (a name that is no text, a Vsn of a few bytes, which kills
-old agents), so that a message that exists can be stored, compared, logged and gossiped on.
+Fields have memberlist's names, except that ``sequence`` is its SeqNo, ``Address`` its pair of address and port, and
+``Versions`` its Vsn. Decoding refuses what no member sends, such as a name that is not text, or a short Vsn, which
+crashes old agents. So every decoded message is safe to store, compare, log and gossip on.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dkv.gossip.wire.particulars import (
 
 
 class MessageType(IntEnum):
-    """The first byte of every message, and of what wraps messages."""
+    """The first byte of a message, or of a wrapper around messages (compound, compression, and so on)."""
 
     PING = 0
     INDIRECT_PING = 1
@@ -62,7 +62,7 @@ class Ping(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class IndirectPing(msgspec.Struct, frozen=True, kw_only=True):
-    """Ping ``target`` for me; ``nack``: tell me if it does not answer in time."""
+    """A request to ping ``target`` for the sender. With ``nack``, the sender wants a ``Nack`` on timeout."""
 
     sequence: int
     node: str
@@ -86,7 +86,7 @@ class Nack(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Suspect(msgspec.Struct, frozen=True, kw_only=True):
-    """``from_node`` says that ``node`` does not answer."""
+    """A report by ``from_node`` that ``node`` does not answer probes."""
 
     incarnation: int
     node: str
@@ -94,7 +94,7 @@ class Suspect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Alive(msgspec.Struct, frozen=True, kw_only=True):
-    """``node`` is a member. ``meta``: its tags, encoded. ``versions``: None if it did not say."""
+    """An announcement that ``node`` is alive. ``meta`` has its encoded tags; ``versions`` is None if not sent."""
 
     incarnation: int
     node: str
@@ -104,7 +104,7 @@ class Alive(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Dead(msgspec.Struct, frozen=True, kw_only=True):
-    """``from_node`` says that ``node`` is dead; that it left, if it says so of itself."""
+    """A report by ``from_node`` that ``node`` is dead. If the two are the same, the member has left on purpose."""
 
     incarnation: int
     node: str
@@ -128,7 +128,7 @@ Message = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | User | Err
 
 
 def encode(message: Message) -> bytes:
-    """Message → its bytes, the type's first."""
+    """Encode a message, including its type byte."""
     match message:
         case User():
             return bytes((MessageType.USER,)) + message.payload
@@ -152,7 +152,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """The bytes of one message → message; what follows it is ignored, as agents do. Raises ``BadPacket``."""
+    """Decode one message. Trailing bytes are ignored, as Serf's agents do. Raises ``BadPacket``."""
     if not data:
         raise BadPacket("an empty message")
     if data[0] == MessageType.USER:
@@ -163,11 +163,11 @@ def decode(data: bytes) -> Message:
 
 
 def read(kind: int, fields: Fields) -> Message:
-    """The struct of a message of that type → message. Raises ``BadPacket``."""
+    """Build a message of the type ``kind`` from its struct. Raises ``BadPacket``."""
     return _READERS[kind](fields)
 
 
-# --- one reader and one writer for each -------------------------------------------------------------------------------
+# --- readers and writers of each message type -------------------------------------------------------------------------
 
 
 def _read_ping(fields: Fields) -> Ping:
@@ -286,7 +286,7 @@ def _write_accusation(message: Suspect | Dead) -> dict[str, bytes]:
 
 
 def _source_fields(message: Ping | IndirectPing) -> dict[str, bytes]:
-    """The only fields that are left out when they are empty."""
+    """Encode a ping's source fields. Unlike all other fields, they are omitted when empty."""
     values: dict[str, bytes] = {}
     if message.source is not None:
         values["SourceAddr"] = pack_host(message.source)

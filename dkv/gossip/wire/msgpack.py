@@ -36,14 +36,14 @@ def _fixed_size(head: int) -> int:
 
 
 _STEP: Final = tuple(map(_fixed_size, range(256)))
-"""Head byte → size of the whole value where the head alone tells it, else 0."""
+"""The size of a whole value by its first byte, or 0 where that byte alone does not determine the size."""
 
 _TEXT: Final = {0xD9: 1, 0xDA: 2, 0xDB: 4}
 _BINARY: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
 _SIZED: Final = {**_TEXT, **_BINARY}
 _ARRAY: Final = {0xDC: 2, 0xDD: 4}
 _MAP: Final = {0xDE: 2, 0xDF: 4}
-"""Head byte → width of the length that follows it."""
+"""These five tables map a value's first byte to the width of the length field that follows it."""
 
 _NUMBER: Final = {
     0xCC: struct.Struct(">B"),
@@ -60,10 +60,10 @@ _NUMBER: Final = {
 
 
 def skim(data: bytes | bytearray, offset: int, pending: int) -> tuple[int, int]:
-    """Steps over ``pending`` values from ``offset`` on, as far as there are bytes.
+    """Skip ``pending`` values from ``offset`` on, as far as ``data`` reaches.
 
-    Gives where it stands and how many values are still to come; call it again with those when there is more.
-    Raises ``BadPacket`` at a byte that begins no value.
+    Returns the new offset and the number of values still to skip. Call it again with those when more data has arrived.
+    Raises ``BadPacket`` at a byte that cannot begin a value.
     """
     size = len(data)
     while pending and offset < size:
@@ -79,7 +79,10 @@ def skim(data: bytes | bytearray, offset: int, pending: int) -> tuple[int, int]:
 
 
 def _extent(data: bytes | bytearray, offset: int) -> tuple[int, int]:
-    """Size of the value, or of a container's head, and its number of children; 0, 0 if the head is not all there."""
+    """Return the size of a value (of a container: of its header) and its number of children.
+
+    Returns 0, 0 if the header is incomplete.
+    """
     head = data[offset]
     if 0x80 <= head <= 0x8F:
         return 1, 2 * (head & 0x0F)
@@ -97,7 +100,7 @@ def _extent(data: bytes | bytearray, offset: int) -> tuple[int, int]:
 
 
 def end_of(data: bytes, offset: int) -> int:
-    """Where the value that begins at ``offset`` ends. Raises ``BadPacket`` if it is not all there."""
+    """Return the end of the value that begins at ``offset``. Raises ``BadPacket`` if the value is incomplete."""
     end, pending = skim(data, offset, 1)
     if pending:
         raise BadPacket(_TOO_SHORT)
@@ -105,25 +108,25 @@ def end_of(data: bytes, offset: int) -> int:
 
 
 def shown(data: bytes) -> str:
-    """Text for logs and terminals, whatever the bytes are."""
+    """Decode any bytes for a log or terminal, replacing what is invalid or unprintable."""
     text = data.decode(errors="replace")
     return text if text.isprintable() else "".join(c if c.isprintable() else "\ufffd" for c in text)
 
 
 def value_at(data: bytes, offset: int, name: str) -> Value:
-    """The value that begins there; ``name`` is for reasons. What follows it is ignored, as agents do."""
+    """Return the value at ``offset``, called ``name`` in errors. Trailing bytes are ignored, as Serf's agents do."""
     if offset >= len(data):
         raise BadPacket(_TOO_SHORT)
     return Value(data, offset, name)
 
 
 def fields_of(data: bytes, offset: int = 0) -> Fields:
-    """The struct that begins there."""
+    """Index the struct that begins at ``offset``."""
     return value_at(data, offset, "the message").fields()
 
 
 class Value:
-    """One value whose first byte is in ``data``. Every reading raises ``BadPacket`` where the type is another."""
+    """A msgpack value that is not yet decoded. Each method reads it as one type, or raises ``BadPacket``."""
 
     __slots__ = ("_data", "_name", "_offset")
 
@@ -131,16 +134,15 @@ class Value:
         self._data, self._offset, self._name = data, offset, name
 
     def is_nil(self) -> bool:
-        """Nil, or missing."""
+        """Return whether the value is nil. A missing field is nil too."""
         return self._data[self._offset] == 0xC0
 
     def is_array(self) -> bool:
-        """A list, of whatever length."""
         head = self._data[self._offset]
         return head & 0xF0 == 0x90 or head in _ARRAY
 
     def integer(self, maximum: int, minimum: int = 0) -> int:
-        """A whole number within bounds; nil is 0. Newer agents write some unsigned numbers as signed ones."""
+        """Read an integer within bounds; nil gives 0. Newer agents write some unsigned numbers as signed ones."""
         head = self._data[self._offset]
         if head < 0x80:
             value = head
@@ -157,14 +159,14 @@ class Value:
         return value
 
     def boolean(self) -> bool:
-        """True or false; nil is false."""
+        """Read a boolean; nil gives False."""
         head = self._data[self._offset]
         if head not in (0xC0, 0xC2, 0xC3):
             raise self._wrong("a truth value")
         return head == 0xC3
 
     def raw(self) -> bytes:
-        """Bytes, in whatever of the three families; nil is empty."""
+        """Read bytes, whether they were sent as raw, str or bin; nil gives empty bytes."""
         head = self._data[self._offset]
         if head == 0xC0:
             return b""
@@ -176,18 +178,18 @@ class Value:
         return self._cut(1 + width, self._length(width))
 
     def raw_or_none(self) -> bytes | None:
-        """As ``raw``, nil is None."""
+        """Like ``raw``, but nil gives None."""
         return None if self.is_nil() else self.raw()
 
     def text(self, bytes_max: int | None = None) -> str:
-        """UTF-8; ``bin`` is refused as agents refuse it. What is no UTF-8 could not be logged, compared or sent on."""
+        """Read UTF-8 text. ``bin`` is refused, as by Serf's agents, and so is invalid UTF-8, which is unusable."""
         try:
             return self._text(bytes_max).decode()
         except UnicodeDecodeError:
             raise BadPacket(f"{self._name} is not UTF-8") from None
 
     def shown_text(self) -> str:
-        """Text that is only shown or compared: what is no UTF-8, or could not be printed, is replaced."""
+        """Read text that is only shown or compared, replacing what is invalid or unprintable."""
         return shown(self._text(None))
 
     def _text(self, bytes_max: int | None) -> bytes:
@@ -199,7 +201,7 @@ class Value:
         return data
 
     def array(self, length_max: int) -> list[Value]:
-        """The elements; nil is empty."""
+        """Read an array's elements; nil gives none."""
         count, offset = self._container(0x90, _ARRAY, "a list", length_max)
         elements = []
         for _ in range(count):
@@ -208,7 +210,7 @@ class Value:
         return elements
 
     def mapping(self, length_max: int) -> list[tuple[Value, Value]]:
-        """Keys and values, in the order sent; nil is empty."""
+        """Read a map's keys and values in the order sent; nil gives none."""
         count, offset = self._container(0x80, _MAP, "a map", length_max)
         pairs = []
         for _ in range(count):
@@ -218,14 +220,14 @@ class Value:
         return pairs
 
     def fields(self) -> Fields:
-        """A struct; nil has all fields zero."""
+        """Index a struct; nil gives one in which every field has its zero value."""
         count, offset = self._container(0x80, _MAP, "a map", FIELDS_MAX)
         data, size, index = self._data, len(self._data), dict[bytes, int]()
         for _ in range(count):
             key = value_at(data, offset, "a field's name")._text(None)
             offset = end_of(data, offset)
             index[key] = offset
-            # Most values are short, and this is where the time goes.
+            # A fast path for values of fixed size: most are, and this loop takes most of the time.
             step = _STEP[data[offset]] if offset < size else 0
             offset = offset + step if step and offset + step <= size else end_of(data, offset)
         return Fields(data, index, offset)
@@ -250,7 +252,7 @@ class Value:
         return data
 
     def _container(self, fixed: int, widths: dict[int, int], kind: str, length_max: int) -> tuple[int, int]:
-        """Number of entries, and where the first one begins."""
+        """Return a container's number of entries, and the offset of the first."""
         head = self._data[self._offset]
         if head == 0xC0:
             count, size = 0, 1
@@ -266,7 +268,7 @@ class Value:
 
 
 class Fields:
-    """An indexed struct. ``end``: where it ends in the data that it was read from."""
+    """A struct whose fields can be looked up by name. ``end`` is the offset just behind the struct."""
 
     __slots__ = ("_data", "_index", "end")
 
@@ -274,7 +276,7 @@ class Fields:
         self._data, self._index, self.end = data, index, end
 
     def __getitem__(self, name: str) -> Value:
-        """The field's value; nil if it was not sent. Of a field sent twice the last one counts, as in Go."""
+        """Return a field's value, or nil if it was not sent. Of duplicate fields the last counts, as in Go."""
         offset = self._index.get(name.encode())
         return Value(_NIL, 0, name) if offset is None else Value(self._data, offset, name)
 
@@ -289,19 +291,19 @@ NIL = b"\xc0"
 _HEAD_16, _HEAD_32 = struct.Struct(">BH"), struct.Struct(">BI")
 
 integer: Final[Callable[[int], bytes]] = msgspec.msgpack.encode
-"""The shortest form, unsigned unless it is negative."""
+"""Encode an integer in its shortest form, which is unsigned unless the integer is negative."""
 
 boolean: Final[Callable[[bool], bytes]] = msgspec.msgpack.encode
 
 new_text: Final[Callable[[str], bytes]] = msgspec.msgpack.encode
-"""Text as today's msgpack has it (RPC)."""
+"""Encode text with the str type of current msgpack, for RPC."""
 
 new_binary: Final[Callable[[bytes], bytes]] = msgspec.msgpack.encode
-"""Bytes as today's msgpack has them (RPC)."""
+"""Encode bytes with the bin type of current msgpack, for RPC."""
 
 
 def raw(value: bytes) -> bytes:
-    """Bytes, in the old raw family."""
+    """Encode bytes with the raw type of old msgpack, for gossip."""
     size = len(value)
     if size < 32:
         return bytes((0xA0 | size,)) + value
@@ -309,22 +311,22 @@ def raw(value: bytes) -> bytes:
 
 
 def raw_or_nil(value: bytes | None) -> bytes:
-    """Go's nil slice is None, and what an agent sends where there is nothing: empty bytes become nil too."""
+    """Like ``raw``, but None and empty bytes become nil, which is what Go sends for an unset slice."""
     return raw(value) if value else NIL
 
 
 def text(value: str) -> bytes:
-    """Text, in the old raw family."""
+    """Encode text with the raw type of old msgpack, for gossip."""
     return raw(value.encode())
 
 
 def array(elements: Sequence[bytes]) -> bytes:
-    """Values already packed."""
+    """Encode an array of values that are already encoded."""
     return msgspec.msgpack.encode([msgspec.Raw(element) for element in elements])
 
 
 def mapping(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Keys and values already packed, in the order given: Go's maps have none."""
+    """Encode a map of keys and values that are already encoded. The order is kept; Go accepts any."""
     parts = [part for pair in pairs for part in pair]
     size = len(parts) // 2
     if size < 16:
@@ -335,5 +337,5 @@ def mapping(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def fields(values: Mapping[str, bytes]) -> bytes:
-    """A struct: field name → packed value. The names are shorter than 32 bytes, so that both dialects agree."""
+    """Encode a struct from its encoded values. Names must be under 32 bytes, where old and new msgpack agree."""
     return msgspec.msgpack.encode({name: msgspec.Raw(values[name]) for name in sorted(values)})

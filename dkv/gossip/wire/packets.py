@@ -1,10 +1,10 @@
-"""Datagrams: messages wrapped as memberlist wraps them, and back.
+"""Wraps messages into UDP datagrams as memberlist does, and unwraps them.
 
     datagram = [label] [encryption] [checksum] [compression] [compound] message+
 
-The label is outside, a checksum only directly under the encryption; compounds and compressions may contain each other,
-within a budget of bytes, messages and depth for the whole datagram. One part that is not understood (a newer member's)
-does not cost the others: an ack may be among them.
+The label is outermost, and a checksum may only stand directly inside the encryption. Compounds and compressions may
+contain each other, within a budget of bytes, messages and depth for the whole datagram. A part that is not understood,
+such as a newer member's, is skipped and the others are kept, since an ack may be among them.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ _WIDTH_MIN, _WIDTH_MAX = 9, 12
 _CODE_MAX = (1 << _WIDTH_MAX) - 1
 
 _LITERALS = [bytes((byte,)) for byte in range(256)] + [b"", b""]
-"""The table after a clear code; the two last stand for the clear and the end code, and are never looked up."""
+"""The initial code table. Its last two entries hold the places of the clear and end codes, and are never read."""
 
 
 def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
-    """Raises ``BadPacket`` for what is no LZW, has no end, or gives more than ``bytes_max`` bytes.
+    """Decompress LZW data. Raises ``BadPacket`` if it is invalid, has no end code, or exceeds ``bytes_max``.
 
-    A code may name the entry that it is about to make. A full table learns nothing more until a clear code.
+    A code may refer to the table entry that it is about to create. A full table stays as it is until a clear code.
     """
     table, width, last = _LITERALS.copy(), _WIDTH_MIN, b""
     output: list[bytes] = []
@@ -86,7 +86,7 @@ def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
 
 
 def lzw_compress(data: bytes) -> bytes:
-    """Any bytes → what Go's encoder gives for them."""
+    """Compress ``data`` to exactly the bytes that Go's encoder gives."""
     writer = _Writer()
     writer.write(_CLEAR)
     if data:
@@ -111,7 +111,7 @@ def lzw_compress(data: bytes) -> bytes:
 
 
 class _Writer:
-    """Packs codes; knows how wide the next one is from the number of the newest entry."""
+    """Packs LZW codes into bytes. The width of a code follows from ``newest``, the number of the last table entry."""
 
     __slots__ = ("_bit_count", "_bits", "_output", "_width", "newest")
 
@@ -129,7 +129,7 @@ class _Writer:
             self._bit_count -= 8
 
     def advance(self) -> bool:
-        """One entry more; False: the table is full, and starts anew without it (the clear code is written)."""
+        """Count a new table entry. If the table is full, write the clear code instead and return False."""
         self.newest += 1
         if self.newest >> self._width:
             self._width += 1
@@ -146,7 +146,7 @@ class _Writer:
 
 
 PART_OVERHEAD_BYTES: Final = 2
-"""What each message costs in a compound besides itself."""
+"""The bytes that a compound needs for each part's length."""
 
 _COMPOUND_HEADER_BYTES = 2
 _CRC = struct.Struct(">BI")
@@ -167,7 +167,7 @@ class Envelope:
         assert len(self.label) <= _LABEL_BYTES_MAX, f"a label of {len(self.label)} bytes"
 
     def room_bytes(self) -> int:
-        """For the parts of a compound, each with its ``PART_OVERHEAD_BYTES``, so that it fits a packet."""
+        """Return the bytes that a packet has for a compound's parts, including their ``PART_OVERHEAD_BYTES``."""
         label_bytes = 2 + len(self.label) if self.label else 0
         return PACKET_BYTES_MAX - _COMPOUND_HEADER_BYTES - label_bytes - (SEALED_OVERHEAD_BYTES if self.keyring else 0)
 
@@ -176,7 +176,7 @@ PLAIN: Final = Envelope()
 
 
 class Packet(NamedTuple):
-    """What a datagram said. ``rejected``: the reasons for the parts that were not understood."""
+    """A decoded datagram. ``rejected`` has a reason for each part that was not understood."""
 
     messages: tuple[Message, ...]
     rejected: tuple[str, ...] = ()
@@ -190,10 +190,10 @@ def encode_packet(
     checksum: bool = False,
     compressed: bool = False,
 ) -> bytes:
-    """Encoded messages (1 to 127) → a datagram.
+    """Wrap 1 to 127 encoded messages into a datagram.
 
-    ``nonce``: 12 fresh bytes, with a keyring. ``checksum``: only for a receiver whose protocol maximum is 5 or more.
-    ``compressed``: if that makes it smaller.
+    With a keyring, ``nonce`` must be 12 fresh random bytes. Set ``checksum`` only if the receiver's highest protocol
+    version is 5 or more. With ``compressed``, the data is compressed if that makes it smaller.
     """
     data = parts[0] if len(parts) == 1 else compound(parts)
     if compressed:
@@ -206,7 +206,7 @@ def encode_packet(
 
 
 def decode_packet(data: bytes, envelope: Envelope = PLAIN) -> Packet:
-    """A datagram → its messages, in order. Raises ``BadPacket`` if it has none that can be understood."""
+    """Decode a datagram's messages, in order. Raises ``BadPacket`` if none can be understood."""
     if len(data) > DATAGRAM_BYTES_MAX:
         raise TooMuch(f"a datagram of {len(data)} bytes")
     data = strip_label(data, envelope.label)
@@ -228,25 +228,25 @@ def compound(parts: Sequence[bytes]) -> bytes:
 
 
 def compress(data: bytes) -> bytes:
-    """One message, or a compound, as the message that holds it compressed; seldom worth it below 100 bytes."""
+    """Wrap a message or compound into a compressed message. Below 100 bytes this seldom saves anything."""
     values = {"Algo": msgpack.integer(0), "Buf": msgpack.raw(lzw_compress(data))}
     return bytes((MessageType.COMPRESS,)) + msgpack.fields(values)
 
 
 def decompress(fields: Fields, bytes_max: int) -> bytes:
-    """The struct of a compressed message → what it holds. Raises ``BadPacket``."""
+    """Return the content of a compressed message, given its struct. Raises ``BadPacket``."""
     if fields["Algo"].integer(0xFF) != 0:
         raise BadPacket("an unknown compression")
     return lzw_decompress(fields["Buf"].raw(), bytes_max)
 
 
 def label_header(label: bytes) -> bytes:
-    """What goes in front of everything; nothing for no label."""
+    """Encode the label's header, which precedes a packet or request. It is empty without a label."""
     return bytes((MessageType.LABEL, len(label))) + label if label else b""
 
 
 def strip_label(data: bytes, label: bytes) -> bytes:
-    """What follows the header of exactly this label. Raises ``BadPacket`` for another one, or none."""
+    """Check that the data has exactly this label, and strip its header. Raises ``BadPacket``."""
     if data[:1] == bytes((MessageType.LABEL,)):
         size = data[1] if len(data) > 1 else 0
         if not size or data[2 : 2 + size] != label:
@@ -276,7 +276,7 @@ class _Unwrapping:
         self._bytes_left = UNWRAPPED_BYTES_MAX
 
     def take(self, data: bytes, depth: int) -> None:
-        """A message, or what wraps some. A wrong one is noted, and costs only itself."""
+        """Unpack a message or wrapper. An invalid one is added to ``rejected``, and does not affect the others."""
         if len(self.messages) + len(self.rejected) >= MESSAGES_MAX:
             raise TooMuch(f"more than {MESSAGES_MAX} messages in a datagram")
         try:

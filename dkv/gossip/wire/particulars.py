@@ -22,14 +22,14 @@ I64_MAX = 2**63 - 1
 
 
 class Address(NamedTuple):
-    """Where a member listens, UDP and TCP: an IP address as text, and a port. Ready for ``sendto``."""
+    """A member's IP address and port, for both UDP and TCP. It can be passed to ``sendto``."""
 
     host: str
     port: int
 
 
 class Versions(NamedTuple):
-    """What a member can speak (minimum, maximum) and speaks (current): memberlist's protocol, and Serf's."""
+    """A member's lowest, highest and current version of memberlist's protocol and of Serf's (the "delegate")."""
 
     protocol_min: int
     protocol_max: int
@@ -40,11 +40,11 @@ class Versions(NamedTuple):
 
 
 OUR_VERSIONS: Final = Versions(1, 5, 2, 2, 5, 5)
-"""What agents announce. Anything else makes push/pull fail for the whole cluster sooner or later."""
+"""The versions that Serf's agents announce. Any others sooner or later make push/pull fail for the whole cluster."""
 
 
 def read_name(value: Value) -> str:
-    """A member's name. It can stand in a log and on a terminal as it is."""
+    """Read a member's name, which must not be empty. The result is safe to log and print."""
     name = read_name_or_nothing(value)
     if not name:
         raise BadPacket("a member without a name")
@@ -52,7 +52,7 @@ def read_name(value: Value) -> str:
 
 
 def read_name_or_nothing(value: Value) -> str:
-    """A member's name where there need not be one."""
+    """Read a member's name, which may be empty."""
     name = value.text(NAME_BYTES_MAX)
     if not name.isprintable():
         raise BadPacket("a name that cannot be printed")
@@ -60,7 +60,7 @@ def read_name_or_nothing(value: Value) -> str:
 
 
 def read_address(host: Value, port: Value) -> Address:
-    """4 bytes, or 16; a port of 0 means the receiver's own (agents read it so)."""
+    """Read an IPv4 or IPv6 address and a port. To Serf's agents, port 0 means the receiver's own port."""
     data = host.raw()
     if len(data) == 4:
         return Address(".".join(map(str, data)), port.integer(U16_MAX))
@@ -70,12 +70,12 @@ def read_address(host: Value, port: Value) -> Address:
 
 
 def pack_host(address: Address) -> bytes:
-    """The address's 4 or 16 bytes, packed."""
+    """Encode an address's host as 4 or 16 bytes."""
     return msgpack.raw(ip_address(address.host).packed)
 
 
 def read_meta(value: Value) -> bytes:
-    """A member's tags, still encoded."""
+    """Read a member's metadata: its tags, still encoded."""
     meta = value.raw()
     if len(meta) > META_ACCEPTED_BYTES_MAX:
         raise BadPacket(f"Meta of {len(meta)} bytes, the limit is {META_ACCEPTED_BYTES_MAX}")
@@ -91,7 +91,7 @@ def read_versions(value: Value) -> Versions | None:
 
 
 def pack_versions(versions: Versions | None) -> bytes:
-    """Six bytes, packed."""
+    """Encode the versions as six bytes, or nil."""
     return msgpack.raw_or_nil(bytes(versions) if versions else None)
 
 
@@ -102,7 +102,7 @@ _MAGIC = 0xFF
 
 
 def encode_tags(tags: Mapping[str, str]) -> bytes:
-    """Tags → Meta. Raises ``TooLarge``."""
+    """Encode tags as a member's metadata. Raises ``TooLarge``."""
     meta = bytes((_MAGIC,)) + mapping((text(name), text(value)) for name, value in tags.items())
     if len(meta) > META_BYTES_MAX:
         raise TooLarge(f"the tags take {len(meta)} bytes encoded, the limit is {META_BYTES_MAX}")
@@ -110,9 +110,10 @@ def encode_tags(tags: Mapping[str, str]) -> bytes:
 
 
 def decode_tags(meta: bytes) -> dict[str, str]:
-    """Meta → tags. Members of Serf's protocol 2 have nothing but a role. Raises ``BadPacket``.
+    """Decode a member's metadata into tags. In Serf's protocol 2 it is only a role. Raises ``BadPacket``.
 
-    What is no UTF-8, or could not be printed, is replaced: tags are shown and compared, never sent on.
+    Invalid or unprintable text is replaced, which is safe because decoded tags are shown and compared, but never sent
+    on.
     """
     if not meta or meta[0] != _MAGIC:
         return {"role": shown(meta)}

@@ -42,7 +42,7 @@ class State(IntEnum):
 
 
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
-    """One member in a push/pull (its ``node`` is called Name there)."""
+    """One member's entry in a push/pull. On the wire, ``node`` is called Name."""
 
     incarnation: int
     node: str
@@ -65,7 +65,7 @@ class PushPull(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Header(msgspec.Struct, frozen=True):
-    """What follows: that many structs, that many bytes."""
+    """The start of a push/pull. It announces the number of member entries and the size of the user state."""
 
     join: bool
     nodes: int
@@ -73,7 +73,7 @@ class Header(msgspec.Struct, frozen=True):
 
 
 def encode(exchange: PushPull) -> bytes:
-    """Exchange → its bytes, the type's first. Raises ``TooLarge``."""
+    """Encode a push/pull, including its type byte. Raises ``TooLarge``."""
     if len(exchange.nodes) > NODES_MAX:
         raise TooLarge(f"a push/pull of {len(exchange.nodes)} members, the limit is {NODES_MAX}")
     if len(exchange.user_state) > USER_STATE_BYTES_MAX:
@@ -88,7 +88,7 @@ def encode(exchange: PushPull) -> bytes:
 
 
 def read_header(fields: Fields) -> Header:
-    """Raises ``BadPacket`` for sizes beyond the limits: they are claims, nothing of it may have come yet."""
+    """Read the header. Raises ``BadPacket`` if it announces more than the limits, before any of that is read."""
     return Header(
         join=fields["Join"].boolean(),
         nodes=fields["Nodes"].integer(NODES_MAX),
@@ -97,7 +97,7 @@ def read_header(fields: Fields) -> Header:
 
 
 def read_node(fields: Fields) -> NodeState | None:
-    """None for an entry that could not be a member."""
+    """Read a member's entry, or return None if it is invalid."""
     try:
         return NodeState(
             incarnation=fields["Incarnation"].integer(U32_MAX),
@@ -126,7 +126,7 @@ def _pack_node(node: NodeState) -> bytes:
 
 
 class PastEvent(msgspec.Struct, frozen=True):
-    """A user event of the ring."""
+    """A recent user event, as a push/pull carries it."""
 
     name: str
     payload: bytes = b""
@@ -156,10 +156,10 @@ class SerfState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def encode_state(state: SerfState, *, ring_slots: int = 0) -> bytes:
-    """State → the user state of a push/pull.
+    """Encode Serf's state as the user state of a push/pull.
 
-    ``ring_slots``: lay the events out as agents do, each at its time modulo the ring's size; 0: just the events,
-    which agents take as well.
+    With ``ring_slots``, the events are laid out as Serf's agents do it: in a ring buffer of that size, indexed by
+    Lamport time. Otherwise they are a plain list, which agents accept as well.
     """
     slots = [_pack_events(each) for each in state.events]
     if ring_slots:
@@ -179,7 +179,7 @@ def encode_state(state: SerfState, *, ring_slots: int = 0) -> bytes:
 
 
 def decode_state(user_state: bytes) -> SerfState:
-    """The user state of a push/pull → state. Raises ``BadPacket``."""
+    """Decode the user state of a push/pull. Raises ``BadPacket``."""
     if user_state[:1] != bytes((SerfType.PUSH_PULL,)):
         raise BadPacket("a user state that is not Serf's")
     fields = fields_of(user_state, 1)

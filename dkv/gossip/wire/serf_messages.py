@@ -1,7 +1,7 @@
-"""What Serf members say to each other inside memberlist's user messages: a type byte and a msgpack struct.
+"""Serf's messages and their encoding: a type byte and a msgpack struct, inside a user message of memberlist.
 
-Members send these on as they came: keep the payload, do not encode a decoded message again. ``ltime`` is a Lamport
-time, of the clock for members, events or queries.
+A member must forward a message's original bytes, and never encode a decoded message again. ``ltime`` is always a
+Lamport time, from the clock for members, events or queries.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ _NODE, _TAG = 0, 1
 
 
 class NodeFilter(msgspec.Struct, frozen=True):
-    """The members with these names."""
+    """A query filter that selects members by name."""
 
     names: tuple[str, ...]
 
 
 class TagFilter(msgspec.Struct, frozen=True):
-    """The members whose ``tag`` (empty if missing) has a place where the Go regular expression matches.
+    """A query filter that selects members whose ``tag`` contains a match of a Go regular expression.
 
-    Whoever evaluates it must bound the time: Go's expressions are linear, Python's are not.
+    A missing tag counts as empty. Do not evaluate the expression with Python's ``re``, whose time is unbounded.
     """
 
     tag: str
@@ -59,7 +59,7 @@ Filter = NodeFilter | TagFilter | UnknownFilter
 
 
 def encode_filter(each: Filter) -> bytes:
-    """Filter → its bytes, the kind's first."""
+    """Encode a filter, including its type byte."""
     match each:
         case NodeFilter():
             return bytes((_NODE,)) + msgpack.array([text(name) for name in each.names])
@@ -70,7 +70,7 @@ def encode_filter(each: Filter) -> bytes:
 
 
 def decode_filter(data: bytes) -> Filter:
-    """Bytes → filter. Raises ``BadPacket`` for a known kind with a wrong content."""
+    """Decode a filter. Raises ``BadPacket`` if its type is known and its content is invalid."""
     if not data:
         raise BadPacket("an empty filter")
     if data[0] == _NODE:
@@ -101,24 +101,24 @@ class QueryFlag(IntFlag):
     """The flags of a query."""
 
     ACK = 1
-    """Say at once that you got it."""
+    """Receivers acknowledge the query at once."""
     NO_BROADCAST = 2
-    """Do not gossip it on."""
+    """Receivers do not gossip the query on."""
 
 
 RESPONSE_ACK: Final = 1
-"""The flag of a query response that only says: I got it."""
+"""The flag that marks a query response as a mere acknowledgement."""
 
 
 class JoinIntent(msgspec.Struct, frozen=True, kw_only=True):
-    """``node`` is a member from ``ltime`` on."""
+    """An announcement that ``node`` is a member from ``ltime`` on."""
 
     ltime: int
     node: str
 
 
 class LeaveIntent(msgspec.Struct, frozen=True, kw_only=True):
-    """``node`` is going, or an operator says that it is gone. ``prune``: forget it altogether."""
+    """An announcement, by ``node`` or an operator, that ``node`` leaves. ``prune`` also drops it from the list."""
 
     ltime: int
     node: str
@@ -126,7 +126,7 @@ class LeaveIntent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UserEvent(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that operators tell everybody. ``coalesce``: only the newest of a name is worth delivering."""
+    """An operator's broadcast to all members. With ``coalesce``, only the newest event of a name matters."""
 
     ltime: int
     name: str
@@ -135,9 +135,9 @@ class UserEvent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
-    """A question to the members that pass all ``filters``; the answers go to ``address`` until the time is out.
+    """A question to the members that pass all ``filters``. They answer to ``address`` within the timeout.
 
-    ``relay_factor``: through how many others an answer shall be sent besides.
+    Each answer is also relayed through ``relay_factor`` other members.
     """
 
     ltime: int
@@ -163,7 +163,7 @@ class QueryResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Relay(msgspec.Struct, frozen=True, kw_only=True):
-    """Pass ``message`` (a Serf message, encoded) on to ``node`` at ``address``."""
+    """A request to forward an encoded Serf ``message`` to ``node`` at ``address``."""
 
     address: Address
     node: str
@@ -175,7 +175,7 @@ SerfMessage = JoinIntent | LeaveIntent | UserEvent | Query | QueryResponse | Rel
 
 
 def encode(message: SerfMessage) -> bytes:
-    """Message → the payload of a ``messages.User``."""
+    """Encode a message as the payload of a ``messages.User``."""
     rest = b""
     match message:
         case JoinIntent():
@@ -194,7 +194,7 @@ def encode(message: SerfMessage) -> bytes:
 
 
 def decode(payload: bytes) -> SerfMessage:
-    """The payload of a ``messages.User`` → message. Raises ``BadPacket``."""
+    """Decode the payload of a ``messages.User``. Raises ``BadPacket``."""
     if not payload:
         raise BadPacket("an empty Serf message")
     kind = payload[0]
@@ -204,7 +204,7 @@ def decode(payload: bytes) -> SerfMessage:
     return _read_relay(fields, payload[fields.end :]) if kind == SerfType.RELAY else _READERS[kind](fields)
 
 
-# --- one reader and one writer for each -------------------------------------------------------------------------------
+# --- readers and writers of each message type -------------------------------------------------------------------------
 
 
 def _read_join(fields: Fields) -> JoinIntent:

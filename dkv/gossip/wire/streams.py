@@ -1,12 +1,11 @@
-"""Exchanges over TCP: one request, at most one answer, each one message; its framing, and a reader that counts.
+"""The framing of memberlist's TCP connections, each of which carries one request and at most one answer.
 
     plain       type u8 | body                                  no length anywhere
     compressed  09 | struct(Algo, Buf)                          of the plain form
     encrypted   0a | length u32 | sealed                        of one of the two above
 
-The side that dials puts the label in front of its request; answers have none. Nobody closes its half after sending,
-so that the reader must know by itself when a message is complete: it steps through the bytes as they come, each only
-once, and reads a struct when all of it is there.
+A request begins with the label; an answer has none. Senders do not close the connection after a message, so the reader
+must find its end by parsing. It scans each byte once as it arrives, and decodes a struct when the struct is complete.
 """
 
 from __future__ import annotations
@@ -33,19 +32,19 @@ from dkv.gossip.wire.packets import PLAIN, Envelope, compress, decompress, label
 from dkv.gossip.wire.push_pull import NodeState, PushPull
 
 StreamMessage = Ping | Ack | PushPull | User | ErrorReply
-"""What may come over TCP. ``ErrorReply`` only as an answer, ``User`` (no agent sends it) only as a request."""
+"""The messages of a TCP connection. ``ErrorReply`` is always an answer. ``User`` is a request, which no agent sends."""
 
 NOT_ENCRYPTED: Final = "Encryption is configured but remote state is not encrypted"
 NOT_DECRYPTABLE: Final = "Remote state is encrypted and encryption is not configured"
-"""Reasons in the agents' own words: good ``ErrorReply`` texts."""
+"""Two error messages in Serf's wording, suitable for an ``ErrorReply``."""
 
 _FRAME = struct.Struct(">BI")
 _ARRIVALS_BYTES_MAX = STREAM_BYTES_MAX + 512
-"""With a label (257 bytes), the frame and the encryption's overhead."""
+"""The most bytes buffered: a message with its label (257 bytes), its frame and the overhead of encryption."""
 
 T = TypeVar("T")
 Reading = Generator[None, None, T]
-"""A reading that yields whenever it needs more bytes, and returns what it read."""
+"""A parser written as a generator. It yields whenever it needs more bytes, and returns what it has read."""
 
 
 def encode_stream(
@@ -56,9 +55,10 @@ def encode_stream(
     nonce: bytes = b"",
     compressed: bool = False,
 ) -> bytes:
-    """Message → what to write. Raises ``TooLarge``.
+    """Encode a message for TCP. Raises ``TooLarge``.
 
-    ``dialling``: it is a request. ``nonce``: 12 fresh bytes, with a keyring.
+    ``dialling`` is set on the side that connected, whose message is the request. With a keyring, ``nonce`` must be 12
+    fresh random bytes.
     """
     data = _encode(message)
     if len(data) > STREAM_BYTES_MAX:
@@ -72,7 +72,7 @@ def encode_stream(
 
 
 def decode_stream(data: bytes, envelope: Envelope = PLAIN, *, dialling: bool) -> StreamMessage:
-    """Everything that came → message; what follows it is ignored. Raises ``BadPacket``, also if it is incomplete."""
+    """Decode one message, ignoring trailing bytes. Raises ``BadPacket`` if it is invalid or incomplete."""
     message = StreamReader(envelope, dialling=dialling).feed(data)
     if message is None:
         raise BadPacket("a message that ends too early")
@@ -80,7 +80,7 @@ def decode_stream(data: bytes, envelope: Envelope = PLAIN, *, dialling: bool) ->
 
 
 class StreamReader:
-    """Reads one message. ``dialling``: we made the connection, so that what comes is the answer."""
+    """Parses one TCP message incrementally. With ``dialling``, this side connected and so reads the answer."""
 
     def __init__(self, envelope: Envelope = PLAIN, *, dialling: bool) -> None:
         self._arrivals = _Arrivals()
@@ -88,9 +88,9 @@ class StreamReader:
         self._over = False
 
     def feed(self, data: bytes) -> StreamMessage | None:
-        """Bytes as they come → the message once it is complete, None before. Raises ``BadPacket``.
+        """Add received bytes, and return the message once it is complete. Raises ``BadPacket``.
 
-        After either the connection is only good for the answer.
+        After a message or an error, the reader must not be fed again.
         """
         assert not self._over, "this message is read, or refused"
         self._arrivals.data += data
@@ -107,34 +107,34 @@ class StreamReader:
 def _encode(message: StreamMessage) -> bytes:
     if isinstance(message, PushPull):
         return push_pull.encode(message)
-    if isinstance(message, User):  # here, and only here, it says how long it is
+    if isinstance(message, User):  # Only over TCP does a user message state its length.
         header = msgpack.fields({"UserMsgLen": msgpack.integer(len(message.payload))})
         return bytes((MessageType.USER,)) + header + message.payload
     return messages.encode(message)
 
 
 class _Arrivals:
-    """The bytes of one message, and how far they are read. Its verbs yield while there are not enough of them."""
+    """The bytes received so far, with a read position. Each method yields until enough bytes have arrived."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = bytearray(data)
         self._offset = 0
 
     def take(self, size: int) -> Reading[bytes]:
-        """The next bytes."""
+        """Consume the next ``size`` bytes."""
         while len(self.data) - self._offset < size:
             yield from self._more()
         self._offset += size
         return bytes(self.data[self._offset - size : self._offset])
 
     def first(self) -> Reading[int]:
-        """The next byte, which stays."""
+        """Return the next byte without consuming it."""
         while len(self.data) == self._offset:
             yield from self._more()
         return self.data[self._offset]
 
     def fields(self, bytes_max: int = STRUCT_BYTES_MAX) -> Reading[Fields]:
-        """The next struct, of at most so many bytes."""
+        """Consume the next struct, which may have at most ``bytes_max`` bytes."""
         begin, (end, pending) = self._offset, skim(self.data, self._offset, 1)
         while pending and len(self.data) - begin <= bytes_max:
             yield from self._more()
@@ -151,7 +151,7 @@ class _Arrivals:
 
 
 def _read_request(arrivals: _Arrivals, envelope: Envelope) -> Reading[StreamMessage]:
-    """What the dialling side sends: its label first, if the cluster has one."""
+    """Read a request, which begins with the label if the cluster has one."""
     labelled = (yield from arrivals.first()) == MessageType.LABEL
     if labelled != bool(envelope.label):
         raise WrongLabel("a label, ours is not set" if labelled else "no label, ours is set")
@@ -162,7 +162,7 @@ def _read_request(arrivals: _Arrivals, envelope: Envelope) -> Reading[StreamMess
 
 
 def _read_sealed(arrivals: _Arrivals, envelope: Envelope) -> Reading[StreamMessage]:
-    """Everything but the label: encrypted if and only if the cluster is."""
+    """Read a message after its label. It must be encrypted if and only if the cluster has a keyring."""
     encrypted = (yield from arrivals.first()) == MessageType.ENCRYPT
     if envelope.keyring is None:
         if encrypted:
@@ -180,7 +180,7 @@ def _read_sealed(arrivals: _Arrivals, envelope: Envelope) -> Reading[StreamMessa
 
 
 def _read_plain(arrivals: _Arrivals) -> Reading[StreamMessage]:
-    """A message, perhaps compressed (once)."""
+    """Read an unencrypted message, which may be compressed once."""
     if (yield from arrivals.first()) != MessageType.COMPRESS:
         return (yield from _read_message(arrivals))
     yield from arrivals.take(1)
@@ -214,7 +214,7 @@ def _read_push_pull(arrivals: _Arrivals) -> Reading[PushPull]:
 
 
 def _whole(reading: Reading[StreamMessage]) -> StreamMessage:
-    """The message in bytes of which no more will come."""
+    """Run a parser on input that cannot grow. Raises ``BadPacket`` if the parser needs more."""
     try:
         next(reading)
     except StopIteration as done:
