@@ -1,8 +1,7 @@
-"""The client of dkv, for programs: ``Client`` (blocking), ``AsyncClient`` (asyncio), and the errors they
-raise.
+"""The Python clients of dkv, ``Client`` (blocking) and ``AsyncClient`` (asyncio), and the errors they raise.
 
-``AsyncClient`` is looked up when first asked for: aiohttp takes a third of a second to import, which the
-blocking client and the command line need not pay.
+``AsyncClient`` is imported on first use. It needs aiohttp, whose import takes a third of a second that the blocking
+client and the command line should not pay.
 """
 
 from __future__ import annotations

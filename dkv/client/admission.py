@@ -16,16 +16,16 @@ from typing import Final
 from dkv.errors import Outcome, Timeout
 
 SHARED_CALLS_MAX: Final = 1024
-"""For calls that can share a connection: one full pipeline, and as many requests as a node takes at once."""
+"""The limit for calls that can share a connection. It is one full pipeline, and what a node accepts at once."""
 
 OTHER_CALLS_MAX: Final = 512
-"""For batches and transactions. Half of the client's connections stay free for other calls."""
+"""The limit for batches and transactions. It leaves half of the client's connections free for other calls."""
 
 TIME_LEFT_SHARE_MIN: Final = 0.125
-"""With less of its timeout left no call is admitted: it would probably end with an unknown outcome."""
+"""A call with less than this share of its timeout left is not admitted, as its outcome would likely be unknown."""
 
 TIME_LEFT_FACTOR: Final = 3.0
-"""A call has time enough with three times as much left as calls now take, since its first request gets half of that."""
+"""A call needs this many times the usual duration to have time enough, since its first request gets only half."""
 
 
 class Ticket:
@@ -57,12 +57,14 @@ class Queue:
         return True
 
     def record(self, took_s: float) -> None:
-        """A call that had waited has taken ``took_s`` from its admission to its end."""
+        """Record how long a call that had waited took from its admission to its end."""
         self._usual_s += (took_s - self._usual_s) / 16
 
     def leave(self, now: float) -> None:
-        """An admitted call has ended. Its turn goes to the oldest call if that has time enough, else to the youngest.
-        The others keep their place, since calls may have been slow only for a moment."""
+        """End an admitted call, and admit the oldest waiting call if it has time enough, or else the youngest.
+
+        The other calls keep their places, since the cluster may have been slow only for a moment.
+        """
         waiting = self.waiting
         while waiting:
             try:
@@ -81,7 +83,7 @@ class Queue:
         return ticket.deadline - now >= TIME_LEFT_FACTOR * self._usual_s
 
     def withdraw(self, ticket: Ticket, now: float) -> None:
-        """The call will not take its turn: its time is over, or it was cancelled."""
+        """Give up a ticket whose call has timed out or was cancelled."""
         ticket.is_waiting = False
         if ticket.is_admitted:
             ticket.is_admitted = False

@@ -89,12 +89,12 @@ class AsyncClient(Forkable):
         )
 
     async def get(self, key: str, level: str | None = None) -> Value | None:
-        """The key's value, None if it has none: text, or ``bytes`` if bytes were set."""
+        """Return the key's value, or None if the key is absent. The value is ``bytes`` if bytes were set."""
         row = await self.get_row(key, level)
         return None if row is None else row.value
 
     async def get_row(self, key: str, level: str | None = None, *, meta: bool = False) -> Row | None:
-        """The key's value and revision, None if it has none. ``meta``: also ``created`` and ``ttl``."""
+        """Return the key's value and revision, or None if absent. ``meta`` adds ``created`` and ``ttl``."""
         answer = await self._run(self._session.get(key, level, meta=meta))
         return row_of(answer)
 
@@ -107,11 +107,11 @@ class AsyncClient(Forkable):
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
     ) -> AsyncScan[Item]:
-        """Keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes, page by page.
+        """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
-        ``after``: from behind this key. Each page is one state, and none is older than the first; with ``snapshot`` all
-        of them are the same state, which one node keeps for this scan (``Compacted`` if it cannot any more). The
-        scan's ``token`` is where a watch goes on without a gap. ``page_size``: keys fetched at once.
+        The scan starts behind the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
+        and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
+        scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
         """
         return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of))
 
@@ -136,25 +136,26 @@ class AsyncClient(Forkable):
         ttl: float | None = None,
         idempotent: bool | None = None,
     ) -> int:
-        """Write; returns the new revision. ``cas``: only at this revision, 0: only if absent, else
-        ``CasMismatch``.
+        """Set a key, and return its new revision.
 
-        ``ttl``: seconds after which the key is gone.
+        With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
+        key expires after that many seconds.
         """
         return (await self._run(self._session.put(key, value, cas, ttl, idempotent))).revision
 
     async def renew(self, key: str, ttl: float, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
-        """Let the key live ``ttl`` seconds from now on; its value and revision stay, and no watcher hears of it.
-        Returns whether it was there.
+        """Make the key expire ``ttl`` seconds from now, and return whether it exists.
+
+        Its value and revision stay as they are, and watches report nothing.
         """
         return (await self._run(self._session.renew(key, ttl, cas, idempotent))).found
 
     async def delete(self, key: str, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
-        """Delete; returns whether the key was there."""
+        """Delete a key, and return whether it existed."""
         return (await self._run(self._session.delete(key, cas, idempotent))).found
 
     async def delete_prefix(self, prefix: str, *, idempotent: bool | None = None) -> int:
-        """Delete all keys that begin with ``prefix``, at one moment; returns how many there were."""
+        """Atomically delete all keys that begin with ``prefix``, and return their number."""
         return await self._run(self._session.delete_prefix(prefix, idempotent))
 
     async def batch(
@@ -165,18 +166,18 @@ class AsyncClient(Forkable):
         idempotent: bool | None = None,
         atomic: bool = True,
     ) -> list[Answer | DkvError]:
-        """Commands (``{"cmd": "set", "key": …, "val": …}``) that show at one moment; each one's answer, or its
-        error.
+        """Run commands (``{"cmd": "set", "key": …, "val": …}``) atomically, and return each one's answer or error.
 
-        ``atomic=False``: in a sharded cluster each group's commands may take effect by themselves, which costs far
-        less. Those of a group that fails then have its error, or ``UnknownOutcome``, while the others are done.
+        With ``atomic=False``, a sharded cluster may apply each group's commands separately, which costs far less. If
+        one group fails, its commands get its error or ``UnknownOutcome``, and the other commands are still applied.
         """
         return await self._run(self._session.batch(commands, level, idempotent, atomic))
 
     def watch(self, prefix: str = "", *, token: str | None = None) -> AsyncWatch:
-        """Every change of the keys that begin with ``prefix``: from now on, or from behind ``token`` on, which an event
-        or a page of keys has. An iterator that goes on by itself when a node is lost, and ends with ``aclose``.
-        ``async with`` connects before its block begins, so that what the block writes is seen.
+        """Iterate over the changes of keys that begin with ``prefix``, until ``aclose``.
+
+        The watch starts now, or behind ``token``, which comes from an event or a scan. If its node is lost, it resumes
+        at another. ``async with`` connects before its block begins, so the watch sees what the block writes.
 
         >>> async with client.watch("config/") as events:  # doctest: +SKIP
         ...     async for event in events:
@@ -188,7 +189,7 @@ class AsyncClient(Forkable):
         return AsyncWatch(watching, self._lock, self._clock, self._connected, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
-        """A transaction to fill and ``commit``: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
+        """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
 
         async def send(txn: Txn[Awaitable[TxnResult]]) -> TxnResult:
             return TxnResult(*await self._run(self._session.txn(txn, idempotent)))
@@ -204,12 +205,13 @@ class AsyncClient(Forkable):
         label: str | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> AsyncLock:
-        """A lock to enter: ``async with client.lock("jobs", ttl=10) as lock:``. It is renewed while the block runs.
+        """Return a lock that is held and renewed while a block runs: ``async with client.lock("jobs") as lock:``.
 
-        ``ttl``: seconds after which it is free if this process dies. ``timeout``: how long to wait for it (None: as
-        long as it takes, 0: not at all); then ``Locked`` is raised. ``label``: what others see of its holder.
-        ``on_lost`` is called in the event loop if it could not be renewed in time; ``lock.check()`` asks, and
-        leaving the block raises ``LockLost``. Hand ``lock.token`` to whatever it guards.
+        If this process dies, the lock is free after ``ttl`` seconds. Entering waits for ``timeout`` seconds (None: for
+        ever), and then raises ``Locked``. Others see ``label`` as the holder's name.
+
+        If a renewal comes too late, ``on_lost`` is called in the event loop, and both ``lock.check()`` and leaving the
+        block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
         """
         return AsyncLock(Terms.of(name, ttl, timeout, label), self._ask, self._blocking, on_lost)
 
@@ -229,15 +231,18 @@ class AsyncClient(Forkable):
         return await self._run(self._session.lock_state(name, level))
 
     async def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
-        """For admins: take the lock from its holder, whose renewals are refused from now on. The lock passes on when
-        the holder's time is over; with ``now`` at once, though the holder may still be at work. ``token``: only this
-        grant, else ``CasMismatch``; ``now`` needs it.
+        """Take a lock from its holder, whose renewals are refused from now on. This needs admin rights.
+
+        The lock passes on when the holder's time to live is over. With ``now`` it passes on at once, although the
+        holder may still be at work. With ``token``, which ``now`` requires, only that grant is revoked, or else
+        ``CasMismatch`` is raised.
         """
         return await self._run(revoke(name, token, now, self._session.fresh_id(True)))
 
     def election(self, name: str) -> Election[AsyncLock, Awaitable[Holder | None]]:
-        """``async with client.election("scheduler").campaign("host 1"):`` leads while its block runs; ``leader()`` says
-        who does. It is the lock of that name.
+        """Return a leader election, which is built on the lock of the same name.
+
+        This process leads within ``async with client.election("scheduler").campaign("host 1"):``.
         """
 
         async def leader() -> Holder | None:
@@ -246,11 +251,11 @@ class AsyncClient(Forkable):
         return Election(name, self.lock, leader)
 
     async def status(self, node: str | None = None) -> dict[str, Any]:
-        """``/status`` of the node at this address, or of any."""
+        """Return ``/status`` of the node at the address ``node``, or of any node."""
         return await self._run(calls.status(), node)
 
     async def nodes(self) -> Any:
-        """``/nodes``: members and voters, as one node sees them."""
+        """Return the members and voters as one node sees them (``/nodes``)."""
         return await self._run(calls.nodes())
 
     async def leader(self) -> dict[str, Any]:
@@ -258,24 +263,24 @@ class AsyncClient(Forkable):
         return await self._run(calls.leader())
 
     async def hashkv(self, node: str) -> dict[str, Any]:
-        """Applied index and digest of the node at this address: equal index must mean equal digest."""
+        """Return the applied index and digest of the node at this address. Equal indexes must have equal digests."""
         return await self._run(calls.hashkv(), node)
 
     async def leave(self, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
-        """Let the node of this name leave in order; it must be alive."""
+        """Make the node ``name`` leave the cluster gracefully. The node must be running."""
         address = address_of(await self.nodes(), name)
         return await self._run(calls.leave(), address, timeout)
 
     async def remove(self, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
-        """Take the node of this name, dead or alive, out of the cluster."""
+        """Remove the node ``name`` from the cluster, whether it is running or not."""
         return await self._run(calls.remove(name), None, timeout)
 
     async def transfer(self, name: str | None = None, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
-        """Hand the leadership to the node of this name, or to the one that is furthest."""
+        """Transfer the leadership to the node ``name``, or by default to the most up-to-date one."""
         return await self._run(calls.transfer(name), None, timeout)
 
     async def shards(self, *, figures: bool = False) -> dict[str, Any]:
-        """``/v1/shards``: slots, groups and their nodes. ``figures``: also keys and load, which asks every node."""
+        """Return the slots, groups and their nodes. ``figures`` adds keys and load, for which every node is asked."""
         return await self._run(calls.shards(figures=figures))
 
     async def set_shards(
@@ -286,8 +291,9 @@ class AsyncClient(Forkable):
         balance: bool | None = None,
         timeout: float = CHANGE_TIMEOUT_S,
     ) -> dict[str, Any]:
-        """Change what is given; the cluster follows in the background. ``groups`` only grows; 0 means auto, and
-        "per-node" one for each node.
+        """Change the given settings of sharding. The cluster applies them in the background.
+
+        ``groups`` can only grow. 0 chooses the number automatically, and "per-node" makes one group for each node.
         """
         return await self._run(calls.set_shards(groups, replicas, balance), None, timeout)
 
@@ -304,25 +310,25 @@ class AsyncClient(Forkable):
         return await self._run(calls.move_replica(group, source, target), None, timeout)
 
     async def transfer_group(self, group: int, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> dict[str, Any]:
-        """Hand the group's leadership to the node of this name."""
+        """Transfer the group's leadership to the node ``name``."""
         return await self._run(calls.transfer_group(group, name), None, timeout)
 
     async def create_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> str:
-        """A new token that may read and write what begins with these prefixes. The cluster keeps only its hash."""
+        """Create and return a token with rights on keys of these prefixes. The cluster keeps only its hash."""
         token = new_token()
         await self._run(tokens.create(name, token, read, write, admin, self._session.fresh_id()))
         return token
 
     async def update_token(self, name: str, *, read: Prefixes = (), write: Prefixes = (), admin: bool = False) -> None:
-        """Give the token these rights in place of all that it had. Raises ``KeyNotFound`` if there is none."""
+        """Replace all rights of the token ``name``. Raises ``KeyNotFound`` if there is no such token."""
         await self._run(tokens.update(name, read, write, admin, self._session.fresh_id()))
 
     async def revoke_token(self, name: str) -> None:
-        """Take the token back. Raises ``KeyNotFound`` if there is none."""
+        """Revoke the token ``name``. Raises ``KeyNotFound`` if there is no such token."""
         await self._run(tokens.revoke(name, self._session.fresh_id()))
 
     async def tokens(self) -> list[TokenInfo]:
-        """The names and rights of all tokens."""
+        """Return the names and rights of all tokens."""
         return await self._run(tokens.listing())
 
     @property
@@ -526,7 +532,7 @@ class _Lease:
         return self._streams
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
-        """``asyncio.run`` closes the generators that were started in a loop before it closes the loop."""
+        """Close the connections when the loop ends: ``asyncio.run`` finalises started generators before that."""
         try:
             yield
         finally:
@@ -534,8 +540,7 @@ class _Lease:
                 await self._close()
 
     async def _close(self) -> None:
-        """Close the pool and the watches. Both close their sockets before they wait, so a cancellation leaves none
-        open."""
+        """Close the pool and the watches. Both close their sockets first, so a cancellation leaves none open."""
         for task in self.probes:
             if not task.get_loop().is_closed():
                 task.cancel()
@@ -563,5 +568,5 @@ class _Lease:
                     os.dup2(nothing.fileno(), made.fileno(), inheritable=False)
         self._is_ours = False
         if self._streams is not None and self._streams.connector is not None:
-            self._streams.connector._closed = True  # it would complain that it was not closed
+            self._streams.connector._closed = True  # Or aiohttp warns that it was not closed.
             self._streams.detach()

@@ -1,6 +1,6 @@
-"""What callers pass, checked before anything is sent: text is text, and every number is finite and in its range.
+"""Validates the arguments of calls before anything is sent. Pure.
 
-Pure. Without it JSON would carry something else in silence: ``bytes`` as base64, ``nan`` as "no time to live".
+Without these checks, JSON would silently carry something else: ``bytes`` as base64, or ``nan`` as "no time to live".
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from dkv.errors import BadArgument
 from dkv.protocol.auth import KEEPS_TOKEN
 
 PATIENCE_S_MAX = 10**9
-"""Thirty years, which some write for "never give up"; not far beyond it the clocks' C types overflow."""
+"""The longest timeout: thirty years, which some write for "never give up". Not far beyond it, C's clocks overflow."""
 
 TTL_S_MAX = 100 * 365 * 86_400
-"""What nodes take: a century."""
+"""The longest time to live that nodes accept: a century."""
 
 REVISION_MAX = 2**63 - 1
 
 
 def text(name: str, value: object) -> str:
-    """``value`` as a plain ``str``; its subclasses (``StrEnum``, say) count by their characters, not by ``str()``."""
+    """Return ``value`` as a plain ``str``. A subclass, such as a ``StrEnum``, gives its characters, not ``str()``."""
     if isinstance(value, str):
         return value if type(value) is str else str.__str__(value)
     advice = "give a str"
@@ -34,7 +34,7 @@ def text(name: str, value: object) -> str:
 
 
 def value_of(name: str, value: object) -> tuple[str, str | None]:
-    """What is to be stored, as JSON carries it, and its encoding: bytes go as base64, text as it is (None)."""
+    """Return a value as JSON carries it, and its encoding: "base64" for bytes, and None for text."""
     if isinstance(value, bytes | bytearray | memoryview):
         return b64encode(value).decode(), "base64"
     if not isinstance(value, str):
@@ -43,7 +43,7 @@ def value_of(name: str, value: object) -> tuple[str, str | None]:
 
 
 def revision(name: str, value: object) -> int:
-    """A revision for ``cas``; 0: only if the key is absent."""
+    """Validate a revision for ``cas``. 0 means that the key must be absent."""
     try:
         number = -1 if isinstance(value, bool) else index(value)  # type: ignore[arg-type]
     except TypeError:
@@ -57,11 +57,11 @@ def revision(name: str, value: object) -> int:
 
 
 def number(name: str, value: object, what: str, most: float = math.inf) -> float:
-    """Above 0, at most ``most``, and finite. ``what``: how the message calls it, such as "a number of seconds"."""
+    """Validate a finite number above 0 and up to ``most``. ``what`` names it in errors: "a number of seconds"."""
     if isinstance(value, SupportsFloat) and not isinstance(value, bool):
         try:
             converted = float(value)
-        except (OverflowError, ValueError):  # an int of 400 digits; a Decimal that signals
+        except (OverflowError, ValueError):  # A huge int, or a signalling Decimal.
             converted = math.nan
         if 0 < converted <= most and converted < math.inf:
             return converted
@@ -70,20 +70,20 @@ def number(name: str, value: object, what: str, most: float = math.inf) -> float
 
 
 def patience(name: str, value: object) -> float:
-    """A timeout in seconds."""
+    """Validate a timeout in seconds."""
     return number(name, value, "a number of seconds", PATIENCE_S_MAX)
 
 
 def ttl(name: str, value: object) -> float:
-    """A time to live in seconds."""
+    """Validate a time to live in seconds."""
     return number(name, value, "a number of seconds", TTL_S_MAX)
 
 
 def credentials(token: object) -> dict[str, str]:
-    """The headers that say who the client is; none for None."""
+    """Return the headers that present an access token, or none if ``token`` is None."""
     if token is None:
         return {}
-    plain = text("token", token).strip()  # As it was read from its file, with the line's end.
+    plain = text("token", token).strip()  # A token read from a file may end with a line break.
     if not plain or not all("!" <= character <= "~" for character in plain):
         raise BadArgument("the token is empty, or has blanks or characters beyond ASCII in it. Nothing was sent.")
     return {"Authorization": f"Bearer {plain}", KEEPS_TOKEN: "1"}
@@ -93,7 +93,7 @@ _FIELDS = {"cmd": text, "key": text, "level": text, "id": text, "cas": revision,
 
 
 def command(value: object) -> dict[str, Any]:
-    """One command of a batch; fields that this version does not know are left to the node."""
+    """Validate one command of a batch. Fields that this version does not know are left to the node."""
     if not isinstance(value, Mapping):
         raise BadArgument(
             f'a batch holds commands such as {{"cmd": "set", "key": "a", "val": "b"}}, not {_kind(value)}. '
@@ -115,7 +115,7 @@ def _kind(value: object) -> str:
 
 
 def _shown(value: object) -> str:
-    """A number as it is, and of anything else the type, which is what is wrong with it."""
+    """Describe a wrong value for an error: a number by itself, and anything else by its type."""
     if isinstance(value, float) or (type(value) is int and value.bit_length() <= 64):
         return str(value)
     return _kind(value)

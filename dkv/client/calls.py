@@ -32,7 +32,7 @@ from dkv.errors import BadArgument, DkvError
 T = TypeVar("T")
 
 LEADER_LEVELS = frozenset({"weak", "strong"})
-"""Levels that only the leader serves; the others are served by any node."""
+"""The read levels that only the leader serves. Any node serves the others."""
 
 CHANGE_TIMEOUT_S = 30.0
 """The timeout for changes of the cluster, which wait for a node to catch up. Nodes have the same default."""
@@ -41,7 +41,7 @@ SPLIT_PATH = "/?atomic=false"
 ID_HEADER = "Idempotency-Key"
 
 Command = dict[str, Any]
-"""``{"cmd", "key", "val"?, "level"?, "cas"?, "ttl"?, "id"?}``."""
+"""A command's JSON object: ``cmd`` and ``key``, and optionally ``val``, ``level``, ``cas``, ``ttl`` and ``id``."""
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
@@ -74,11 +74,11 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     wait_s: float = 0.0
     """How long the node may hold the request while it waits for a lock."""
     opens_snapshot: bool = False
-    """The node that answers keeps a state for the later pages of a scan."""
+    """Whether the node that answers keeps a snapshot for the later pages of a scan."""
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
-    """Read one key; a missing one is ``ABSENT``. ``meta``: with ``created`` and ``ttl``."""
+    """Read one key. A missing key gives ``ABSENT``. ``meta`` also asks for ``created`` and ``ttl``."""
     key, level = arguments.text("key", key), arguments.text("level", level)
     return _get(key, {"cmd": "get", "key": key, "level": level, **({"meta": True} if meta else {})})
 
@@ -93,14 +93,13 @@ def _get(key: str, command: Command) -> Call[Answer]:
         key=key,
         routed_by=key,
         queue="" if "meta" in command else command["level"],
-        # Most values are text, and the first release knows no encoding: it is asked for only where it is needed.
+        # Ask for base64 only when needed: most values are text, and the first release knows no encoding.
         in_base64=None if "encoding" in command else lambda: _get(key, {**command, "encoding": "base64"}),
     )
 
 
 def put(key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, id: str) -> Call[Answer]:
-    """Write one key. With ``cas`` the key must have that revision (0: be absent). ``id`` is "" for no idempotency
-    id."""
+    """Write one key. With ``cas`` the key must have that revision (0: be absent). An empty ``id`` is not sent."""
     key = arguments.text("key", key)
     value, encoding = arguments.value_of("value", value)
     cas = None if cas is None else arguments.revision("cas", cas)
@@ -118,7 +117,7 @@ def put(key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, i
 
 
 def renew(key: str, ttl_s: float, *, cas: int | None, id: str) -> Call[Answer]:
-    """Give one key another time to live; a missing one is ``ABSENT``. Histories know values only, and leave it out."""
+    """Give a key a new time to live. A missing key gives ``ABSENT``. Histories leave this call out."""
     key, cas = arguments.text("key", key), None if cas is None else arguments.revision("cas", cas)
     command = _slim({"cmd": "renew", "key": key, "ttl": arguments.ttl("ttl", ttl_s), "cas": cas, "id": id})
     return _mutation(command, bool(id), parse_refused=parse_absence)
@@ -132,16 +131,17 @@ def delete(key: str, *, cas: int | None, id: str) -> Call[Answer]:
 
 
 def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = True) -> Call[list[Answer | DkvError]]:
-    """Commands that show at one moment, if ``atomic``. Those without an id get ``id`` and their place; "": none.
+    """Run several commands, atomically if ``atomic``.
 
-    ``level`` is for a batch that only reads: beside mutations, gets go through the log as these do.
+    Unless ``id`` is empty, each mutation without an id gets one made of ``id`` and its position. ``level`` applies only
+    to a batch of gets: in a batch with mutations, the gets go through the log too.
     """
     checked = [arguments.command(command) for command in commands]
     mutation = any(command.get("cmd") != "get" for command in checked)
     common = {} if mutation else {"level": arguments.text("level", level)}
     sent = [_slim(_identified({**common, **command}, id, place)) for place, command in enumerate(checked)]
     leader_level = any(command.get("level") in LEADER_LEVELS for command in sent)
-    # What changes something is not sent again for the sake of a get in it, which can ask for base64 itself.
+    # A batch with mutations is never sent again just to get a value in base64. Its gets can ask for that.
     is_encoded = mutation or all("encoding" in command for command in checked)
     resendable = all(command.get("cmd") == "get" or "id" in command for command in sent)
     return Call(
@@ -194,7 +194,7 @@ def part_of(call: Call[Any], places: Sequence[int]) -> Call[Any]:
 
 
 def sets_in_txn(commands: list[Command], id: str) -> Call[list[Answer | DkvError]]:
-    """As ``sets``, but in a transaction without replies. No key may stand in it twice."""
+    """Build the same as ``sets``, but as a transaction without replies. No key may appear twice."""
     sent = {"then": commands}
     return Call(
         _post("/v1/txn?replies=false", {**sent, "id": id}),
@@ -214,7 +214,7 @@ def txn(
     otherwise: Sequence[Mapping[str, Any]] | None,
     id: str,
 ) -> Call[tuple[bool, list[Answer]]]:
-    """``POST /v1/txn``; whether ``then`` ran, and the answers of the branch that did."""
+    """Run a transaction. The result is whether ``then`` ran, and the answers of the branch that ran."""
     sent = {
         "compare": [_slim(arguments.command(each)) for each in compares],
         "then": [_slim(arguments.command(each)) for each in then],
@@ -254,7 +254,7 @@ def hashkv() -> Call[dict[str, Any]]:
 
 
 def leave() -> Call[Any]:
-    """``POST /leave``: the node that is asked goes, in order."""
+    """``POST /leave``: the node that is asked leaves the cluster gracefully."""
     return _administration(Request("POST", "/leave"))
 
 
@@ -264,7 +264,7 @@ def remove(name: str) -> Call[Any]:
 
 
 def transfer(name: str | None) -> Call[Any]:
-    """``POST /leader``: hand the leadership to a node; None: to the one that is furthest."""
+    """``POST /leader``: transfer the leadership to the node ``name``, or for None to the most up-to-date one."""
     target = None if name is None else arguments.text("name", name)
     return _administration(_post("/leader", _slim({"target": target})))
 
@@ -337,12 +337,13 @@ def _post(path: str, document: Any) -> Request:
 
 
 def json_body(document: Any) -> bytes:
-    """Raises ``BadArgument``."""
+    """Encode a request's body. Raises ``BadArgument``."""
     try:
         return msgspec.json.encode(document)
     except UnicodeEncodeError as error:
         raise BadArgument(
             "A key or value holds half a character (a lone surrogate, as of bytes that are no UTF-8); nothing was sent."
         ) from error
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:  # in a field that only the node knows
+    # Only fields that ``arguments`` does not know can cause these.
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise BadArgument(f"This cannot be written as JSON ({error}); nothing was sent.") from error

@@ -22,7 +22,7 @@ def detach(work: Callable[[], None]) -> None:
 
 
 async def detach_and_wait(work: Callable[[], None]) -> None:
-    """As ``detach``, and wait until ``work`` is done. A further cancellation ends the wait, and not the work."""
+    """Like ``detach``, but wait until ``work`` is done. Another cancellation ends the wait, but not the work."""
     import asyncio  # The blocking client does not pay for this import.
 
     loop, done = asyncio.get_running_loop(), asyncio.Event()

@@ -25,12 +25,12 @@ def wake(waiter: asyncio.Future[None]) -> None:
 
 
 class Exchange:
-    """One request until its outcome. ``deadline`` is by the loop's clock. ``waiter`` is woken at the end."""
+    """One request and, later, its outcome. ``deadline`` is on the loop's clock. ``waiter`` is woken at the end."""
 
     def __init__(self, send: Send, deadline: float) -> None:
         self.send, self.deadline, self.data = send, deadline, b""
         self.is_over = False
-        """It has an outcome or was abandoned. Abandoning it disturbs no other exchange."""
+        """Whether it has an outcome or was abandoned. Abandoning an exchange does not disturb the others."""
         self.outcome: Reply | Failed | None = None
         self.waiter: asyncio.Future[None] | None = None
         self.connection: Connection | None = None
@@ -78,7 +78,7 @@ class Connection(asyncio.Protocol):
             self._arm(exchange.deadline)
         if self._in_flight_max == 1:
             self._send()
-        elif not self._is_due:  # What the tasks ask in one pass of the loop leaves in one write.
+        elif not self._is_due:  # All requests of one pass of the loop leave in one write.
             self._is_due = True
             self._loop.call_soon(self._send)
 
@@ -123,7 +123,7 @@ class Connection(asyncio.Protocol):
             transport.write(requests[0] if len(requests) == 1 else b"".join(requests))
 
     def _arm(self, due: float) -> None:
-        # One timer that now and then rings for nothing costs less than one for each exchange.
+        # One timer per connection, which sometimes fires for nothing, costs less than one per exchange.
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_due = self._loop.call_at(due, self._ring), due

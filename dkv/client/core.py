@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 HOPS_MAX: Final = 3
-"""Redirects followed without a pause. One is the rule, two happen in an election; more is a loop."""
+"""The most redirects followed without a pause. One is normal, two happen in an election, and more is a loop."""
 
 SERVER_TIMEOUT_S_MIN: Final = 0.01
 SERVER_TIMEOUT_S_MAX: Final = 60.0
@@ -58,12 +58,13 @@ MARK_TIMEOUT_S: Final = 1.0
 """The timeout for fetching a mark: as long as connecting may take. A write can go with an old mark as well."""
 
 MARK_ASKS_MAX: Final = 3
-"""Nodes that are asked for a mark without a pause. If all are silent, the write still has two thirds of its time."""
+"""The most nodes asked for a mark without a pause. If all are silent, the write still has two thirds of its time."""
 
 MARK_WAIT_S: Final = 0.002
 MARK_WAITS_MAX: Final = 6
-"""While one operation asks for a mark the others of its client wait, twice as long each time and 126 ms in all, before
-they ask too. A thousand tasks that begin together would else open a connection each."""
+"""While one call asks for a mark, the client's other calls wait before they ask too: twice as long each time, and 126
+ms in all. Otherwise a thousand tasks that start together would open a connection each.
+"""
 
 NEW_MARKS_MAX: Final = 3
 """How often one call may take a new mark. More than one is needed where its groups' leaders have different marks."""
@@ -75,7 +76,7 @@ has had no attempt forgotten, even if the clocks of client and leader are each o
 POLL_S_MIN: Final = 0.01
 POLL_S_MAX: Final = 0.1
 POLL_SHARE: Final = 0.05
-"""A call that is late, or waits for a leader, checks what its client has learnt after each twentieth of its age."""
+"""A call that is late or waits for a leader polls its client's view of the cluster, every twentieth of its age."""
 
 CHANGE_SHUN_S_MIN: Final = 0.02
 """How long a node is avoided that refuses during a change of leader: about as long as a handover takes."""
@@ -87,6 +88,8 @@ IDS_KEPT_S: Final = 300.0
 
 
 class _Reaction(Enum):
+    """What a call does after a retryable refusal."""
+
     FOLLOW = "the hint to the leader, at once"
     ELSEWHERE = "another node at once; this one may be left alone for a while"
     PAUSE = "nobody will do better just now"
@@ -98,23 +101,25 @@ _REACTIONS: Final = {
     "SHUTTING_DOWN": _Reaction.ELSEWHERE,
     "NOT_READY": _Reaction.ELSEWHERE,
     "LEADERSHIP_LOST": _Reaction.ELSEWHERE,
-    "NO_LEADER": _Reaction.ELSEWHERE,  # perhaps only on this side of a partition
-    "TIMEOUT": _Reaction.ELSEWHERE,  # as above: a leader without its quorum
+    "NO_LEADER": _Reaction.ELSEWHERE,  # Perhaps only on this side of a partition.
+    "TIMEOUT": _Reaction.ELSEWHERE,  # Perhaps a leader that is cut off from its quorum.
     "WRONG_CLUSTER": _Reaction.ELSEWHERE,
     "INTERNAL": _Reaction.ELSEWHERE,
 }
 """The reaction to each error code; every other retryable code pauses."""
 
 _OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
-"""Codes that say nothing of the node's other groups, whose keys must not wait because of them."""
+"""Error codes that concern one group. The node is not avoided for the keys of its other groups."""
 
 _OF_A_CHANGE: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
-"""Codes of an election, a handover or a restart. A node cannot know how long that takes, and says a second or less."""
+"""Error codes of an election, a leadership transfer or a restart. The node cannot know how long these take, and asks
+for a wait of a second or less.
+"""
 
 _SHARDS: Final = slots.HEADER.lower()
 
 _SERVED: Final = frozenset({200, 404, 409})
-"""Statuses that tell something of a cluster's data."""
+"""The HTTP statuses of replies that reveal a cluster's data."""
 
 _VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
 """Codes that the state machine itself gives. Under an idempotency id they are the verdict on *all* attempts,
@@ -157,7 +162,7 @@ class Operation(Generic[T]):
         """The attempt whose outcome came last."""
         self._last_sent: Attempt | None = None
         self._is_get = call.f == "get" and not call.at_leader
-        """Any node serves the call in about the same time, so it measures the nodes."""
+        """Whether this is a get that any node serves. Such gets take similar times, so they measure latency."""
         self._latency: CallLatency | None = None
         self._slot: int | None = None
         self._failed_nodes: list[str] = []
@@ -165,7 +170,7 @@ class Operation(Generic[T]):
         self._failed_at: float = -_NEVER
         self._resume_at: float = _NEVER
         self._pause_left_s: float = _NEVER
-        """Counted down by the steps as well as by the clock, so that a pause ends even if the clock stands still."""
+        """What is left of the pause. Steps count it down too, so it ends even if the clock stands still."""
         self._awaits_leader = False
         self._leader_changes = 0
         self._call = self._whole_call = call
@@ -183,14 +188,14 @@ class Operation(Generic[T]):
         """An attempt that has less time than this is not begun."""
         self._last_error: DkvError | None = None
         self._refusal: DkvError | None = None
-        """The last one that gives a reason, and not only another address."""
+        """The last refusal that gave a reason, and was not just a redirect."""
         self._earlier_refusal = ""
         self._split: SplitOutcomes | None = None
         self._last_reply: Reply | None = None
         self._is_marked = call.has_ids or ID_HEADER in call.request.headers
         self._mark: int = EARLIEST
         self._mark_sent_at: float | None = None
-        """When the first attempt with this mark has left; None as long as none has."""
+        """When the first attempt with this mark was sent; None until then."""
         self._new_marks = self._mark_waits = 0
         self._asked_for_mark: list[str] = []
         self._awaits_mark = False
@@ -216,7 +221,7 @@ class Operation(Generic[T]):
         return self._split
 
     def advance(self, event: Event, now: float, of: Send | None = None) -> Step[T]:
-        """The step after ``event``, which is the outcome of the request ``of``, or by default of the last one."""
+        """Return the step after ``event``, which is the outcome of the request ``of``, by default the last one."""
         if isinstance(event, Reply) and event.status != WrongCluster.status and (self._only is None or self._is_marked):
             self._nodes.marks.hear(event.headers, now)
             self._nodes.hear_term(event.headers)
@@ -239,7 +244,7 @@ class Operation(Generic[T]):
         return self._on_failure(event, now) if isinstance(event, Failed) else self._on_reply(event, now)
 
     def wake(self, now: float) -> Step[T]:
-        """The step after the last one's ``wake_s`` or ``seconds`` have passed without an outcome."""
+        """Return the next step when the last one's ``wake_s`` or ``seconds`` have passed without an outcome."""
         if self._resume_at < _NEVER:
             has_news = self._awaits_leader and self._leader_changes != self._count_leader_changes()
             if has_news or self._pause_left_s <= 0 or now >= self._resume_at:
@@ -253,7 +258,7 @@ class Operation(Generic[T]):
         return self._wait(now) if node is None else self._send(node, now)
 
     def close(self) -> None:
-        """The client abandons the requests that are still open."""
+        """Record that the client abandons the requests that are still open."""
         for attempt in self.unanswered:
             self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
 
@@ -306,7 +311,7 @@ class Operation(Generic[T]):
         return self._nodes.elections + self._nodes.routes.changes
 
     def _wait(self, now: float) -> Wait:
-        """For the end of the pause if there is one, and for the open requests."""
+        """Return the step that waits for the open requests, and for the end of the pause if there is one."""
         poll_s = min(max(POLL_SHARE * (now - self._began_at), POLL_S_MIN), POLL_S_MAX)
         if self._resume_at == _NEVER:
             assert self.unanswered, "the call would wait for nothing"
@@ -320,7 +325,8 @@ class Operation(Generic[T]):
         if self._only is None and event.status in _SERVED:
             try:
                 self._nodes.hold_on(event.headers)
-            except WrongCluster as error:  # What was written over there must not be written here as well.
+            # A write that the other cluster has applied must not be applied here as well.
+            except WrongCluster as error:
                 error.outcome = Outcome.UNKNOWN
                 return self._on_refusal(Refusal(error, not self._call.mutation), now)
         if self._only is None and _SHARDS in event.headers and event.status != WrongCluster.status:
@@ -330,7 +336,7 @@ class Operation(Generic[T]):
         if not 200 <= event.status < 300:
             refusal = parse_refusal(event)
             if self._call.in_base64 is not None and "encoding" in refusal.error.details:
-                again = self._call.in_base64()  # The session's headers stay: its token, and how far it has read.
+                again = self._call.in_base64()  # The session's headers stay: its token, and its minimum index.
                 self._call = replace(again, request=replace(again.request, headers=self._call.request.headers))
                 return self._send(self._asked(), now)
             settled = self._call.parse_refused(event)
@@ -372,7 +378,7 @@ class Operation(Generic[T]):
         mark = error.details.get("mark")
         if mark is None or self._new_marks == NEW_MARKS_MAX:
             return False
-        self._nodes.marks.newest = mark  # Also if it is a lesser one: ours may have been of another cluster.
+        self._nodes.marks.newest = mark  # Even if it is lower: ours may have come from another cluster.
         self._new_marks += 1
         self._attempts -= 1
         self._mark, self._mark_sent_at = mark, now
@@ -380,8 +386,7 @@ class Operation(Generic[T]):
         return True
 
     def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
-        """Handle the answers to a split batch. The whole batch is sent again for the commands whose group has
-        failed."""
+        """Handle the answers to a split batch. If a group has failed, the whole batch is sent again."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
         is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self.unanswered
         if is_refused and error is not None and self._take_new_mark(error, now):
@@ -466,8 +471,7 @@ class Operation(Generic[T]):
         return self._retry_at(leader, now)
 
     def _avoid_node(self, error: DkvError, now: float) -> Step[T]:
-        """Avoid the node that refused, and try another. A write waits for a busy leader, to which others would redirect
-        it."""
+        """Avoid the node that refused, and try another. A write waits for a busy leader, as others would redirect."""
         node, wait_s, is_change = self._asked(), error.retry_after_s, error.code in _OF_A_CHANGE
         busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader_of(self._slot) == node
         shun_s = SHUN_S if wait_s is None else wait_s
@@ -537,7 +541,10 @@ class Operation(Generic[T]):
         return self._begin_attempt(node, left_s, now)
 
     def _before_overlap(self) -> None:
-        """The oldest open request fixes the mark, and the time for which the id guards the call."""
+        """Prepare to send a mutation while an earlier request of it is open.
+
+        The oldest open request fixes the mark, and the time for which the id protects the call.
+        """
         sent_at = self.unanswered[0].sent_at
         self._deadline = min(self._deadline, sent_at + IDS_KEPT_S)
         if self._mark_sent_at is None:
@@ -607,7 +614,7 @@ class Operation(Generic[T]):
         )
 
     def _choose(self, now: float, *, any_speed: bool = False) -> str:
-        """After a pause every node gets its turn again (``any_speed``), since the quick ones have not helped."""
+        """Choose the next node. After a pause, ``any_speed`` admits slow nodes too, as the quick ones did not help."""
         if self._only is not None:
             return self._only
         avoid = [] if any_speed else self._failed_nodes
@@ -631,9 +638,9 @@ class Operation(Generic[T]):
         last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
         if self._is_in_doubt() and not self._is_verdict(last):
             return Raise(unknown(last))
-        error = self._refusal or last  # why it was refused tells more than who could not be reached afterwards
+        error = self._refusal or last  # A refusal's reason says more than a later failure to connect.
         if not self._call.mutation:
-            error.outcome = Outcome.NOT_APPLIED  # a read changes nothing, whatever became of it
+            error.outcome = Outcome.NOT_APPLIED  # A read changes nothing, however it ended.
         assert error.outcome is Outcome.NOT_APPLIED, f"{error.code} ends it as {error.outcome}, unmarked"
         return Raise(error)
 
@@ -650,8 +657,10 @@ def _first_expired(answers: object) -> MarkExpired | None:
 
 
 def _as_error(failed: Failed, node: str, earlier_refusal: str) -> DkvError:
-    """Turn a failed exchange into an error. ``earlier_refusal`` says why an earlier attempt was refused, which is
-    often more useful than that the last one timed out."""
+    """Turn a failed exchange into an error.
+
+    ``earlier_refusal`` says why an earlier attempt was refused, which is often more useful than the last one's timeout.
+    """
     if failed.is_local:
         return Unreachable(
             f"This client has reached a limit of its own: {failed.reason}. Nothing was sent.{earlier_refusal}"

@@ -18,7 +18,7 @@ from dkv.runtime.certificates import explain, trusting
 from dkv.runtime.user_files import expand_home, pem_encoding_hint
 
 Trust = str | os.PathLike[str] | ssl.SSLContext | None
-"""A PEM file of authorities, or a context that is ready."""
+"""What a client trusts: a PEM file of certificate authorities, or a prepared TLS context."""
 
 
 def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
@@ -40,8 +40,11 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
 
 
 def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: float | None = None) -> socket.socket:
-    """A blocking connection to ``host:port``. ``timeout_s`` is for each of its addresses, and ``lookup_s`` for finding
-    them. Raises ``OSError``, or ``UnicodeError`` for a name that cannot be one."""
+    """Open a blocking connection to ``host:port``.
+
+    ``lookup_s`` limits the name lookup, and ``timeout_s`` the attempt at each address. Raises ``OSError``, or
+    ``UnicodeError`` for an invalid host name.
+    """
     target = Target(node)
     *others, last = lookups.resolve(target.host, target.port, lookup_s)
     for family, _, _, _, address in others:
@@ -67,7 +70,7 @@ def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
 
 
 def not_connected(error: Exception) -> Failed:
-    """The outcome of a request for which no connection could be made."""
+    """Return the outcome of a request for which no connection could be made."""
     if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
         return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
     return Failed(Failure.NOT_SENT, "timed out" if isinstance(error, TimeoutError) else explain(error))

@@ -22,14 +22,14 @@ from dkv.client.protocol import Answer
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
 
 REMOVAL_TIMEOUT_S: Final = 2.0
-"""For each request at the end of the block. If no node can be reached, the key expires by itself."""
+"""The timeout of each request at the end of the block. If no node can be reached, the key expires by itself."""
 
 RENEWAL_TIMEOUT_S_MIN: Final = 1.0
 RENEWAL_TIMEOUT_S_MAX: Final = 5.0
 """A renewal gets two thirds of the time to live, within these bounds."""
 
 RETRY_S: Final = 0.25
-"""After a renewal that failed; it has tried all nodes."""
+"""The pause after a renewal that has failed at all nodes."""
 
 Run = Callable[[Call[Any], float], Any]
 
@@ -44,13 +44,13 @@ class Registration:
     def __init__(self, key: str, value: str | bytes, ttl_s: float, new_id: Callable[[], str] = random_id) -> None:
         self.key, self._value, self.ttl_s, self._new_id = key, value, ttl_s, new_id
         self.revision = 0
-        """Of its own last write; 0 while it knows of none."""
+        """The revision of this program's last write of the key; 0 while none is known."""
         self.is_over = self.is_lost = self.is_removal_pending = False
         self._unsettled: Call[Answer] | None = None
         self._is_in_doubt = False
 
     def registering(self, timeout_s: float) -> Steps:
-        """The first write replaces whatever the key holds, as a service does that has restarted."""
+        """Write the key for the first time. This replaces any value, so that a restarted service can register."""
         self._unsettled = calls.put(self.key, self._value, cas=None, ttl_s=self.ttl_s, id=self._new_id())
         try:
             yield from self._settling(timeout_s)
@@ -146,14 +146,16 @@ class _Block:
         return self._registration
 
     def _end(self) -> Registration | None:
-        """The registration to remove; None in a forked child, since the key is its parent's."""
+        """Stop renewing, and return the registration to remove. In a forked child it is None: the key is the
+        parent's.
+        """
         if self._pid != os.getpid():
             return None
         self._has_ended.set()
         return self._registration
 
     def _renew_in_thread(self, registration: Registration, run: Run, on_lost: Callable[[], None] | None) -> None:
-        """A thread renews for asyncio too, whose own tasks would be late whenever something computes."""
+        """Start the renewing thread. asyncio uses it too, since a task is late whenever another one computes."""
         given = registration, run, on_lost, self._has_ended
         threading.Thread(target=self._renew, args=given, name=f"dkv-ephemeral-{self.key[:40]}", daemon=True).start()
 
@@ -197,7 +199,7 @@ class Ephemeral(_Block):
             self._drive(registration, registration.removing())
 
     def _drive(self, registration: Registration, steps: Steps) -> None:
-        """A removal that is interrupted, by Ctrl-C or by gevent's timeout, goes on in a thread."""
+        """Run ``steps``. If Ctrl-C or gevent's timeout interrupts a removal, finish it in a thread."""
         try:
             drive(steps, self._run)
         finally:
@@ -206,8 +208,10 @@ class Ephemeral(_Block):
 
 
 class AsyncEphemeral(_Block):
-    """The context manager that ``AsyncClient.ephemeral`` returns. ``blocking`` makes a client for a thread, and returns
-    its functions to run a call and to close it."""
+    """The context manager that ``AsyncClient.ephemeral`` returns.
+
+    ``blocking`` makes a client for the renewing thread, and returns its functions to run a call and to close it.
+    """
 
     def __init__(
         self,
@@ -240,7 +244,7 @@ class AsyncEphemeral(_Block):
             await self._drive(registration, registration.removing())
 
     async def _drive(self, registration: Registration, steps: Steps) -> None:
-        """A removal whose task is cancelled goes on in a thread."""
+        """Run ``steps``. If the task is cancelled during a removal, finish it in a thread."""
         import asyncio
 
         try:

@@ -31,8 +31,7 @@ class Forkable(ABC):
 
     @property
     def _session(self) -> Session:
-        """The session of this process. The pid is checked for each call, since uWSGI by default forks unseen by
-        Python."""
+        """This process's session. Each call checks the pid, since uWSGI by default forks without telling Python."""
         if self._pid != os.getpid():
             self._enter_child()
         return self._own

@@ -16,7 +16,7 @@ from dkv.client.nodes import Nodes
 from dkv.client.steps import Send
 
 OPEN_MAX: Final = 4
-"""Unanswered requests of one call: enough for a node that forwards, the old leader, and two elections."""
+"""The most open requests of one call: enough for a node that forwards, the old leader, and two elections."""
 
 STALLED_S_MIN: Final = 0.2
 STALLED_FACTOR: Final = 4.0
@@ -25,8 +25,10 @@ longer than a checkpoint or a garbage collection stops a healthy node."""
 
 
 class Attempt:
-    """One request of a call. ``late_s`` is the age at which it is late, and ``elections`` is ``Nodes.elections`` as it
-    was when the request was sent."""
+    """One request of a call.
+
+    It counts as late at the age ``late_s``. ``elections`` is the value of ``Nodes.elections`` when it was sent.
+    """
 
     def __init__(self, call: Call[Any], send: Send, sent_at: float, late_s: float, elections: int) -> None:
         self.call, self.send, self.node = call, send, send.node
@@ -34,12 +36,12 @@ class Attempt:
 
 
 def may_overlap(call: Call[Any]) -> bool:
-    """Whether two requests of ``call`` may be open at once. The one that loses can arrive much later."""
+    """Return whether two requests of ``call`` may be open at once. The slower one can reach its node much later."""
     return call.resendable and not call.wait_s and not call.opens_snapshot
 
 
 def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:
-    """Where the call goes now that the last of its ``unanswered`` requests is late; None to wait on."""
+    """Return the node for another request, now that the last ``unanswered`` one is late; None to keep waiting."""
     last, asked = unanswered[-1], [attempt.node for attempt in unanswered]
     if last.call.at_leader:
         return _new_leader(nodes, last, asked, slot, now)

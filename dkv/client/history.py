@@ -53,7 +53,7 @@ class Event:
 
 
 class History(Protocol):
-    """Anything that takes events, one by one, in the order of each process; ``list.append`` will do."""
+    """A callable that receives a client's events, in order for each process. ``list.append`` will do."""
 
     def __call__(self, event: Event, /) -> object: ...
 

@@ -1,4 +1,4 @@
-"""HTTP/1.1 as both clients speak it: a request as bytes, and bytes as a reply. Pure; llhttp does the parsing."""
+"""The clients' HTTP/1.1: encodes requests and parses replies. Pure; llhttp does the parsing."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ import httptools
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
-"""A node's head has some hundred bytes. This ends one that never ends, and is more than one read brings."""
+"""The limit for a reply's status line and headers. A node sends a few hundred bytes. It is more than one read returns,
+so only an endless head reaches it.
+"""
 
 
 class Target:
-    """The parts of a node's address (``nodes.parse_address``). Raises ``UnicodeError`` for a name that is none."""
+    """A node's address, split into host, port and path prefix. Raises ``UnicodeError`` for an invalid host name."""
 
     def __init__(self, node: str, is_tls: bool = False) -> None:
         authority, slash, path = node.partition("/")
@@ -22,13 +24,13 @@ class Target:
         self.port = int(port)
         name = host if host.isascii() else host.encode("idna").decode()
         self.header = name if self.port == (443 if is_tls else 80) else f"{name}:{port}"
-        """For ``Host``. The scheme's default port is left out, since balancers compare this text with a name."""
+        """The ``Host`` header. The default port is left out, since load balancers compare this text with a name."""
         self.prefix = slash + path
-        """Of every path, where a proxy wants one."""
+        """The prefix of every path, if a proxy serves the nodes under one."""
 
 
 def encoded(target: Target, request: Request, more: str = "") -> bytes:
-    """``more``: header lines of the connection's own, each with its CRLF."""
+    """Encode a request. ``more`` has the connection's own header lines, each ending with CRLF."""
     headers, lines = request.headers, ""
     for name in headers:
         lines += f"{name}: {headers[name]}\r\n"
@@ -58,8 +60,10 @@ class ReplyStream:
         self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes, awaited: int) -> list[Reply]:
-        """The replies that are whole now, of the ``awaited`` ones; ``b""`` is the end of the connection. Raises
-        ``ConnectionError`` if there is none, and none can come."""
+        """Add received bytes, and return the completed replies, at most ``awaited``.
+
+        ``b""`` means that the connection has ended. Raises ``ConnectionError`` if there is no reply and none can come.
+        """
         self._awaited = awaited
         try:
             self._parse(data)
@@ -71,7 +75,7 @@ class ReplyStream:
         return replies
 
     def close(self) -> None:
-        """The parser refers to this object, and load generators run without the cycle collector."""
+        """Break the reference cycle with the parser, since load generators run without the cycle collector."""
         self._parser = None
 
     def _parse(self, data: bytes) -> None:
@@ -127,7 +131,7 @@ class ReplyReader:
         self._stream = ReplyStream(body_bytes_max)
 
     def feed(self, data: bytes) -> Reply | None:
-        """The reply, once it is whole; ``b""`` is the end of the connection. Raises ``ConnectionError``."""
+        """Add received bytes (``b""`` at the end), and return the reply once complete. Raises ``ConnectionError``."""
         replies = self._stream.feed(data, 1)
         if not replies:
             return None

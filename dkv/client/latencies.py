@@ -18,23 +18,23 @@ LATE_FACTOR: Final = 3.0
 """A request is late after this many times the usual latency."""
 
 READ_LATE_S_MIN: Final = 0.025
-"""Shorter delays are common on a busy machine, and a second request still ends within 50 ms."""
+"""No get is late sooner. Shorter delays are common on a busy machine, and a second request still ends in 50 ms."""
 
 CALL_LATE_S_MIN: Final = 0.05
-"""For calls other than gets. Most of them wait for a flush, whose time varies more."""
+"""The same minimum for other calls. Most of them wait for a flush, whose time varies more."""
 
 FIRST_LATE_S: Final = 0.1
-"""While no latency has been measured. The first request also has to connect."""
+"""When a request is late while no latency has been measured. The first request also has to connect."""
 
 EXTRA_SHARE: Final = 0.008
-"""Extra requests that each call earns. With the rare probes for members a client sends under 1.01 requests a call."""
+"""The extra requests that each call earns. With the rare probes, a client sends under 1.01 requests per call."""
 
 EXTRA_BURST: Final = 10.0
-"""Extra requests that can be saved up. A node that stops holds only a few gets before the next ones avoid it."""
+"""The most extra requests that can be saved up. A node that stops delays only a few gets before it is avoided."""
 
 
 def _smoothed(usual_s: float, sample_s: float) -> float:
-    """A moving average that rises slowly and falls quickly, so that one stall is soon forgotten."""
+    """Update a moving average that rises slowly and falls quickly, so that one stall is soon forgotten."""
     if usual_s == 0.0:
         return sample_s
     return usual_s + (sample_s - usual_s) * (0.125 if sample_s > usual_s else 0.5)
@@ -45,15 +45,15 @@ class NodeLatency:
 
     def __init__(self) -> None:
         self.usual_s = 0.0
-        """0 until a get has been answered."""
+        """The moving average of the latency; 0 until a get has been answered."""
         self.is_suspect = False
-        """The node has failed, refused, or lost against a second request, and has served nothing since."""
+        """Whether the node has failed, refused, or lost against a second request, and has served nothing since."""
         self.measured_at: float = -math.inf
         self.open: dict[object, float] = {}
         """When each unanswered get was sent, the oldest first."""
 
     def expected_s(self, now: float) -> float:
-        """How long a get would take. The oldest open one shows a stall before any request has timed out."""
+        """Estimate how long a get would take. The oldest open get reveals a stall before any has timed out."""
         for sent_at in self.open.values():
             return max(self.usual_s, now - sent_at)
         return self.usual_s
@@ -87,7 +87,7 @@ class Latencies:
         self._calls: dict[tuple[int, str], CallLatency] = {}
         self._limit_s = 0.0
         self._limit_until: float = -math.inf
-        """The last comparison's limit for a quick node serves until then."""
+        """Until when ``_limit_s``, the latency limit of the last ``quickest``, may be reused."""
         self._extra: float = EXTRA_BURST
 
     def of_node(self, node: str) -> NodeLatency:
@@ -109,7 +109,7 @@ class Latencies:
         )
 
     def quickest(self, nodes: list[str], now: float) -> list[str]:
-        """Those of ``nodes`` that are neither suspect nor slow; at least one."""
+        """Return those of ``nodes`` that are neither suspect nor slow, and at least one."""
         trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
         expected_s = [self.of_node(node).expected_s(now) for node in trusted]
         limit_s = SLOWER_FACTOR * min(expected_s) + SLOWER_BY_S

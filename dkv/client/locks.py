@@ -1,11 +1,11 @@
 """Locks and elections for programs: ``with client.lock("jobs", ttl=10) as lock:``.
 
-Invariants: nobody enters without the lock. ``is_held`` turns false before the cluster can give the lock to somebody
-else: the time to live counts from before the request was sent, on a clock that runs on while the machine sleeps. A
-thread renews the lock, also for asyncio, whose own tasks would be late whenever something computes.
+Invariants: the block is never entered without the lock. ``is_held`` turns false before the cluster can give the lock to
+another client, because the time to live counts from before the request was sent, on a clock that also runs while the
+machine sleeps. A thread renews the lock. asyncio uses one too, since a task is late whenever another one computes.
 
-What a paused process still sends no clock can stop. So hand ``lock.token`` to whatever the lock guards, and let that
-refuse a token that is lower than one it has seen.
+No clock can stop what a paused process sends after it resumes. So pass the fencing token ``lock.token`` to whatever the
+lock guards, and let that refuse a token lower than one it has seen.
 """
 
 from __future__ import annotations
@@ -57,22 +57,21 @@ CLOCK_POLL_S: Final = 1.0
 of an expiry during sleep this much later at most."""
 
 RETRY_S: Final = 0.05
-"""The pause after a renewal that failed; it has tried all nodes."""
+"""The pause after a renewal that has failed at all nodes."""
 
 ANSWER_TIMEOUT_S: Final = 5.0
 """The timeout for an answer, on top of the time that a request waits for the lock."""
 
 
 now: Callable[[], float] = linux.boot_time
-"""Seconds that run on in suspend, where the system can tell them."""
+"""The clock of locks, in seconds. Where the system allows, it also counts time in suspend."""
 
 
 # Requests
 
 
 class Told(msgspec.Struct, frozen=True):
-    """A node's grant: the lock is held for ``ttl`` more seconds. The request had waited there for ``waited``
-    seconds."""
+    """A node's grant of a lock for ``ttl`` more seconds. The request waited at the node for ``waited`` seconds."""
 
     token: int
     ttl: float
@@ -80,8 +79,11 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Holder(msgspec.Struct, frozen=True, repr_omit_defaults=True):
-    """The holder of a lock. ``label`` is its own name for itself, ``ttl`` the seconds left without a renewal, and
-    ``revoked`` says that an admin has forbidden renewals."""
+    """The holder of a lock.
+
+    ``label`` is the name that it gave itself, and ``ttl`` the seconds left without a renewal. ``revoked`` says that an
+    admin has forbidden renewals.
+    """
 
     label: str
     token: int
@@ -126,7 +128,7 @@ def give_back(name: str, id: str) -> Call[Any]:
 
 
 def revoke(name: str, token: int | None, at_once: bool, command_id: str) -> Call[Revocation]:
-    """Take the lock from its holder. The id keeps a second attempt from meeting the next holder."""
+    """Take the lock from its holder. The idempotency id keeps a retry from revoking the next holder."""
     query = {} if token is None else {"token": str(arguments.revision("token", token))}
     if at_once:
         query["now"] = "1"
@@ -185,7 +187,7 @@ class Terms:
 
     @staticmethod
     def of(name: str, ttl: float, timeout: float | None, label: str | None) -> Terms:
-        """Raises ``BadArgument``."""
+        """Validate a caller's arguments. Raises ``BadArgument``."""
         _path(name)
         if timeout is not None and timeout != 0:
             timeout = arguments.patience("timeout", timeout)
@@ -199,7 +201,7 @@ back, or throws its error."""
 
 
 def _is_outage(error: DkvError) -> bool:
-    """Whether waiting can mend the error. Another cluster at the same address knows nothing of this one's tokens."""
+    """Return whether the error may pass. ``WrongCluster`` does not: that cluster knows none of our fencing tokens."""
     return isinstance(error, UnknownOutcome) or (error.retryable and not isinstance(error, WrongCluster))
 
 
@@ -227,7 +229,7 @@ class Tenure:
         new_id: Callable[[], str] = random_id,
         warn: Callable[[str], None] = log_warning,
     ) -> None:
-        """``clock``: ``now``, but for simulations. ``warn`` hears once of each outage that is waited out."""
+        """Simulations pass their own ``clock``. ``warn`` is called once for each outage that a waiter sits out."""
         self._warn = warn
         self.terms = terms
         self.now = clock or now
@@ -238,7 +240,7 @@ class Tenure:
         self._renewed_at = self._ends_at = float("-inf")
         self._is_over = False
         self.is_release_pending = False
-        """``giving_back`` has begun and not ended. If its driver has returned, it was interrupted."""
+        """Whether ``giving_back`` has begun and not ended. If still set after its driver, it was interrupted."""
 
     @property
     def is_held(self) -> bool:
@@ -297,7 +299,7 @@ class Tenure:
         terms, asked_at = self.terms, self.now()
         ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
         self._hold((yield ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id()), timeout_s), asked_at)
-        # An earlier attempt may have taken long, and counts.
+        # Renew at once if the grant is short, or if a slow earlier attempt has used up part of it.
         if ttl_s < terms.ttl_s or self._ends_at - self.now() < terms.ttl_s * 2 / 3:
             yield from self.renewing()
 
@@ -341,7 +343,7 @@ class Claim:
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock is surely this process's own at this moment."""
+        """Whether this process certainly holds the lock at this moment."""
         return self._tenure is not None and self._tenure.is_held
 
     @property
@@ -374,7 +376,7 @@ class Claim:
         """Stop renewing at the end of the block. Returns the tenure, and the error if the lock was lost."""
         assert renewer is not None, "left before it was entered"
         assert self._tenure is not None, "left twice"
-        if self._tenure.pid == os.getpid():  # a fork copies no thread, but perhaps a lock that it held
+        if self._tenure.pid == os.getpid():  # A fork copies no thread, but may copy a mutex that one held.
             renewer.stop()
         lost = None if self.is_held else self._lost()
         tenure, self._tenure = self._tenure, None
@@ -452,7 +454,7 @@ class Lock(Claim):
         self._renewer: Renewer | None = None
 
     def __enter__(self) -> Self:
-        """Raises ``Locked`` if it is not to be had in time."""
+        """Acquire the lock. Raises ``Locked`` after the timeout."""
         tenure = self._begin()
         try:
             self._drive(tenure, tenure.taking())
@@ -465,13 +467,13 @@ class Lock(Claim):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Raises ``LockLost`` if it was lost, unless the block ends by an error of its own, which gets a note."""
+        """Release the lock. If it was lost, raise ``LockLost``, or add a note to the block's own exception."""
         tenure, lost = self._finish(self._renewer)
         self._drive(tenure, tenure.giving_back())
         _report_loss(lost, error)
 
     def _drive(self, tenure: Tenure, steps: Steps) -> None:
-        """A release that is interrupted, by Ctrl-C or by gevent's timeout, goes on in a thread."""
+        """Run ``steps``. If Ctrl-C or gevent's timeout interrupts a release, finish it in a thread."""
         try:
             drive(steps, self._run)
         finally:
@@ -498,7 +500,7 @@ class AsyncLock(Claim):
         self._close: Callable[[], None] = _ignore
 
     async def __aenter__(self) -> Self:
-        """Raises ``Locked`` if it is not to be had in time."""
+        """Acquire the lock. Raises ``Locked`` after the timeout."""
         import asyncio
 
         tenure = self._begin()
@@ -514,14 +516,14 @@ class AsyncLock(Claim):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """As ``Lock.__exit__``."""
+        """Release the lock, and report a loss as ``Lock.__exit__`` does."""
         tenure, lost = self._finish(self._renewer)
         self._close()
         await self._drive(tenure, tenure.giving_back())
         _report_loss(lost, error)
 
     async def _drive(self, tenure: Tenure, steps: Steps) -> None:
-        """A release whose task is cancelled goes on in a thread."""
+        """Run ``steps``. If the task is cancelled during a release, finish it in a thread."""
         import asyncio
 
         try:
@@ -565,7 +567,7 @@ L = TypeVar("L")
 """``Lock`` or ``AsyncLock``."""
 
 S = TypeVar("S")
-"""The holder, or what is awaited for it."""
+"""The result of ``leader``: the holder, or an awaitable of it."""
 
 
 class Election(Generic[L, S]):
@@ -583,7 +585,7 @@ class Election(Generic[L, S]):
         timeout: float | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> L:
-        """A context whose block runs while this process leads. ``label``: what others see. The rest: see ``lock``."""
+        """Return a context whose block runs while this process leads. The arguments are those of ``lock``."""
         return self._lock(self.name, ttl=ttl, timeout=timeout, label=label, on_lost=on_lost)
 
     def leader(self) -> S:

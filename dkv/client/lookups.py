@@ -1,8 +1,8 @@
-"""Host names → addresses, for all clients of a process, in a way that a slow name server delays as little as it can.
+"""Resolves host names for all clients of a process, so that a slow name server delays them as little as possible.
 
-``getaddrinfo`` has no timeout, so each lookup runs in a thread of its own, which its callers may stop waiting for. The
-event loop's executor would not do: the program's own jobs may fill it. Every new connection looks its name up again,
-so a changed address is seen at once. Only if that is slow or the name server is down does the last answer serve.
+``getaddrinfo`` has no timeout, so each lookup runs in its own thread, and callers may stop waiting for it. The event
+loop's executor would not do, since the program's own jobs may fill it. Every new connection looks its name up again, so
+a changed address is seen at once. The last answer is used only if the name server is slow or down.
 
 Nothing here takes a lock that another caller needs, so it is safe in signal handlers and forked children. Two callers
 that race start two lookups, which is harmless.
@@ -18,20 +18,20 @@ from contextlib import suppress
 from typing import Any, Final
 
 Addresses = Sequence[tuple[Any, Any, int, str, Any]]
-"""As ``socket.getaddrinfo`` returns them."""
+"""A result of ``socket.getaddrinfo``."""
 
 LAST_ANSWER_AFTER_S: Final = 0.1
 """How long a caller waits for a lookup if there is an earlier answer. A healthy name server takes a few ms."""
 
 LOOKUP_S_MAX: Final = 60.0
-"""For any caller. The system's resolver gives up after 30 s by default: three servers, twice 5 s each."""
+"""The longest wait for a lookup. The system's resolver gives up after 30 s by default: three servers, 2 × 5 s each."""
 
 NAMES_MAX: Final = 256
-"""Whose last answer is kept: four clients' worth of ``nodes.NODES_MAX``."""
+"""The most names whose last answer is kept: ``nodes.NODES_MAX`` for each of four clients."""
 
 
 class Lookup:
-    """One call of ``getaddrinfo``. ``addresses`` are those of the lookup before until it has ended."""
+    """One call of ``getaddrinfo``. Until it has ended, ``addresses`` has the previous lookup's result."""
 
     def __init__(self, host: str, port: int, addresses: Addresses) -> None:
         self._host, self._port, self.addresses = host, port, addresses
@@ -47,7 +47,7 @@ class Lookup:
     def run(self) -> None:
         try:
             self.addresses = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-        except (OSError, ValueError) as error:  # The latter is a name that cannot be one.
+        except (OSError, ValueError) as error:  # The latter means an invalid host name.
             self._error = getattr(error, "strerror", None) or str(error)
             if getattr(error, "errno", None) == socket.EAI_NONAME:
                 self.addresses = ()
@@ -58,7 +58,7 @@ class Lookup:
                     wake()
 
     def wait(self, timeout_s: float | None) -> Addresses:
-        """None: for ``LOOKUP_S_MAX``. Raises ``OSError``."""
+        """Wait for the addresses, for ``LOOKUP_S_MAX`` if ``timeout_s`` is None. Raises ``OSError``."""
         pause = threading.Lock()
         pause.acquire()
         self._waiters.add(pause.release)
@@ -70,7 +70,7 @@ class Lookup:
         return self._answer()
 
     async def wait_async(self, timeout_s: float | None) -> Addresses:
-        """As ``wait``."""
+        """Like ``wait``, in an event loop."""
         import asyncio  # The blocking client does not pay for this import.
 
         loop, done = asyncio.get_running_loop(), asyncio.Event()
@@ -103,17 +103,17 @@ _lookups: dict[tuple[str, int], Lookup] = {}
 
 
 def resolve(host: str, port: int, timeout_s: float | None) -> Addresses:
-    """Raises ``OSError``."""
+    """Return the addresses of ``host``. Raises ``OSError``."""
     return _literal(host, port) or _begin(host, port).wait(timeout_s)
 
 
 async def resolve_async(host: str, port: int, timeout_s: float | None) -> Addresses:
-    """Raises ``OSError``."""
+    """Like ``resolve``, in an event loop."""
     return _literal(host, port) or await _begin(host, port).wait_async(timeout_s)
 
 
 def _literal(host: str, port: int) -> Addresses:
-    """Empty unless ``host`` is an IP address."""
+    """Return the address without a lookup if ``host`` is an IP address, and otherwise nothing."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.inet_pton(family, host)
@@ -123,7 +123,7 @@ def _literal(host: str, port: int) -> Addresses:
 
 
 def _begin(host: str, port: int) -> Lookup:
-    """The lookup that runs for this name, or a new one."""
+    """Return the running lookup of this name, or start one."""
     last = _lookups.get((host, port))
     if last is not None and last.is_running:
         return last

@@ -1,6 +1,9 @@
-"""The newest mark that a client has heard, which its next write carries (``dkv.protocol.marks``). Pure.
+"""Keeps the newest mark that a client has received, for its next write. Pure.
 
-The client's clock only decides when to ask for a new one. An old mark is as safe as a new one, but the cluster is more
+A mark is a point in the cluster's history that a write with an idempotency id carries. It lets the cluster tell a new
+id from one that it has forgotten (``dkv.protocol.marks``).
+
+The client's clock only decides when to ask for a new mark. An old mark is as safe as a new one, but the cluster is more
 likely to refuse it.
 """
 
@@ -28,7 +31,7 @@ class Marks:
     def __init__(self) -> None:
         self.newest: int = marks.EARLIEST
         self.is_asked_for = False
-        """Some operation has asked for a mark, and has no reply yet. It may have been cancelled since."""
+        """Whether a call has asked for a mark and has no reply yet. That call may have been cancelled since."""
         self._text = self._cluster = ""
         self._fresh_until: float | None = None
 
@@ -52,5 +55,5 @@ class Marks:
         self._fresh_until = now + REST_S
 
     def served(self, now: float) -> None:
-        """A write has succeeded. If its reply had no mark, it is in vain to ask for one before the next."""
+        """Record a successful write. If its reply had no mark, asking for one before the next write is pointless."""
         self._fresh_until = now + REST_S

@@ -34,7 +34,7 @@ NODES_MAX = 64
 EXAMPLE = "write it as 127.0.0.1:30001"
 
 _AROUND = "\ufeff\"'`“”‘’"
-"""What editors, shells and ``.env`` files leave around an address: a byte order mark, quotes."""
+"""Characters that editors, shells and ``.env`` files leave around an address: a byte order mark and quotes."""
 
 _BETWEEN = re.compile(r"[,;\s]+")
 
@@ -47,8 +47,7 @@ mistake."""
 
 
 def parse_addresses(text: str) -> list[str]:
-    """Parse a list of addresses as in ``DKV_NODES``, with any commas, blanks, line ends and quotes. Raises
-    ``ValueError``."""
+    """Parse a list of addresses as in ``DKV_NODES``, ignoring separators and quotes. Raises ``ValueError``."""
     parts = [part.strip(_AROUND) for part in _BETWEEN.split(text.strip(_AROUND))]
     addresses = [parse_address(part) for part in parts if part]
     if not addresses:
@@ -57,8 +56,9 @@ def parse_addresses(text: str) -> list[str]:
 
 
 def parse_address(given: object) -> str:
-    """``host:port``, ``[v6]:port`` or a URL → ``host:port``, and behind it the path under which a proxy serves the
-    nodes, if there is one. Only a URL may leave its scheme's port out. Raises ``ValueError`` with a hint.
+    """Normalise ``host:port``, ``[v6]:port`` or a URL to ``host:port``. Raises ``ValueError`` with a hint.
+
+    A path under which a proxy serves the nodes is kept behind the port. Only a URL may omit its scheme's port.
     """
     text = arguments.text("the address of a node", given)
     bare = text.strip().strip(_AROUND)
@@ -70,7 +70,7 @@ def parse_address(given: object) -> str:
                 return url.netloc + url.path.rstrip("/")
             if "://" in bare and url.port is None and not url.netloc.endswith(":"):
                 return f"{url.netloc}:{_PORTS[url.scheme]}{url.path.rstrip('/')}"
-    except ValueError:  # a bracket that is not closed, a port beyond 65535
+    except ValueError:  # An unclosed bracket, or a port beyond 65535.
         pass
     raise ValueError(f"{text!r} is not the address of a node{_cause(bare)}; {EXAMPLE}")
 
@@ -101,7 +101,7 @@ class Nodes:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
         self._given = self._known.copy()
         self._is_direct = False
-        """A node has advertised an address that this client uses, so no balancer stands between them."""
+        """Whether a node has advertised an address that this client uses, so that no load balancer is between."""
         self._term = -1
         """The highest term in which a node has named a leader; -1 until a member has answered."""
         self._term_text = ""
@@ -148,8 +148,11 @@ class Nodes:
         avoid: Collection[str] = (),
         any_speed: bool = False,
     ) -> str:
-        """The node to ask next; if all are shunned, the one whose time is up first. A node in ``avoid`` is chosen only
-        if it leads or no other is left. With ``any_speed`` slow and suspect nodes get their turn too."""
+        """Choose the node to ask next. If all are shunned, it is the one whose time is up first.
+
+        A node in ``avoid`` is chosen only if it leads or no other is left. With ``any_speed``, slow and suspect nodes
+        get their turn too.
+        """
         self.avoided = None
         if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
             return leader
@@ -185,8 +188,7 @@ class Nodes:
         return max(self._shunned_until.get((node, None), now), self._shunned_until.get((node, slot), now), now)
 
     def shun(self, node: str, now: float, seconds: float = SHUN_S, slot: int | None = None) -> None:
-        """Avoid ``node`` for ``seconds``, since it failed or asked for that. With ``slot``, avoid it only for that
-        slot."""
+        """Avoid ``node`` for ``seconds``, because it failed or asked for that. With ``slot``, only for that slot."""
         self._shunned_until[node, slot] = now + seconds
 
     def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
@@ -224,8 +226,10 @@ class Nodes:
         return True
 
     def hear_term(self, headers: Mapping[str, str]) -> bool:
-        """Take note of the term in any reply → whether its sender knows the newest leader that the client has heard of.
-        After an election the client forgets which node led."""
+        """Record the term of any reply, and return whether its sender knows the newest leader that the client knows.
+
+        After an election the client forgets which node led.
+        """
         text = headers.get("x-dkv-term", "0")
         if text == self._term_text:
             return True
@@ -241,8 +245,7 @@ class Nodes:
         return True
 
     def hear_leader(self, address: str, headers: Mapping[str, str]) -> None:
-        """A node has named the leader in the reply to a probe. Unlike a redirect, that does not say that the client can
-        reach the address."""
+        """Record the leader that a probe's reply names. Unlike a redirect's, this address may be unreachable."""
         elections = self.elections
         if self.hear_term(headers) and (self._is_direct or address in self._known):
             self._is_direct, self.leader = True, self.admit(address)
@@ -250,8 +253,11 @@ class Nodes:
                 self._shunned_until.pop((self.leader, None), None)
 
     def hear_members(self, is_voter: Mapping[str, bool]) -> None:
-        """Learn the voters among the members at these addresses, and forget learnt addresses that are no member's.
-        A learner may still be without data. A client that uses none of the addresses stands behind a balancer."""
+        """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
+
+        Learners are not added, as they may have no data yet. A client that uses none of the members' addresses is
+        behind a load balancer, and changes nothing.
+        """
         if not any(address in is_voter for address in self._known):
             return
         self._is_direct = True

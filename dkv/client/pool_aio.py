@@ -36,7 +36,7 @@ WAKE_PASSES: Final = 64
 """One pass of the loop wakes a 64th of the overdue waiters, and at least 256, which takes a few milliseconds."""
 
 IDLE_S_MAX = 15.0
-"""A connection that has rested longer is not used again: a node or a proxy may be closing it at that very moment."""
+"""A connection that was idle for longer is not reused: a node or proxy may be closing it at that very moment."""
 
 NEXT_ADDRESS_S = 0.25
 """The delay before a name's next address is tried as well (RFC 8305)."""
@@ -45,7 +45,7 @@ UNSHARED_CALLS_MAX = 4
 """Up to this many calls to one node get a connection each, since so few gain nothing by sharing one."""
 
 SHARED_BODY_BYTES_MAX: Final = 16 * 1024
-"""A larger request would hold others up while it is sent."""
+"""The largest body on a shared connection. A larger one would delay the others while it is sent."""
 
 ANNOUNCEMENT_S = 0.1
 """How long calls wait for a node's first reply, which says whether they can share a connection, before each dials."""
@@ -70,8 +70,11 @@ async def _wait(event: asyncio.Event, timeout_s: float) -> None:
 
 
 class _Node:
-    """The pool's connections to one node. ``in_flight_max`` is the pipeline depth that the node has announced, or 0.
-    ``heard`` is set once an exchange has ended, so that the depth is known."""
+    """The pool's connections to one node.
+
+    ``in_flight_max`` is the pipeline depth that the node has announced, or 0. ``heard`` is set once an exchange has
+    ended, so that the depth is known.
+    """
 
     def __init__(self) -> None:
         self.idle: deque[Connection] = deque()
@@ -82,15 +85,18 @@ class _Node:
 
 
 class Pool:
-    """Connections by node, shared by tasks. A call has one to itself, which is out of the pool meanwhile, unless many
-    calls wait for the same queue of the same group at a node that serves pipelines (``dkv.protocol.pipelining``)."""
+    """The connections of one event loop, by node.
+
+    Normally a call takes a connection out of the pool for itself. Calls share one if many of them wait for the same
+    queue of the same group, at a node that supports pipelining (``dkv.protocol.pipelining``).
+    """
 
     def __init__(self, tls: ssl.SSLContext | None, make_socket: SocketFactoryType) -> None:
         self._tls, self._make_socket, self._loop = tls, make_socket, asyncio.get_running_loop()
         self._nodes: defaultdict[str, _Node] = defaultdict(_Node)
         self._busy: set[Connection] = set()
         self._shared: dict[Connection, asyncio.Task[None]] = {}
-        """Each with the task that dials it."""
+        """The shared connections, each with the task that dials it."""
         self._places_taken = 0
         self._place_waiters: deque[tuple[Exchange, asyncio.Future[None]]] = deque()
         self._connecting: set[asyncio.Task[None]] = set()
@@ -148,7 +154,7 @@ class Pool:
                 is_due = self._ticks.get(tick) is not sleepers
 
     def abandon(self, exchanges: list[Exchange]) -> None:
-        """Nothing waits for these any more. A request that has left may still take effect."""
+        """Stop waiting for ``exchanges``. A request that was sent may still take effect."""
         while exchanges:
             exchange = exchanges.pop()
             exchange.is_over = True
@@ -157,8 +163,10 @@ class Pool:
             self._release(exchange)
 
     def wake_after(self, seconds: float, waiter: asyncio.Future[None]) -> set[asyncio.Future[None]]:
-        """Complete ``waiter`` after ``seconds``, unless it is taken out of the returned set before. If very many are
-        due at once, they are spread over passes of the loop, so that the calls in progress get their replies."""
+        """Complete ``waiter`` after ``seconds``, unless it is removed from the returned set before.
+
+        If very many are due at once, they are spread over passes of the loop, so that running calls get their replies.
+        """
         tick = math.ceil((self._loop.time() + seconds) / TICK_S)
         sleepers = self._spread_ticks.get(tick)
         if sleepers is None:
@@ -227,7 +235,7 @@ class Pool:
                 exchange.end(Failed(Failure.NOT_SENT, repr(error)))
 
     async def _connect(self, exchange: Exchange, unheard: _Node | None) -> None:
-        """All that a request may have to wait for before it is sent: the node's first reply, a place, a connection."""
+        """Wait for what a request needs, then send it: the node's first reply, room under the limit, a connection."""
         send = exchange.send
         if unheard is not None:
             await _wait(unheard.heard, min(ANNOUNCEMENT_S, send.timeout_s / 4))
@@ -241,7 +249,7 @@ class Pool:
             try:
                 connection = Connection(self._target(send.node))
                 await self._dial(connection, exchange.deadline, send.connect_timeout_s)
-            except (OSError, ValueError) as error:  # The latter is a host name that cannot be one.
+            except (OSError, ValueError) as error:  # The latter means an invalid host name.
                 self._nodes[send.node].heard.set()
                 exchange.end(not_connected(error))
                 return
@@ -259,7 +267,7 @@ class Pool:
         return exchange.has_place
 
     async def _wait_for_place(self, exchange: Exchange) -> bool:
-        """``_release`` hands its place to the exchange that has waited longest."""
+        """Wait for room under ``CONNECTIONS_MAX``. ``_release`` gives it to the exchange that has waited longest."""
         granted: asyncio.Future[None] = self._loop.create_future()
         self._place_waiters.append((exchange, granted))
         with suppress(TimeoutError):
@@ -306,8 +314,10 @@ class Pool:
         return connection
 
     def _is_final(self, exchange: Exchange, outcome: Reply | Failed) -> bool:
-        """Take note of what the outcome says about pipelining. If the node has sent the request back, begin it again on
-        a connection of its own, and return False."""
+        """Record what the outcome says about pipelining, and return whether it ends the exchange.
+
+        If the node has sent a pipelined request back, the request starts again on a connection of its own.
+        """
         send, connection = exchange.send, exchange.connection
         node = self._nodes[send.node]
         if not exchange.is_shared:
@@ -362,7 +372,7 @@ class Pool:
         return Target(node, self._tls is not None)
 
     async def _dial(self, connection: Connection, deadline: float | None, connect_s: float) -> Connection:
-        """``connect_s`` counts from the end of the lookup."""
+        """Look the node up and connect by ``deadline``. ``connect_s`` counts from the end of the lookup."""
         host, left_s = connection.target.host, None if deadline is None else deadline - self._loop.time()
         addresses = await lookups.resolve_async(host, connection.target.port, left_s)
         until = self._loop.time() + connect_s

@@ -29,7 +29,7 @@ IDLE_PER_NODE_MAX = 32
 """The idle connections kept for each node. This many threads can share one client without connecting again."""
 
 SOCKET_S_MAX = 1e6
-"""A socket's own time-out is counted in 32 bits of milliseconds."""
+"""The longest timeout set on a socket, which counts milliseconds in 32 bits."""
 
 BUFFERED_BYTES = 64 * 1024
 """A body up to this size fits into the buffers of a connection, so sending it does not wait for the node."""
@@ -52,8 +52,10 @@ class Connection:
         self.reusable = True
 
     def send(self, request: Request, deadline: float) -> Failed | None:
-        """Send the whole request by ``deadline`` (``time.monotonic``). ``sendall`` would not tell whether it was the
-        last byte that failed."""
+        """Send the whole request by ``deadline`` (``time.monotonic``).
+
+        This does not use ``sendall``, whose failure would not tell whether the last byte had left.
+        """
         self.reusable = False
         left = memoryview(encoded(self._target, request))
         try:
@@ -65,7 +67,7 @@ class Connection:
         return None
 
     def receive(self, timeout_s: float) -> Reply | Failed | None:
-        """Read once; None if the reply is not whole yet."""
+        """Read from the socket once. Returns None if the reply is not complete yet."""
         try:
             self._sock.settimeout(min(timeout_s, SOCKET_S_MAX))
             replies = self._stream.feed(self._sock.recv(READ_BYTES), 1)
@@ -82,7 +84,7 @@ class Connection:
         return self._sock.fileno()
 
     def is_dropped(self) -> bool:
-        """Whether the node closed the idle connection, or spoke out of turn: it is not used again."""
+        """Return whether the node has closed this idle connection or sent unexpected data, so that it is unusable."""
         if not hasattr(select, "poll"):  # eventlet takes it away, and ``select.select`` fails from descriptor 1024 on.
             return self._can_be_read()
         poll = select.poll()
@@ -98,17 +100,17 @@ class Connection:
         return True
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the socket. Idempotent."""
         self._sock.close()
 
     def discard(self) -> None:
-        """Close it when no caller reads from it any more."""
+        """Close the socket and free the parser. No caller may be reading any more."""
         self._sock.close()
         self._stream.close()
 
 
 class Exchange:
-    """One request until its outcome."""
+    """One request and, later, its outcome."""
 
     __slots__ = ("connection", "deadline", "is_abandoned", "outcome", "send", "sending")
 
@@ -132,8 +134,7 @@ class Pool:
         self.tls: ssl.SSLContext | None = None
 
     def reset_after_fork(self) -> None:
-        """Let go of the parent's connections in a forked child, and of a lock that one of the parent's threads may
-        hold.
+        """In a forked child, drop the parent's connections, and the lock that a thread of the parent may hold.
 
         Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
         """
@@ -191,12 +192,12 @@ class Pool:
             now, has_waited = time.monotonic(), True
 
     def abandon(self, exchanges: list[Exchange]) -> None:
-        """Nothing waits for these any more. A request that has left may still take effect."""
+        """Stop waiting for ``exchanges``. A request that was sent may still take effect."""
         while exchanges:
             self._release(exchanges.pop())
 
     def _wait(self, exchanges: list[Exchange], timeout_s: float) -> None:
-        """Until one of ``exchanges`` has made progress."""
+        """Wait until one of ``exchanges`` has made progress, for at most ``timeout_s``."""
         if len(exchanges) == 1:
             exchange = exchanges[0]
             if (sending := exchange.sending) is not None:
@@ -216,7 +217,7 @@ class Pool:
             busy = self._busy
             try:
                 exchange.connection = Connection(exchange.send, self.tls)
-            except (OSError, UnicodeError) as error:  # The latter is a host name that cannot be one.
+            except (OSError, UnicodeError) as error:  # The latter means an invalid host name.
                 exchange.outcome = not_connected(error)
                 return
             if busy is not self._busy:  # A greenlet was forked while it connected.
@@ -247,7 +248,7 @@ class Pool:
             connection, exchange.connection = exchange.connection, None
             if connection is None:
                 return
-            is_ours = connection in self._busy  # It is not after a fork.
+            is_ours = connection in self._busy  # After a fork, it is the parent's.
             self._busy.discard(connection)
             idle = self._idle.setdefault(exchange.send.node, [])
             if is_ours and connection.reusable and not self._closed and len(idle) < IDLE_PER_NODE_MAX:

@@ -20,23 +20,25 @@ from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Send
 
 TIMEOUT_S: Final = 1.0
-"""For any probe: as long as connecting may take."""
+"""The timeout of a probe, which is that of connecting."""
 
 LEADER_INTERVAL_S_MIN: Final = 0.02
 LEADER_INTERVAL_S_MAX: Final = 0.5
 LEADER_INTERVAL_SHARE: Final = 0.1
-"""Between two questions for the leader lies a tenth of the time for which the client has been asking. So the questions
-add a tenth to an election, and number about 25 in its first second, however many calls wait."""
+"""The interval between probes for the leader is a tenth of the time for which the client has been probing. So probing
+lengthens an election by a tenth, and sends about 25 requests in the first second, however many calls wait.
+"""
 
 TRIAL_INTERVAL_S: Final = 0.5
-"""Between two trials of a node that reads avoid."""
+"""The interval between probes of a node that reads avoid."""
 
 MEMBERS_INTERVAL_S: Final = 10.0
-"""Between two questions for the members, and before the first: a short program never asks."""
+"""The interval between probes for the members. It also precedes the first, so a short program never asks."""
 
 LAST_ON_CONNECTION: Final = {"Connection": "close"}
-"""For requests beside the calls. After such a route a node serves the connection by its slower path for good, and
-announces no pipelining on it."""
+"""The headers of requests other than calls. After such a route, a node serves the connection by its slower path for
+good and offers no pipelining on it, so the connection is not reused.
+"""
 
 _READ: Final = frozenset({200, 400, 404})
 """Statuses of a get that the node has carried out; 400 says that the value is not text."""
@@ -63,7 +65,7 @@ class Probe(msgspec.Struct, frozen=True):
 
 
 class _Pace:
-    """Spaces the questions of one kind for a leader."""
+    """Limits the rate of one kind of probe for a leader."""
 
     def __init__(self) -> None:
         self._began_at = self._wanted_at = self._next_at = -math.inf
@@ -86,10 +88,10 @@ class Probes:
         self._nodes, self._credentials = nodes, credentials or {}
         self.due: list[Probe] = []
         self.members_at = -math.inf
-        """From when on ``want_members`` has something to do."""
+        """When ``want_members`` is next due."""
         self._leader_pace, self._table_pace = _Pace(), _Pace()
         self._busy_until: dict[str, float] = {}
-        """For each node that has a probe to answer, when that times out."""
+        """The deadline of the open probe at each node."""
         self._turn = 0
 
     def take(self) -> list[Probe]:
@@ -97,7 +99,7 @@ class Probes:
         return due
 
     def want_leader(self, now: float, slot: int | None, silent: str | None) -> None:
-        """A call is waiting for the leader of ``slot``. ``silent`` is a node that has left the call unanswered."""
+        """Probe for the leader of ``slot``, if due. The probe avoids ``silent``, which left a call unanswered."""
         nodes = self._nodes
         others = [node for node in nodes.known if node != silent] or nodes.known
         free = [node for node in others if self._busy_until.get(node, now) <= now]
@@ -119,8 +121,10 @@ class Probes:
             self._ask(quick[self._turn % len(quick)], "/nodes", self._on_members, now)
 
     def want_trial(self, node: str, request: Request, now: float) -> None:
-        """A get has avoided ``node``. A copy of its ``request`` measures that node, with the same level and rights.
-        Half of the budget is kept for calls that are late."""
+        """Measure ``node``, which a get has avoided, with a copy of its ``request``, if the budget allows.
+
+        The copy has the same level and rights. Half of the budget is kept for calls that are late.
+        """
         latencies = self._nodes.latencies
         latency = latencies.of_node(node)
         if latency.open or now < max(latency.measured_at + TRIAL_INTERVAL_S, self._busy_until.get(node, now)):

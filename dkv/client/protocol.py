@@ -16,14 +16,10 @@ import msgspec
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, NotLeader, Outcome
 
 REPLY_BYTES_MAX = 256 * 1024 * 1024
-"""A batch of a hundred gets of 1 MiB still fits; anything longer is not an answer to what this client can
-ask.
-"""
+"""The largest reply accepted. A batch of a hundred gets of 1 MiB fits, and this client cannot ask for more."""
 
 REDIRECTS = frozenset({307, 308})
-"""The statuses that promise that the request was not processed; the others of 3xx change the method of a
-POST.
-"""
+"""The redirects that promise that the request was not processed. Other 3xx statuses change a POST's method."""
 
 
 class Overloaded(DkvError):
@@ -33,7 +29,7 @@ class Overloaded(DkvError):
 
 
 ERRORS: Mapping[str, type[DkvError]] = BY_CODE | {Overloaded.code: Overloaded}
-"""``code`` → what a refusal becomes here."""
+"""The exception class for each error code."""
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -54,9 +50,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """A reply that is not a success. ``retryable``: whether the same request may fare better elsewhere or
-    later.
-    """
+    """A reply that is not a success. If ``retryable``, the same request may succeed elsewhere or later."""
 
     error: DkvError
     retryable: bool
@@ -71,11 +65,13 @@ Value = str | Any
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What a node says about one command. ``val`` is None for a missing key and for deletes.
+    """A node's answer to one command.
 
-    ``revision``: grows with each write of this key. ``found``: whether the key had a value.
-    ``created`` and ``ttl``: only where they were asked for, see ``Row``. ``is_lost``: only of a transaction that was
-    sent again because no reply had come: it read this value, which the key does not have any more.
+    - ``val``: the value; None for a missing key and for a delete.
+    - ``revision``: grows with each write of this key.
+    - ``found``: whether the key had a value.
+    - ``is_lost``: a transaction was sent again after a lost reply, and the key no longer has the value that it read.
+    - ``created``, ``ttl``: set only if asked for; see ``Row``.
     """
 
     val: Value | None
@@ -147,13 +143,13 @@ _errors = msgspec.json.Decoder(_ErrorBody)
 _answers = msgspec.json.Decoder(_WireAnswer)
 _txns = msgspec.json.Decoder(_WireTxn)
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, ValueError)
-"""The last one is base64 that is none."""
+"""What parsing a bad reply raises. ``ValueError`` comes from invalid base64."""
 _results = msgspec.json.Decoder(list[dict[str, Any]])
 _unread_results = msgspec.json.Decoder(list[msgspec.Raw])
 
 
 def parse_answer(reply: Reply) -> Answer:
-    """The reply to one command; raises ``Garbage``."""
+    """Parse the reply to one command. Raises ``Garbage``."""
     try:
         return _answers.decode(reply.body).answer()
     except _UNREADABLE as error:
@@ -161,8 +157,9 @@ def parse_answer(reply: Reply) -> Answer:
 
 
 def parse_txn(reply: Reply, then: int, otherwise: int) -> tuple[bool, list[Answer]]:
-    """Whether ``then`` ran, and its answers, or those of the other branch; the numbers are their commands'. Raises
-    ``Garbage``.
+    """Parse a transaction's reply into whether it succeeded, and the answers. Raises ``Garbage``.
+
+    ``then`` and ``otherwise`` are the numbers of commands in the two branches.
     """
     try:
         told = _txns.decode(reply.body)
@@ -175,9 +172,7 @@ def parse_txn(reply: Reply, then: int, otherwise: int) -> tuple[bool, list[Answe
 
 
 def parse_answers(reply: Reply, size: int) -> list[Answer | DkvError]:
-    """The replies to a batch of ``size`` commands, in order. A command that was refused is an error *in* the
-    list.
-    """
+    """Parse the answers to a batch of ``size`` commands. A refused command gives an error *in* the list."""
     try:
         return [_parse_result(row) for row in _of_size(_results.decode(reply.body), size)]
     except _UNREADABLE as error:
@@ -193,7 +188,7 @@ def parse_stored(reply: Reply, size: int) -> list[Answer | DkvError]:
 
 
 def parse_stored_in_txn(reply: Reply, size: int) -> list[Answer | DkvError]:
-    """Parse the reply to such sets in a transaction without comparisons or replies."""
+    """Parse the reply to a transaction of ``size`` sets, which has no comparisons and asked for no replies."""
     if not parse_txn(reply, 0, 0)[0]:
         raise Garbage("a transaction without comparisons did not succeed")
     return [STORED] * size
@@ -215,20 +210,20 @@ def _parse_result(row: dict[str, Any]) -> Answer | DkvError:
 
 
 def parse_absence(reply: Reply) -> Answer | None:
-    """``ABSENT`` for a missing key, None for any other refusal."""
+    """Return ``ABSENT`` if the refusal means a missing key, and None for any other."""
     return ABSENT if parse_refusal(reply).error.code == "KEY_NOT_FOUND" else None
 
 
 def parse_failed_answers(reply: Reply, size: int) -> list[Answer | DkvError] | None:
-    """The replies to a batch of which some command failed; None if the batch was refused as a whole."""
+    """Parse the answers to a batch in which some command failed. Returns None if the whole batch was refused."""
     try:
         return [_parse_result(row) for row in _of_size(_failed_batches.decode(reply.body).replies, size)]
-    except _UNREADABLE:  # Garbage is a ValueError
+    except _UNREADABLE:  # This includes ``Garbage``.
         return None
 
 
 def find_rest(document: Any, name: str) -> str | None:
-    """The REST address of the node of this name in the answer of ``/nodes``; None if it is not there."""
+    """Find the HTTP address of the node ``name`` in the reply of ``/nodes``, or return None."""
     lists = document.values() if isinstance(document, dict) else [document]
     rows = [row for rows in lists if isinstance(rows, list) for row in rows if isinstance(row, dict)]
     found = (row.get("rest") for row in rows if name in (row.get("name"), row.get("id"), row.get("identity")))
@@ -236,7 +231,7 @@ def find_rest(document: Any, name: str) -> str | None:
 
 
 def parse_document(reply: Reply) -> Any:
-    """Any JSON object or array (``/status``, ``/nodes`` …); raises ``Garbage``."""
+    """Parse any JSON object or array, such as that of ``/status``. Raises ``Garbage``."""
     try:
         document = msgspec.json.decode(reply.body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -247,9 +242,7 @@ def parse_document(reply: Reply) -> Any:
 
 
 def parse_refusal(reply: Reply) -> Refusal:
-    """A reply that is not 2xx, as the error that it stands for. A foreign reply (a proxy's, say) is
-    ``unknown``.
-    """
+    """Parse a reply that is not 2xx into its error. A foreign reply, such as a proxy's, has an unknown outcome."""
     try:
         body = _errors.decode(reply.body)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -270,7 +263,7 @@ def garbled(reply: Reply, why: str) -> Refusal:
 
 
 def last_index(reply: Reply) -> int:
-    """``X-DKV-Index`` of a reply: how far the node had applied; 0 when it does not say."""
+    """Return the index that the node had applied (``X-DKV-Index``), or 0 if the reply does not say."""
     text = reply.headers.get("x-dkv-index", "")
     return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
 

@@ -32,9 +32,9 @@ class Retry:
             raise BadArgument(f"{rule}, not {self}.")
 
     def allows(self, attempts: int) -> bool:
-        """Whether another attempt may follow so many."""
-        return bool(attempts < self.max_attempts)  # NumPy's truth would not do for compiled callers.
+        """Return whether another attempt may follow, after ``attempts`` were made."""
+        return bool(attempts < self.max_attempts)  # Compiled callers refuse a NumPy boolean.
 
     def pause_s(self, pauses: int, rng: random.Random) -> float:
-        """The pause after ``pauses`` earlier ones."""
+        """Draw the length of the next pause, after ``pauses`` earlier ones."""
         return rng.uniform(0.0, min(self.max_s, self.base_s * 2 ** min(pauses, 30)))

@@ -17,7 +17,7 @@ from dkv.slots import HOME, SLOTS
 PATH = "/v1/shards"
 
 RENEW_S = 0.25
-"""A client asks at most this often, however many threads share it and however fast slots move."""
+"""The shortest interval between fetches of the table, however many threads call and however fast slots move."""
 
 
 class _Leader(msgspec.Struct, frozen=True):
@@ -43,10 +43,10 @@ class Routes:
     def __init__(self) -> None:
         self.is_sharded = False
         self.leaders: dict[int, str] = {}
-        """By slot, because a redirect does not say whether the slot has moved or its group has another leader."""
+        """The leader's address by slot, since a redirect does not say whether the slot or the leadership moved."""
         self.without_replica: dict[int, frozenset[str]] = {}
         self.changes = 0
-        """How many copies have named a leader that the copy before did not."""
+        """How often a new table has named a leader that the previous one did not."""
         self._groups: list[int] = []
         self._named: dict[int, _Leader] = {}
         self._version = 0
@@ -68,14 +68,13 @@ class Routes:
                 self._source = node
 
     def forget(self, slot: int, node: str) -> None:
-        """Record that ``node`` did not serve the slot. The next node to answer is asked for a table, whatever its
-        version."""
+        """Record that ``node`` did not serve the slot. The next node to answer is asked for its table in any case."""
         self._is_doubted = True
         if self.leaders.get(slot) == node:
             del self.leaders[slot]
 
     def take_source(self, now: float) -> str | None:
-        """The node to ask for a new copy, if one is due. Only one caller is told."""
+        """Return the node to fetch a new table from, if that is due. Only one caller gets it."""
         if self._source is None or now < self._asked_at + RENEW_S:
             return None
         source, self._source, self._asked_at = self._source, None, now

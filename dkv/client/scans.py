@@ -49,8 +49,7 @@ class Page(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One key of a scan. ``revision``: the token for ``cas``. ``ttl``: seconds that the key has left, None: it
-    stays."""
+    """One key of a scan. Pass ``revision`` as ``cas``. ``ttl`` is the seconds left, or None if it never expires."""
 
     key: str
     value: str | bytes
@@ -74,7 +73,7 @@ _decode = msgspec.json.Decoder(Page).decode
 
 
 def parse_page(reply: Reply, *, keys_only: bool) -> Page:
-    """Raises ``Garbage``, also where a value is missing."""
+    """Parse a page. Raises ``Garbage``, also if a value is missing."""
     try:
         page = _decode(reply.body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -92,7 +91,7 @@ _decode_deleted = msgspec.json.Decoder(_Deleted).decode
 
 
 def delete_prefix(prefix: str, id: str) -> Call[int]:
-    """Delete all keys that begin with ``prefix``; how many there were. ``id``: or ""."""
+    """Delete all keys that begin with ``prefix``. The result is their number. An empty ``id`` is not sent."""
 
     def parse(reply: Reply) -> int:
         try:
@@ -114,8 +113,10 @@ def _query(**parameters: str | int) -> str:
 
 
 class Paging(Generic[T]):
-    """The position of a scan. ``node`` is the only node that has the next page, or None for any. ``token`` is as in
-    ``Page``, and None before the first page."""
+    """The position of a scan.
+
+    ``node`` is the only node that has the next page, or None if any has. ``token`` is that of the last ``Page``.
+    """
 
     def __init__(
         self,
@@ -150,19 +151,19 @@ class Paging(Generic[T]):
         return self.has_more and self.node is not None
 
     def closing(self) -> Call[Page]:
-        """Ask for the least that tells the node that no further page is wanted."""
+        """Build the smallest request that makes the node drop the scan's snapshot."""
         path = f"/v1/kv?{_query(token=self._query['token'], limit=1, keys=1, last=1)}"
         return Call(Request("GET", path), partial(parse_page, keys_only=True))
 
     def call(self, level: str) -> Call[Page]:
-        """Ask for the next page. ``level``: of a scan that names none."""
+        """Build the request for the next page. ``level`` is used unless the scan has its own."""
         level = self._level or level
         parse = partial(parse_page, keys_only="keys" in self._query)
         request = Request("GET", f"/v1/kv?{_query(**self._query, level=level)}")
         return Call(request, parse, at_leader=level in LEADER_LEVELS, opens_snapshot=self.snapshot)
 
     def take(self, done: Done[Page]) -> list[T]:
-        """A page has come: its items."""
+        """Advance past a received page, and return its items."""
         page = done.value
         self.token = page.token
         self.has_more = page.next is not None
@@ -175,8 +176,11 @@ class Paging(Generic[T]):
 
 
 class OpenScans:
-    """One client's scans for which a node may keep a state. A node has room for few, so the client tells it of those
-    that a program has left unfinished: before the next such scan, and when the client is closed."""
+    """One client's snapshot scans.
+
+    A node has room for few snapshots. So the client closes the scans that a program has left unfinished, before the
+    next snapshot scan and when the client is closed.
+    """
 
     def __init__(self) -> None:
         self._scans: dict[Paging[Any], weakref.ref[Any]] = {}
@@ -185,7 +189,7 @@ class OpenScans:
         self._scans[paging] = weakref.ref(scan)
 
     def take(self, *, only_dropped: bool) -> list[Paging[Any]]:
-        """Those to close. ``only_dropped``: not those that the program can still read."""
+        """Take the scans that must be closed. With ``only_dropped``, leave those that the program can still read."""
         scans = self._scans.copy()  # A signal handler may begin a scan meanwhile.
         ended = [paging for paging, scan in scans.items() if not only_dropped or scan() is None]
         for paging in scans:
@@ -204,7 +208,7 @@ class Scan(Iterator[T]):
 
     @property
     def token(self) -> str | None:
-        """Where a watch goes on without a gap; None before the first page."""
+        """The token from which a watch misses no change since the scan; None before the first page."""
         return self._paging.token
 
     def __next__(self) -> T:
@@ -226,7 +230,7 @@ class AsyncScan(AsyncIterator[T]):
 
     @property
     def token(self) -> str | None:
-        """Where a watch goes on without a gap; None before the first page."""
+        """The token from which a watch misses no change since the scan; None before the first page."""
         return self._paging.token
 
     async def __anext__(self) -> T:

@@ -55,14 +55,14 @@ class Row:
 
 
 def row_of(answer: Answer) -> Row | None:
-    """None for a key without a value."""
+    """Convert a get's answer to a row, or to None if the key is absent."""
     if not answer.found or answer.val is None:
         return None
     return Row(answer.val, answer.revision, answer.created, answer.ttl)
 
 
 def address_of(nodes: Any, name: str) -> str:
-    """Where the node of this name listens, by the answer of ``/nodes``; raises ``MembershipRefused``."""
+    """Return the address of the node ``name`` from the reply of ``/nodes``. Raises ``MembershipRefused``."""
     address = find_rest(nodes, name)
     if address is None:
         raise MembershipRefused(f"No node is called {name!r}; nothing was changed. See: dkv nodes")
@@ -112,51 +112,51 @@ class Session:
         self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:
-        """As ``calls.get``, at the session's level and, if asked for, not behind what it has seen."""
+        """Build a get. With ``read_your_writes``, it asks for the highest index that the client has seen."""
         return self._up_to_date(calls.get(key, level or self._level, meta=meta))
 
     def page(self, paging: Paging[Any]) -> Call[Page]:
-        """The next page of a scan, at its own level or the session's."""
+        """Build the request for a scan's next page, at the scan's level or else the session's."""
         return self._up_to_date(paging.call(self._level))
 
     def put(
         self, key: str, value: str | bytes, cas: int | None, ttl: float | None, idempotent: bool | None
     ) -> Call[Answer]:
-        """As ``calls.put``, under a fresh id."""
+        """Build a set with a new idempotency id."""
         return calls.put(key, value, cas=cas, ttl_s=ttl, id=self.fresh_id(idempotent))
 
     def renew(self, key: str, ttl: float, cas: int | None, idempotent: bool | None) -> Call[Answer]:
-        """As ``calls.renew``, under a fresh id."""
+        """Build a renewal with a new idempotency id."""
         return calls.renew(key, ttl, cas=cas, id=self.fresh_id(idempotent))
 
     def delete(self, key: str, cas: int | None, idempotent: bool | None) -> Call[Answer]:
-        """As ``calls.delete``, under a fresh id."""
+        """Build a delete with a new idempotency id."""
         return calls.delete(key, cas=cas, id=self.fresh_id(idempotent))
 
     def delete_prefix(self, prefix: str, idempotent: bool | None) -> Call[int]:
-        """As ``scans.delete_prefix``, under a fresh id."""
+        """Build the deletion of a prefix with a new idempotency id."""
         return scans.delete_prefix(prefix, self.fresh_id(idempotent))
 
     def batch(
         self, commands: Sequence[Command], level: str | None, idempotent: bool | None, atomic: bool = True
     ) -> Call[list[Answer | DkvError]]:
-        """As ``calls.batch``, under a fresh id."""
+        """Build a batch with new idempotency ids."""
         return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent), atomic=atomic))
 
     def lock_state(self, name: str, level: str | None) -> Call[LockState]:
-        """As ``locks.read_state``, at the session's level and, if asked for, not behind what it has seen."""
+        """Build the read of a lock's state, with the same level and index as a get."""
         return self._up_to_date(read_state(name, level or self._level))
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
-        """As ``calls.txn``, under a fresh id."""
+        """Build a transaction with a new idempotency id."""
         return calls.txn(txn.compares, txn.on_success, txn.on_failure, self.fresh_id(idempotent))
 
     def timeout_of(self, timeout_s: float | None) -> float:
-        """A call's own timeout, or else the session's. Raises ``BadArgument``."""
+        """Return a call's own timeout, or else the session's. Raises ``BadArgument``."""
         return self.timeout_s if timeout_s is None else arguments.patience("timeout", timeout_s)
 
     def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
-        """The state machine for ``call``. ``only`` is the address of the one node to ask."""
+        """Create the state machine for ``call``. ``only`` is the address of the one node to ask."""
         node = None if only is None else parse_address(only)
         if self._credentials:
             headers = {**call.request.headers, **self._credentials}
@@ -164,7 +164,7 @@ class Session:
         return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node, probes=self.probes)
 
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
-        """Where ``call`` waits its turn. Calls without a key do not wait: a lock must be renewed under any load."""
+        """Return the queue in which ``call`` waits. Calls without a key never wait, as locks must be renewed."""
         if call.routed_by is None:
             return None
         routes = self.nodes.routes
@@ -185,7 +185,7 @@ class Session:
         )
 
     def recording(self, call: Call[Any]) -> Recording | None:
-        """The context that tells the history about ``call``, if there is a history and the call belongs in it."""
+        """Return the context that records ``call``, or None if there is no history or it leaves the call out."""
         if self._history is None or not call.f:
             return None
         return Recording(self._history, self._clock, self.process, call)
@@ -201,8 +201,7 @@ class Session:
             self.catch_up(done.value.revision)
 
     def catch_up(self, index: int) -> None:
-        """Raise ``index``. ``max`` would not do: a signal handler can run when it returns, and its index would be
-        lost."""
+        """Increase ``index``. This avoids ``max``, after which a signal handler could run and lose its update."""
         if index > self.index:
             self.index = index
 
@@ -213,6 +212,6 @@ class Session:
         return replace(call, request=replace(call.request, headers=headers))
 
     def fresh_id(self, idempotent: bool | None = None) -> str:
-        """An idempotency id; empty where none is wanted."""
+        """Return a new idempotency id, or "" if none is wanted."""
         wanted = self._idempotent if idempotent is None else idempotent
         return f"{self._rng.getrandbits(128):032x}" if wanted else ""

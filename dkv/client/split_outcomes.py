@@ -17,6 +17,8 @@ _NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one
 
 
 class SplitOutcomes:
+    """Merges the replies to all attempts of a non-atomic batch. A *place* is a command's position in the batch."""
+
     def __init__(self, commands: Sequence[Command]) -> None:
         self._changes = {place for place, command in enumerate(commands) if command.get("cmd") != "get"}
         self._unknown: set[int] = set()
@@ -47,8 +49,11 @@ class SplitOutcomes:
         return not (self._unknown & self._changes).isdisjoint(self.open_places)
 
     def narrow(self) -> list[int]:
-        """From now on attempts carry only the ``open_places``, under a new mark → those places. The other commands stay
-        out: their ids are kept with the old mark, which would not protect them from an attempt with the new one."""
+        """Limit further attempts, which have a new mark, to the ``open_places``, and return those.
+
+        The other commands must stay out: their ids are kept with the old mark, and would not stop an attempt with the
+        new one.
+        """
         self._sent = places = self.open_places
         for place in places:
             if isinstance(self._answers[place], MarkExpired):
@@ -57,7 +62,7 @@ class SplitOutcomes:
 
     @property
     def is_settled(self) -> bool:
-        """Another attempt would change nothing."""
+        """Whether another attempt would change nothing."""
         return not any(isinstance(each, DkvError) and each.retryable for each in self._answers.values())
 
     @property

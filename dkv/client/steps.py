@@ -21,16 +21,18 @@ class Failure(StrEnum):
     """How an exchange can end without a reply."""
 
     NOT_SENT = "not_sent"
-    """No connection came about: the request never left."""
+    """No connection was made, so the request was never sent."""
     LOST = "lost"
-    """It left, wholly or in part, and the connection ended before a whole reply."""
+    """The request was sent, wholly or in part, and the connection ended before a complete reply."""
     SILENT = "silent"
-    """It left, and no whole reply came in the time given."""
+    """The request was sent, and no complete reply came in time."""
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The exchange failed; ``reason`` is the transport's own words. ``is_local``: a limit of this client or its
-    process was reached, and the node is not to blame."""
+    """An exchange that ended without a reply. ``reason`` is the transport's message.
+
+    ``is_local`` means that this client or its process reached a limit, so the node is not at fault.
+    """
 
     failure: Failure
     reason: str
@@ -38,9 +40,10 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send ``request`` to ``node`` (``host:port``) and report the ``Reply`` or ``Failed`` within
-    ``timeout_s``. Requests to one ``queue`` of one ``group`` may share a connection; 0: this one waits for more than
-    a queue, or its group is not known.
+    """Send ``request`` to ``node`` (``host:port``), and report the ``Reply`` or ``Failed`` within ``timeout_s``.
+
+    Requests to the same ``queue`` of the same ``group`` may share a connection. ``group`` is 0 if it is unknown, or if
+    the request waits for more than one queue.
     """
 
     node: str
@@ -62,8 +65,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Send nothing for ``seconds``. The operation wants to be woken after ``wake_s`` if that is sooner, and when one of
-    its open requests ends."""
+    """Send nothing for ``seconds``. Wake the operation after ``wake_s`` if that is sooner, or when a request ends."""
 
     seconds: float
     wake_s: float = math.inf
@@ -86,4 +88,4 @@ class Raise(msgspec.Struct, frozen=True):
 Step = Send | Wait | Done[T] | Raise
 
 Event = Reply | Failed | None
-"""What became of the last step; None after a ``Wait``."""
+"""The outcome of the last step; None after a ``Wait``."""

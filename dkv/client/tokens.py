@@ -53,7 +53,7 @@ def _rights(read: Prefixes, write: Prefixes, admin: bool) -> dict[str, Any]:
 
 
 def _prefixes(given: Prefixes) -> list[str]:
-    """A string is one prefix. Taken letter by letter it would allow far more than was meant."""
+    """Validate prefixes. A single string is one prefix: read letter by letter, it would allow far too much."""
     return [arguments.text("prefix", each) for each in ([given] if isinstance(given, str) else given)]
 
 

@@ -1,6 +1,6 @@
-"""Transactions as programs write them: compare, then, otherwise.
+"""The builder of transactions: compare, then, otherwise. Pure.
 
-Pure. A transaction is a value: each step returns another one, so that a part of it can be kept and used again.
+A transaction is immutable. Each step returns a new one, so that a partly built transaction can be reused.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ Command = Mapping[str, Any]
 
 
 def Set(key: str, value: str | bytes, *, ttl: float | None = None) -> dict[str, Any]:
-    """A command for a transaction or batch: write. ``ttl``: seconds to live."""
+    """Return a command for a transaction or batch that sets a key. With ``ttl``, it expires after so many seconds."""
     command = {"cmd": "set", "key": key, "val": value}
     return command if ttl is None else {**command, "ttl": ttl}
 
 
 def Get(key: str) -> dict[str, Any]:
-    """A command for a transaction or batch: read."""
+    """Return a command for a transaction or batch that reads a key."""
     return {"cmd": "get", "key": key}
 
 
 def Delete(key: str) -> dict[str, Any]:
-    """A command for a transaction or batch: delete."""
+    """Return a command for a transaction or batch that deletes a key."""
     return {"cmd": "delete", "key": key}
 
 
@@ -50,7 +50,7 @@ class TxnResult:
 
 @dataclass(frozen=True, slots=True)
 class Txn(Generic[R]):
-    """Everything at one moment, all or nothing. Made by a client's ``txn()``, sent by ``commit()``.
+    """An atomic transaction. A client's ``txn()`` begins one, and ``commit()`` sends it.
 
     >>> done = (  # doctest: +SKIP
     ...     client.txn()
@@ -76,8 +76,9 @@ class Txn(Generic[R]):
         created: int | None = None,
         exists: bool | None = None,
     ) -> Txn[R]:
-        """One more condition: the key's own ``op`` (one of ``= != < >``) what is given here. A key without a value has
-        revision 0.
+        """Add a condition that compares the key's value, revision, ``created`` or existence with the one given.
+
+        ``op`` is one of ``= != < >``, with the key's side on the left. An absent key has revision 0.
         """
         given = {"val": value, "revision": revision, "created": created, "exists": exists}
         named = {name: each for name, each in given.items() if each is not None}
@@ -86,13 +87,13 @@ class Txn(Generic[R]):
         return replace(self, compares=(*self.compares, {"key": key, "op": op, **named}))
 
     def then(self, *commands: Command) -> Txn[R]:
-        """More commands to run if all comparisons hold: ``Set``, ``Get``, ``Delete``."""
+        """Add commands (``Set``, ``Get``, ``Delete``) to run if all conditions hold."""
         return replace(self, on_success=(*self.on_success, *commands))
 
     def otherwise(self, *commands: Command) -> Txn[R]:
-        """More commands to run if one of them does not. Without any, ``commit`` raises ``TxnFailed`` then."""
+        """Add commands to run if a condition fails. Without ``otherwise``, ``commit`` then raises ``TxnFailed``."""
         return replace(self, on_failure=(*(self.on_failure or ()), *commands))
 
     def commit(self) -> R:
-        """Send it; a ``TxnResult``, to be awaited where the client is asynchronous."""
+        """Send the transaction, and return its ``TxnResult``. With an ``AsyncClient``, await the result."""
         return self.send(self)

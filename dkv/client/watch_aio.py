@@ -25,15 +25,18 @@ from dkv.errors import DkvError, WrongCluster
 
 
 class _AbortingHandler(ResponseHandler):
-    """A connection that is closed at once. asyncio's orderly end of TLS waits up to 30 s for the node's answer, and
-    aiohttp forgets the connection meanwhile, so its socket would outlive the client and the loop."""
+    """A connection that aborts instead of closing gracefully.
+
+    asyncio's shutdown of TLS waits up to 30 s for the node, and aiohttp forgets the connection meanwhile. Its socket
+    would then outlive the client and the loop.
+    """
 
     def close(self) -> None:
         self.abort()
 
 
 class _Resolver(AbstractResolver):
-    """``lookups`` for aiohttp, whose own resolver needs a thread of the loop's executor."""
+    """Lets aiohttp use ``lookups``. Its own resolver needs a thread of the loop's executor."""
 
     async def resolve(self, host: str, port: int = 0, family: int = socket.AF_INET) -> list[ResolveResult]:
         return [
@@ -42,13 +45,13 @@ class _Resolver(AbstractResolver):
         ]
 
     async def close(self) -> None:
-        """It holds nothing."""
+        """Do nothing, as there is nothing to release."""
 
 
 def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
-    """The connections of the running loop's watches. The nodes limit their number.
+    """Create the HTTP session for the running loop's watches. Only the nodes limit its connections.
 
-    aiohttp has no public way to either of the two settings below.
+    aiohttp has no public interface for the two private attributes that are set below.
     """
     connector = aiohttp.TCPConnector(
         limit=0, socket_factory=make_socket, ssl=tls or True, resolver=_Resolver(), use_dns_cache=False
@@ -56,12 +59,12 @@ def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryT
     handler: type[ResponseHandler] = _AbortingHandler
     connector._factory = partial(handler, loop=asyncio.get_running_loop())
     session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
-    session._retry_connection = False  # Retrying is ours.
+    session._retry_connection = False  # ``Watching`` decides about retries.
     return session
 
 
 class AsyncWatch:
-    """As ``watch_sync.Watch``. It connects when it is entered (``async with``), or asked for the first event.
+    """The asynchronous form of ``watch_sync.Watch``. It connects at ``async with``, or at the first read.
 
     Each step (a pause, an attempt to connect, a read) is a task that outlives a cancelled reader. So the step's timeout
     runs on for a reader that polls with ``asyncio.wait_for``.
@@ -76,7 +79,7 @@ class AsyncWatch:
         tls: ssl.SSLContext | None,
         on_data: Callable[[], Awaitable[None]],
     ) -> None:
-        """``connected`` returns the running loop's connections. ``on_data`` runs when the stream has brought some."""
+        """``connected`` returns the running loop's HTTP session. ``on_data`` is awaited whenever data has arrived."""
         self._on_data = on_data
         self._step: asyncio.Task[None] | None = None
         self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
@@ -87,12 +90,12 @@ class AsyncWatch:
 
     @property
     def token(self) -> str:
-        """Where this watch stands: behind the last event that was taken."""
+        """The token from which a new watch would resume: just behind the last event that was returned."""
         return self._watching.token
 
     @property
     def trouble(self) -> DkvError | None:
-        """Why this watch may be behind, while its reader has been trying for seconds to find a node that serves it."""
+        """The last error, if the watch has been failing for seconds and may be behind; otherwise None."""
         with self._lock:
             return self._watching.trouble(self._clock())
 
@@ -114,7 +117,7 @@ class AsyncWatch:
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
-        """End it, also for a task that waits for the next event. Idempotent."""
+        """End the watch, even while a task waits for the next event. Idempotent."""
         self._is_closed = True
         await self._stop()
 
@@ -163,9 +166,9 @@ class AsyncWatch:
                 await self._take_step(asyncio.sleep(step.seconds))
             else:
                 await self._take_step(self._ask(step))
-            if self._is_closed:  # by another task, while this one connected
+            if self._is_closed:  # Another task closed it meanwhile.
                 self._drop()
-            # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
+            # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
             while self._response is not None and not self.token and not self._received:
                 await self._take_step(self._read(self._response))
         if self._received and self._received[0][1] is None:

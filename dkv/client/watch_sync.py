@@ -24,7 +24,7 @@ from dkv.runtime.certificates import explain
 READ_BYTES = 64 * 1024
 
 READ_S_MIN = 0.005
-"""A reader that comes back late still takes what has arrived meanwhile."""
+"""The shortest timeout of a read, so that a reader that returns late still gets what arrived meanwhile."""
 
 
 class Watch:
@@ -43,7 +43,7 @@ class Watch:
         tls: ssl.SSLContext | None = None,
         on_data: Callable[[], None] = lambda: None,
     ) -> None:
-        """Connects, so that a write which follows is seen. ``on_data`` is called when the stream has brought some."""
+        """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived."""
         self._on_data, self._heard_at = on_data, 0.0
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
@@ -64,12 +64,12 @@ class Watch:
 
     @property
     def token(self) -> str:
-        """Where this watch stands: behind the last event that was taken."""
+        """The token from which a new watch would resume: just behind the last event that was returned."""
         return self._watching.token
 
     @property
     def trouble(self) -> DkvError | None:
-        """Why this watch may be behind, while its reader has been trying for seconds to find a node that serves it."""
+        """The last error, if the watch has been failing for seconds and may be behind; otherwise None."""
         with self._lock:
             return self._watching.trouble(self._clock())
 
@@ -89,7 +89,7 @@ class Watch:
 
     def _next(self) -> WatchEvent | None:
         while not self._is_closed:
-            if self._pid != os.getpid():  # a forked child must not read what its parent is told
+            if self._pid != os.getpid():  # A forked child must not read from its parent's connection.
                 self._pid = os.getpid()
                 self._received.clear()
                 self._drop()
@@ -104,7 +104,7 @@ class Watch:
         return None
 
     def close(self) -> None:
-        """End it, also for a thread that waits for the next event. Idempotent."""
+        """End the watch, even while a thread waits for the next event. Idempotent."""
         self._is_closed = True
         with suppress(RuntimeError):  # It was closed before.
             self._pause.release()
@@ -141,7 +141,7 @@ class Watch:
                 self._pause.acquire(timeout=step.seconds)
             else:
                 self._ask(step)
-            # A watch has begun only once it has a place. Without one it would come back "from now on", behind a gap.
+            # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
             while self._response is not None and not self.token and not self._received:
                 self._read(self._response)
         if self._received and self._received[0][1] is None:
@@ -180,7 +180,7 @@ class Watch:
             raise refusal
 
     def _read(self, response: HTTPResponse) -> None:
-        """Silence counts from the last data, since a reader may interrupt its wait again and again."""
+        """Read once. The timeout counts from the last data, since a reader may interrupt its wait again and again."""
         try:
             if (sock := self._sock) is not None:
                 sock.settimeout(max(self._heard_at + self._watching.silence_s - time.monotonic(), READ_S_MIN))

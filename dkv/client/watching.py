@@ -31,23 +31,24 @@ PATH = "/v1/watch"
 _CLUSTER = cluster_header.HEADER.lower()
 
 SILENCE_S = 45.0
-"""A connection without a sign of life for so long is dead. It is for nodes of earlier versions, which send one every
-15 s and do not say so."""
+"""A connection that is silent for this long is dead. This applies to older nodes, which send a heartbeat every 15 s
+without announcing the interval.
+"""
 
 HEARTBEATS_MISSED = 3
 """A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
 
 REPLACED_S = 10.0
-"""Once another cluster has answered, a watch waits so long for its own at the addresses that are silent."""
+"""Once another cluster has answered, a watch looks for its own at the silent addresses for this long."""
 
 TROUBLE_S = 2.0
-"""Failures that go on for so long are more than an election or the loss of one node, and worth telling."""
+"""Failures that last this long are reported as ``trouble``. An election or the loss of one node is shorter."""
 
 WELL_S = 6.0
-"""A stream that lives so long ends the trouble. A node that misses changes ends its streams within 4 s."""
+"""A stream that lasts this long clears ``trouble``. A node that misses changes ends its streams within 4 s."""
 
 AWAY_S = 300.0
-"""How long a watch that was cut off looks for a node that takes it, before it says that there is none."""
+"""How long an interrupted watch looks for a node before it raises an error."""
 
 ATTEMPT_S = 5.0
 """The timeout for one node to accept a watch. The node waits for a majority, or until it has reached the token."""
@@ -116,15 +117,17 @@ class BrokenStream(Exception):
 
 
 class StreamReader:
-    """Bytes of an ``EventSource`` stream → tokens and events. ``end`` says why the stream ends, once it does."""
+    """Parses a stream of server-sent events into tokens and changes. ``end`` is the reason why the stream ended."""
 
     def __init__(self) -> None:
         self._rest = b""
         self.end = "it ended the stream"
 
     def feed(self, data: bytes) -> list[tuple[str, WatchEvent | None]]:
-        """What is complete by now: a token, and the event before it; None: it only says how far all is told. Raises
-        ``BrokenStream``."""
+        """Add received bytes, and return each completed event with its token. Raises ``BrokenStream``.
+
+        The event is None where the node only reports progress.
+        """
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > BLOCK_BYTES_MAX:
             raise BrokenStream(f"an event of more than {BLOCK_BYTES_MAX} bytes")
@@ -157,14 +160,14 @@ def _told(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None
 
 
 class ClustersSeen:
-    """Which cluster has answered at each address since a watch was last served.
+    """Records which cluster has answered at each address since a watch was last served.
 
-    One stranger proves nothing, since an address may have gone to another cluster while the watched one lives on.
+    One foreign answer proves nothing: an address may have gone to another cluster while the watched one lives on.
     """
 
     def __init__(self) -> None:
         self._is_ours: dict[str, bool | None] = {}
-        """By each address's last answer. None stands for silence, or for a node that belongs to no cluster yet."""
+        """Whether each address last answered for our cluster. None: it was silent, or has no cluster yet."""
         self._stranger_at: float | None = None
 
     def note(self, node: str, is_ours: bool | None, now: float) -> None:
@@ -175,7 +178,7 @@ class ClustersSeen:
             self._stranger_at = now
 
     def strangers(self, known: Collection[str], now: float) -> list[str]:
-        """The addresses of another cluster, once it is clear that the watched one is at none of ``known``."""
+        """Return the addresses of another cluster, once it is clear that ours is at none of ``known``."""
         found = self._is_ours
         if self._stranger_at is None or any(found.values()) or not found.keys() >= set(known):
             return []
@@ -185,7 +188,9 @@ class ClustersSeen:
 
 
 class Watching:
-    """One watch. ``next_step`` says what to do; ``opened``, ``refused`` and ``broke`` tell what came of it."""
+    """The state machine of one watch. ``next_step`` gives a step; ``opened``, ``refused`` and ``broke`` report on
+    it.
+    """
 
     def __init__(
         self,
@@ -199,7 +204,7 @@ class Watching:
         first_s: float,
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """``first_s``: the timeout for the first node that takes it. ``headers``: beside the usual ones."""
+        """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request."""
         self._headers = headers or {}
         self._prefix = arguments.text("prefix", prefix)
         self.token = "" if token is None else arguments.text("token", token)
@@ -217,10 +222,10 @@ class Watching:
         self._trouble: DkvError | None = None
         self._failing_since: float | None = None
         self.silence_s = SILENCE_S
-        """After so long without a byte the open stream is dead."""
+        """The time without data after which the open stream counts as dead."""
 
     def trouble(self, now: float) -> DkvError | None:
-        """Why this watch may be behind, if it has been failing for a while and no stream has lasted since."""
+        """Return the last error, if the watch has been failing for a while and no stream has lasted since."""
         return None if self._is_well(now) else self._trouble
 
     def _is_well(self, now: float) -> bool:
@@ -267,7 +272,7 @@ class Watching:
                 self._pauses, self._must_wait = 0, False
 
     def refused(self, reply: Reply, now: float) -> DkvError | None:
-        """The error that ends the watch, if the refusal is for good."""
+        """Record a node's refusal. If it is final, return the error that ends the watch."""
         refusal = parse_refusal(reply)
         error = refusal.error
         error.node = self._asked
@@ -279,7 +284,7 @@ class Watching:
             self._fail(error, now)
             self._must_wait = self._sent_to is None
             return None
-        is_old = error.code == "ROUTE_NOT_FOUND" and len(self._nodes) > 1  # of a version without watches
+        is_old = error.code == "ROUTE_NOT_FOUND" and len(self._nodes) > 1  # That node's version has no watches.
         if not refusal.retryable and not is_old and is_ours is not False:
             if error.code == "COMPACTED":
                 error.details["oldest"] = _oldest_in(reply)
@@ -319,7 +324,7 @@ def _replaced(node: str) -> ClusterReplaced:
 
 
 def _silence_s(heartbeat: str) -> float:
-    """``heartbeat`` is the header in which a node tells its interval in seconds."""
+    """Return the timeout for silence, given the header in which a node announces its heartbeat's interval."""
     with suppress(ValueError):
         if 0 < (silence_s := HEARTBEATS_MISSED * float(heartbeat)) < SILENCE_S:
             return silence_s
@@ -334,7 +339,7 @@ def _address_in(location: str) -> str | None:
 
 
 def _oldest_in(reply: Reply) -> Any:
-    """The oldest token that is still good; None if the node does not say."""
+    """Return the oldest token that is still valid, or None if the reply does not say."""
     try:
         return msgspec.json.decode(reply.body, type=_Oldest).oldest
     except (msgspec.DecodeError, UnicodeDecodeError):
