@@ -22,9 +22,10 @@ from dkv import FORM
 from dkv.api.connection import descriptors_for_clients
 from dkv.backup.take import Backups
 from dkv.cluster import set_aside
+from dkv.cluster.autopilot_runner import AutopilotRunner
 from dkv.cluster.discovery import sighting, sightings
 from dkv.cluster.gossip_agent import GossipAgent
-from dkv.cluster.membership import AutopilotRunner, Membership
+from dkv.cluster.membership import Membership
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout

@@ -15,10 +15,11 @@ import msgspec
 from dkv.backup import bootstrap
 from dkv.cluster import identity as identities
 from dkv.cluster.autopilot import Autopilot
+from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
 from dkv.cluster.damage import check_replicas
 from dkv.cluster.discovery import Gossip
 from dkv.cluster.identity import Identity
-from dkv.cluster.membership import AutopilotRunner, Call, Membership, Succession
+from dkv.cluster.membership import Call, Membership
 from dkv.cluster.upgrade import FileFormat
 from dkv.config import Config
 from dkv.directory import Directory, HintsFile

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from dkv.cluster import autopilot_runner
 from dkv.cluster import membership as membership_module
-from dkv.cluster import membership as pilot_module
 from dkv.directory import Directory
 from dkv.errors import DkvError, NotLeader
 from dkv.faults.clock import FaultyClock
@@ -240,7 +240,7 @@ async def inside() -> AsyncIterator[Inside]:
 @pytest_asyncio.fixture
 async def cluster(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
     monkeypatch.setattr(membership_module, "RETRY_S", 0.01)
-    monkeypatch.setattr(pilot_module, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(autopilot_runner, "POLL_INTERVAL_S", 0.001)
     cluster = Cluster(inside)
     await cluster.membership.write_me(inside.soon())
     cluster.membership.caught_up()

@@ -8,8 +8,9 @@ from typing import Any
 
 import dkv
 from dkv.cluster.autopilot import Autopilot, Picture
+from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
 from dkv.cluster.discovery import tags_of
-from dkv.cluster.membership import AutopilotRunner, Membership, Succession
+from dkv.cluster.membership import Membership
 from dkv.directory import JoinRequest, MemberInfo
 from dkv.errors import NotReady
 from dkv.gossip.agent.views import MemberView

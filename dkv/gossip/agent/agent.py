@@ -37,7 +37,7 @@ from dkv.gossip.serf.events import (
     Rekey,
     UserEventReceived,
 )
-from dkv.gossip.serf.roster import Stage
+from dkv.gossip.serf.presence import Stage
 from dkv.gossip.serf.serf import Leaving
 from dkv.gossip.serf.snapshot_file import Clocks
 from dkv.gossip.wire.encryption import NONCE_BYTES, Keyring

@@ -22,7 +22,7 @@ from dkv.gossip.agent.options import Options
 from dkv.gossip.agent.views import Views
 from dkv.gossip.kernel import Kernel
 from dkv.gossip.serf.events import JoinSettled, Level
-from dkv.gossip.serf.roster import Stage
+from dkv.gossip.serf.presence import Stage
 from dkv.gossip.serf.serf import Leaving
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address

@@ -23,8 +23,8 @@ from dkv.gossip.serf.events import (
 )
 from dkv.gossip.serf.lamport import LamportClock, is_plausible
 from dkv.gossip.serf.outflow import Outflow
+from dkv.gossip.serf.presence import Presence, Stage
 from dkv.gossip.serf.queries import Inquiries, Question
-from dkv.gossip.serf.roster import Presence, Stage
 from dkv.gossip.serf.snapshot_file import Clocks
 from dkv.gossip.serf.user_events import EventRing, check_size
 from dkv.gossip.wire.encryption import Keyring

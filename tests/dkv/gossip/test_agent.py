@@ -13,9 +13,9 @@ import pytest
 from dkv.errors import StartupError
 from dkv.faults.clock import FaultyClock
 from dkv.faults.links import LinkFaults
-from dkv.gossip.agent.driver import STREAMS_MAX
 from dkv.gossip.agent.reception import LARGE_BYTES
 from dkv.gossip.agent.sockets import bind
+from dkv.gossip.agent.streams import STREAMS_MAX
 from dkv.gossip.rpc.session import RECORDS_BYTES_MAX
 from dkv.gossip.wire.encryption import Keyring
 from dkv.gossip.wire.internal_queries import Status

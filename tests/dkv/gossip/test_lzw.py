@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.gossip.wire.limits import BadPacket
-from dkv.gossip.wire.packets import lzw_compress, lzw_decompress
+from dkv.gossip.wire.lzw import lzw_compress, lzw_decompress
 
 CLEAR, END = 256, 257
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from dkv.gossip.rpc.inquiries import KeyTally
 from dkv.gossip.serf.events import MemberChange, MemberEvent, NameConflictSettled, QueryKey
 from dkv.gossip.serf.internal import InternalAnswer, reply
+from dkv.gossip.serf.presence import BROADCAST_TIMEOUT_S, PROPAGATE_DELAY_S, Departure, Stage
 from dkv.gossip.serf.queries import Vote
-from dkv.gossip.serf.roster import BROADCAST_TIMEOUT_S, PROPAGATE_DELAY_S, Departure, Stage
 from dkv.gossip.serf.snapshot_file import COMPACTION_BYTES_MIN, Clocks, SnapshotFile
 from dkv.gossip.wire.encryption import KEYS_MAX, Keyring, key_as_text
 from dkv.gossip.wire.internal_queries import (

@@ -19,8 +19,9 @@ from dkv.gossip.wire.limits import (
     BadPacket,
     TooLarge,
 )
+from dkv.gossip.wire.lzw import lzw_compress
 from dkv.gossip.wire.messages import Ack, ErrorReply, MessageType, Ping, User
-from dkv.gossip.wire.packets import PLAIN, Envelope, lzw_compress
+from dkv.gossip.wire.packets import PLAIN, Envelope
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import (

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from dkv.gossip.wire import messages, packets, serf_messages
+from dkv.gossip.wire import lzw, messages, serf_messages
 from dkv.gossip.wire.encryption import NONCE_BYTES, keyring_as_json, keyring_from_json
 from dkv.gossip.wire.internal_queries import (
     decode_key_request,
@@ -173,8 +173,8 @@ def test_what_we_write_of_the_python_members_streams_says_the_same(vector: Vecto
 @pytest.mark.parametrize("vector", CODEC, ids=by_name)
 def test_compression(vector: Vector) -> None:
     plain = bytes.fromhex(vector.decoded["plain_hex"])
-    assert packets.lzw_decompress(vector.data, len(plain)) == plain
-    assert packets.lzw_compress(plain) == vector.data
+    assert lzw.lzw_decompress(vector.data, len(plain)) == plain
+    assert lzw.lzw_compress(plain) == vector.data
 
 
 def test_the_keyring_file() -> None:

@@ -1,0 +1,204 @@
+"""Runs the autopilot at the leader: carries out its decisions, and hands the leadership over if the disk is full.
+
+``autopilot`` decides, and ``Membership`` makes the changes of members.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+from dkv.cluster.autopilot import Autopilot, Decision, Kind, Tenure
+from dkv.cluster.membership import Call, Membership
+from dkv.directory import Directory, name_in
+from dkv.errors import DkvError
+from dkv.kv.state_machine import KeyValue
+from dkv.raft.contracts import NodeId
+from dkv.raft.host import Host
+from dkv.raft.space import REFUSALS, Room
+from dkv.runtime.clock import Clock
+
+if TYPE_CHECKING:
+    from dkv.raft.replica import Replica
+
+log = logging.getLogger(__name__)
+
+POLL_INTERVAL_S: Final = 0.1
+"""The interval at which the leader evaluates the autopilot: a third of the shortest stabilization time."""
+
+PROMOTE_S: Final = 600.0
+"""The timeout for a member to catch up; a large snapshot takes minutes. ``dkv.raft.membership_change`` gives up earlier
+on a member that makes no progress.
+"""
+
+TRANSFER_S: Final = 2.0
+"""The timeout for the other voters to say whether they are ready, and again for one of them to take over."""
+
+REMOVE_S: Final = 10.0
+"""The timeout for a removal, which takes two entries of the log, and for a new feature level, which takes one."""
+
+DECISIONS_MAX: Final = 32
+"""How many decisions are kept for ``GET /nodes``. The log has all of them."""
+
+
+class Succession:
+    """Finds a voter that is ready to lead in this node's place, and hands the leadership to it."""
+
+    def __init__(
+        self, host: Host, replica: Replica[KeyValue], directory: Directory, call: Call, *, clock: Clock
+    ) -> None:
+        """For ``call`` see ``Call``."""
+        self._host, self._replica, self._directory, self._call, self._clock = host, replica, directory, call, clock
+
+    @property
+    def trouble(self) -> str | None:
+        """Why this node's disk refuses writes, or None if it does not."""
+        room = self._host.space.room()
+        return None if room is Room.ALL else f"its {REFUSALS[room]}"
+
+    async def hand_over(self) -> NodeId | None:
+        """Hand the leadership to the ready voter whose log is furthest, and return it, or None. Raises ``DkvError``."""
+        deadline = self._clock.now() + TRANSFER_S
+        status = self._replica.status()
+        others = [node for node in status.voters if node != status.me]
+        ready = await asyncio.gather(*(self._is_ready(node, deadline) for node in others))
+        able = [node for node, is_ready in zip(others, ready, strict=True) if is_ready]
+        if not able:
+            return None
+        successor = max(able, key=lambda node: status.peers[node].match_index if node in status.peers else 0)
+        await self._host.transfer(self._replica.group, successor, self._clock.now() + TRANSFER_S)
+        return successor
+
+    async def _is_ready(self, node: NodeId, deadline: float) -> bool:
+        """Whether the node's ``/readyz`` succeeds. That covers the disk in every version, so any node can be asked."""
+        member = self._directory.find(node)
+        if member is None:
+            return False
+        try:
+            await self._call(member.rest, "GET", "/readyz", None, deadline)
+        except DkvError:
+            return False
+        return True
+
+
+class AutopilotRunner:
+    """While this node leads, evaluates the autopilot periodically, carries out its decisions, and records them.
+
+    Every node calls ``run`` once, and ``follow`` after each turn. Invariant: the autopilot is not evaluated while a
+    change of members is in progress, whether its own or a requested one.
+    """
+
+    def __init__(
+        self,
+        membership: Membership,
+        succession: Succession,
+        replica: Replica[KeyValue],
+        new_autopilot: Callable[[], Autopilot],
+        *,
+        clock: Clock,
+        wall_ms: Callable[[], int],
+    ) -> None:
+        """``new_autopilot`` is called each time that this node becomes the leader."""
+        self._membership, self._succession = membership, succession
+        self._replica, self._new_autopilot = replica, new_autopilot
+        self._clock, self._wall_ms = clock, wall_ms
+        self._autopilot: Autopilot | None = None
+        self._written: deque[dict[str, str]] = deque(maxlen=DECISIONS_MAX)
+        self._leads = asyncio.Event()
+
+    def follow(self) -> None:
+        if self._replica.is_leader:
+            self._leads.set()
+
+    async def _until_leader(self) -> None:
+        """Sleep until this node leads. A follower does not poll: each wake-up costs an idle node more than the
+        check.
+        """
+        self._leads.clear()
+        await self._leads.wait()
+
+    def decisions(self) -> list[dict[str, str]]:
+        """Return this node's latest decisions, each with ``at``, ``member``, ``decision`` and ``reason``."""
+        return list(self._written)
+
+    async def run(self) -> None:
+        # Two loops, because a member may take minutes to catch up.
+        await asyncio.gather(self._poll_members(), self._poll_disk())
+
+    async def _poll_disk(self) -> None:
+        tenure: Tenure | None = None
+        while True:
+            if not self._replica.is_leader:
+                tenure = None
+                await self._until_leader()
+            else:
+                tenure, trouble = tenure or Tenure(self._clock.now()), self._succession.trouble
+                if tenure.is_over(self._clock.now(), has_room=trouble is None):
+                    await self._resign(tenure, f"{trouble}")
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _resign(self, tenure: Tenure, why: str) -> None:
+        me = self._replica.me
+        try:
+            successor = await self._succession.hand_over()
+        except DkvError as error:
+            log.info("the leadership could not be handed over: %s", error)
+            return
+        if successor is not None:
+            self._write(Decision(Kind.TRANSFER, successor, f"{name_in(me)} can hardly write: {why}"))
+        elif not tenure.was_told:
+            tenure.was_told = True
+            self._write(Decision(Kind.KEEP, me, f"{why}; but no other voter is ready to lead"))
+
+    async def _poll_members(self) -> None:
+        while True:
+            if not self._replica.is_leader:
+                self._autopilot = None
+                await self._until_leader()
+                continue
+            if not self._membership.is_changing:
+                self._autopilot = self._autopilot or self._new_autopilot()
+                await self._evaluate(self._autopilot)
+                await self._advance()
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _evaluate(self, autopilot: Autopilot) -> None:
+        evaluation = autopilot.evaluate(self._membership.picture(), self._clock.now())
+        for decision in evaluation.news:
+            self._write(decision)
+        if evaluation.change is None:
+            return
+        try:
+            await self._carry_out(evaluation.change)
+        except DkvError as error:
+            autopilot.failed(evaluation.change)
+            log.info("%s of %s in vain: %s", evaluation.change.kind, evaluation.change.member, error)
+
+    async def _advance(self) -> None:
+        try:
+            await self._membership.advance(self._clock.now() + REMOVE_S)
+        except DkvError as error:
+            log.info("the feature level stays: %s", error)
+
+    async def _carry_out(self, change: Decision) -> None:
+        if change.kind is Kind.PROMOTE:
+            await self._membership.promote(change.member, self._clock.now() + PROMOTE_S)
+            log.info("%s is a voter", change.member)
+        else:
+            await self._membership.expel(change.member, self._clock.now() + REMOVE_S)
+
+    def _write(self, decision: Decision) -> None:
+        at = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
+        name = name_in(decision.member)
+        self._written.append({"at": at, "member": name, "decision": decision.kind, "reason": decision.reason})
+        log.log(
+            logging.WARNING if decision.kind is Kind.KEEP else logging.INFO,
+            "autopilot: %s %s, because %s",
+            decision.kind,
+            decision.member,
+            decision.reason,
+        )

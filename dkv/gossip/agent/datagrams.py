@@ -1,0 +1,84 @@
+"""Gossip's UDP socket: reads datagrams in batches, and sends them."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Final
+
+from dkv.gossip.agent.views import Tally
+from dkv.gossip.wire.limits import DATAGRAM_BYTES_MAX
+from dkv.gossip.wire.particulars import Address
+
+TURN_PACKETS_MAX: Final = 64
+"""The most datagrams read in one turn of the event loop: a few milliseconds, so that a flood cannot starve other
+work.
+"""
+
+DRAINED_PACKETS_MAX: Final = 1024
+"""The most datagrams read before a timer fires. A full receive buffer of the usual size holds a few hundred."""
+
+_MAPPED: Final = "::ffff:"
+"""The prefix that a dual-stack socket puts before an IPv4 address."""
+
+
+def source_address(host: str, port: int) -> Address:
+    """Return a sender's address as members advertise it, without the prefix of a dual-stack socket."""
+    return Address(host.removeprefix(_MAPPED) if "." in host else host, port)
+
+
+class Datagrams:
+    """Reads and writes the UDP socket, without an asyncio transport.
+
+    A transport delivers one or a few datagrams and then lets timers run, so a member that was delayed would suspect
+    others whose acks are waiting in its socket. ``take`` receives each datagram, and ``after`` is called after each
+    batch.
+    """
+
+    def __init__(
+        self, sock: socket.socket, tally: Tally, take: Callable[[bytes, Address], None], after: Callable[[], None]
+    ) -> None:
+        self._socket, self._tally, self._take, self._after = sock, tally, take, after
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def open(self) -> None:
+        """Start reading."""
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(self._socket, self._turn)
+
+    def close(self) -> None:
+        """Close the socket. Calling this again does nothing."""
+        if self._loop is not None:
+            self._loop.remove_reader(self._socket)
+            self._loop = None
+        self._socket.close()
+
+    def drain(self, packets_max: int = DRAINED_PACKETS_MAX) -> None:
+        """Read the waiting datagrams, up to ``packets_max``."""
+        for _ in range(packets_max if self._loop is not None else 0):
+            try:
+                data, source = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
+            except OSError:  # The socket is empty, or reports that an earlier packet was not delivered.
+                return
+            self._tally.packets_received += 1
+            self._tally.bytes_received += len(data)
+            self._take(data, source_address(*source[:2]))
+
+    def send(self, data: bytes, address: Address) -> None:
+        """Send a datagram. An error only counts as a lost packet: the address came from the network and may be
+        invalid.
+        """
+        if ":" not in address.host and self._socket.family == socket.AF_INET6:
+            address = Address(_MAPPED + address.host, address.port)
+        try:
+            self._socket.sendto(data, address)
+        except OSError:
+            self._tally.send_failures += 1
+            return
+        self._tally.packets_sent += 1
+        self._tally.bytes_sent += len(data)
+
+    def _turn(self) -> None:
+        self.drain(TURN_PACKETS_MAX)
+        self._after()

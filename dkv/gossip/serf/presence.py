@@ -1,0 +1,223 @@
+"""One member's part in Serf's membership: it applies and broadcasts intents, reconnects, reaps, and leaves gracefully.
+
+An intent is a member's announcement that it joins or leaves. ``roster`` keeps the list that they change.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from enum import Enum
+from typing import TYPE_CHECKING, Final
+
+from dkv.gossip.memberlist import events
+from dkv.gossip.serf.events import (
+    Departed,
+    LeaveSwim,
+    Level,
+    MemberEvent,
+    Note,
+    Reconnect,
+    SendUserMessage,
+    SerfEvent,
+)
+from dkv.gossip.serf.lamport import LamportClock
+from dkv.gossip.serf.outflow import Outflow
+from dkv.gossip.serf.roster import Intent, Roster, Verdict
+from dkv.gossip.wire.internal_queries import Status
+from dkv.gossip.wire.serf_messages import JoinIntent, LeaveIntent, encode
+
+if TYPE_CHECKING:
+    import random
+
+BROADCAST_TIMEOUT_S: Final = 5.0
+"""The longest wait for our leave intent to be broadcast, and again for our death (Serf's BroadcastTimeout)."""
+
+PROPAGATE_DELAY_S: Final = 1.0
+"""How long pings are still answered after that, so that all learn of the leave (Serf's LeavePropagateDelay)."""
+
+
+class Stage(Enum):
+    """The stages of a graceful leave."""
+
+    STAYING = "not leaving"
+    INTENT = "telling that we mean to leave"
+    DEATH = "telling that we are gone"
+    LINGERING = "still answering"
+    GONE = "over"
+
+
+_STEPS: Final = {
+    Stage.INTENT: (Stage.DEATH, BROADCAST_TIMEOUT_S),
+    Stage.DEATH: (Stage.LINGERING, PROPAGATE_DELAY_S),
+    Stage.LINGERING: (Stage.GONE, None),
+}
+"""Maps each stage to the next one and that one's timeout."""
+
+
+class Departure:
+    """The stages of a graceful leave: broadcast the intent, broadcast the death, then answer pings a while longer.
+
+    Others then see ``left`` instead of ``failed``. Each stage has a timeout, so a member can leave without live peers.
+    """
+
+    def __init__(self) -> None:
+        self.stage, self._due = Stage.STAYING, math.inf
+
+    @property
+    def staying(self) -> bool:
+        return self.stage is Stage.STAYING
+
+    def next_timer(self) -> float:
+        """Return the current stage's deadline."""
+        return self._due
+
+    def begin(self, now: float) -> None:
+        assert self.staying, f"leaving twice: {self.stage.value}"
+        self.stage, self._due = Stage.INTENT, now + BROADCAST_TIMEOUT_S
+
+    def advance(self, now: float, *, intent_is_told: bool, death_is_told: bool) -> Stage | None:
+        """Move to the next stage if the current one is complete or timed out. Return the new stage, or None."""
+        told = {Stage.INTENT: intent_is_told, Stage.DEATH: death_is_told}
+        if self.stage not in _STEPS or not (told.get(self.stage, False) or now >= self._due):
+            return None
+        self.stage, lasts_s = _STEPS[self.stage]
+        self._due = math.inf if lasts_s is None else now + lasts_s
+        return self.stage
+
+
+REAP_INTERVAL_S: Final = 15.0
+RECONNECT_INTERVAL_S: Final = 30.0
+RECONNECT_TIMEOUT_S: Final = 24 * 3600.0
+"""How long a failed member is remembered, and may be reconnected."""
+TOMBSTONE_TIMEOUT_S: Final = 24 * 3600.0
+"""How long a left member is remembered, so that old gossip cannot revive it. All four are Serf's defaults."""
+
+DIRECT_LEAVES_MAX: Final = 64
+"""Up to this cluster size, our leave intent is also sent to each member directly, which Serf does not do. Small
+clusters repeat broadcasts so rarely (twice per member in the local profile) that one member in eight would miss the
+intent, and take the leave for a failure.
+"""
+
+Seen = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
+
+
+class Presence:
+    """Serf's membership for the member ``name``: the roster, the Lamport clock of intents, and our own leave."""
+
+    def __init__(
+        self, name: str, *, rng: random.Random, now: float, outflow: Outflow, emit: Callable[[SerfEvent], None]
+    ) -> None:
+        self.name = name
+        self.clock = LamportClock()
+        self.roster = Roster(name, prune_delay_s=BROADCAST_TIMEOUT_S + PROPAGATE_DELAY_S)
+        self._rng, self._outflow, self._emit = rng, outflow, emit
+        self._departure = Departure()
+        self._reap_due, self._reconnect_due = now + REAP_INTERVAL_S, now + RECONNECT_INTERVAL_S
+
+    @property
+    def stage(self) -> Stage:
+        """The stage of this member's graceful leave."""
+        return self._departure.stage
+
+    def see(self, seen: Seen, now: float) -> None:
+        """Apply SWIM's report about a member, which may be this one."""
+        match seen:
+            case events.MemberJoined():
+                self._tell(self.roster.joined(seen.member))
+            case events.MemberUpdated():
+                self._tell(self.roster.updated(seen.member))
+            case _:
+                self._tell(self.roster.gone(seen.member.name, now))
+
+    # --- intents ------------------------------------------------------------------------------------------------------
+
+    def hear(self, intent: Intent, payload: bytes | None, now: float) -> None:
+        """Handle an intent, and broadcast its encoded ``payload`` if it is new.
+
+        ``payload`` is None for an intent from a push/pull, which is not broadcast.
+        """
+        self.clock.witness(intent.ltime)
+        verdict, happened = self.roster.hear(intent, now, staying=self._departure.staying)
+        self._tell(happened)
+        if verdict is Verdict.REFUTE:
+            self._emit(Note(Level.DEBUG, "refuting an older leave intent"))
+            self.tell_that_we_stay(now)
+        elif verdict is not Verdict.IGNORE and payload is not None:
+            self._outflow.intent(payload)
+
+    def merge_left(self, name: str, ltime: int, now: float) -> None:
+        """Merge a peer's report that ``name`` has left, with an intent of ``ltime``.
+
+        Serf treats this as an intent at ``ltime + 1``, so that it also counts where the intent came before the failure.
+        Serf does so even for members that it knows have left, whose times then grow with every exchange. Ours do not.
+        """
+        entry = self.roster.get(name)
+        if entry is not None and entry.status is Status.LEFT:
+            self.clock.witness(ltime)
+            entry.status_ltime = max(entry.status_ltime, ltime)
+        else:
+            self.hear(LeaveIntent(ltime=ltime + 1, node=name), None, now)
+
+    def tell_that_we_stay(self, now: float) -> None:
+        """Broadcast a join intent that is newer than all intents about this member, unless it is leaving."""
+        if self._departure.staying:
+            intent = JoinIntent(ltime=self.clock.time, node=self.name)
+            self.hear(intent, encode(intent), now)
+
+    def force_leave(self, name: str, now: float, *, prune: bool) -> None:
+        """Broadcast a leave intent for ``name``, which an operator has declared gone for good."""
+        intent = LeaveIntent(ltime=self.clock.time, node=name, prune=prune)
+        self.hear(intent, encode(intent), now)
+
+    # --- our own leave ------------------------------------------------------------------------------------------------
+
+    def leave(self, now: float) -> None:
+        """Begin a graceful leave. Calling it again has no effect."""
+        if not self._departure.staying:
+            return
+        self._departure.begin(now)
+        intent = LeaveIntent(ltime=self.clock.time, node=self.name)
+        self.clock.witness(intent.ltime)
+        self._tell(self.roster.hear(intent, now, staying=False)[1])
+        others = self.roster.with_status(Status.ALIVE)  # This excludes us, as our status is now leaving.
+        if others:
+            self._outflow.own_leave(encode(intent))
+        for member in others if len(others) <= DIRECT_LEAVES_MAX else ():
+            self._emit(SendUserMessage(member.address, encode(intent)))
+
+    def advance_departure(self, now: float, *, death_is_told: bool) -> None:
+        """Move our graceful leave to its next stage, if that is due."""
+        told = self._outflow.own_leave_is_sent
+        match self._departure.advance(now, intent_is_told=told, death_is_told=death_is_told):
+            case Stage.DEATH:
+                self._emit(LeaveSwim())
+            case Stage.GONE:
+                self._emit(Departed())
+
+    # --- time ---------------------------------------------------------------------------------------------------------
+
+    def next_timer(self) -> float:
+        prune_due = self.roster.next_prune()
+        due = min(self._reap_due, self._reconnect_due, self._departure.next_timer())
+        return min(due, math.inf if prune_due is None else prune_due)
+
+    def fire_timer(self, now: float) -> None:
+        self._tell(self.roster.prune(now))
+        if now >= self._reap_due:
+            self._reap_due = now + REAP_INTERVAL_S
+            self._tell(self.roster.reap(now, failed_s=RECONNECT_TIMEOUT_S, left_s=TOMBSTONE_TIMEOUT_S))
+        if now >= self._reconnect_due:
+            self._reconnect_due = now + RECONNECT_INTERVAL_S
+            self._maybe_reconnect()
+
+    def _maybe_reconnect(self) -> None:
+        """Perhaps try a failed member. The chance is such that the cluster tries each about once per interval."""
+        failed = self.roster.with_status(Status.FAILED)
+        present = len(self.roster.with_status(Status.ALIVE, Status.LEAVING))
+        if failed and self._departure.staying and self._rng.random() <= len(failed) / max(1, present):
+            self._emit(Reconnect(self._rng.choice(failed).address))
+
+    def _tell(self, happened: Iterable[MemberEvent]) -> None:
+        for each in happened:
+            self._emit(each)
