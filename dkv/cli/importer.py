@@ -82,10 +82,10 @@ class Importer:
 
     def __init__(self, client: Client, *, keep: bool, first: int) -> None:
         self._client = client
-        self._keep = keep
+        self._keep_existing = keep
         self._in_flight: deque[_Batch] = deque()
-        self._is_new_enough = True
-        self._is_ahead = False
+        self._nodes_take_cheap_calls = True
+        self._may_have_stored_later_lines = False
         """Whether lines after ``next_line`` may have been stored."""
         self.next_line = first
         self.stored = self.kept = 0
@@ -107,7 +107,7 @@ class Importer:
         if min(keys).startswith(SYSTEM_PREFIX):
             return None
         commands: list[Command] = [{"cmd": "set", "key": line.key, "val": line.val} for line in lines]
-        if self._keep:
+        if self._keep_existing:
             commands = [{**command, "cas": 0} for command in commands]
         return _Batch(list(range(first, first + len(raws))), commands, keys)
 
@@ -156,7 +156,7 @@ class Importer:
             why = str(error).rstrip(".") if _is_utf8(raw) else "its encoding is neither UTF-8 nor UTF-16"
             cut = "" if raw.endswith(b"\n") else "; it has no end, as if the file had been cut off there"
             raise ValueError(f"{why}{cut}") from None
-        if self._keep:
+        if self._keep_existing:
             command["cas"] = 0
         return command
 
@@ -199,13 +199,13 @@ class Importer:
         call = None
         if self._client._session.nodes.routes.is_sharded:
             call = calls.sets(batch.commands, _new_id(), atomic=False)
-        elif not self._keep and not batch.is_risky and len(batch.keys) == len(batch.commands):
+        elif not self._keep_existing and not batch.is_risky and len(batch.keys) == len(batch.commands):
             call = calls.sets_in_txn(batch.commands, _new_id())
-        if call is not None and self._is_new_enough:
+        if call is not None and self._nodes_take_cheap_calls:
             try:
                 return self._client._run(call)
             except (BadRequest, RouteNotFound, UpgradePending):  # After an attempt in doubt it is UnknownOutcome.
-                self._is_new_enough = False
+                self._nodes_take_cheap_calls = False
         return self._ask(batch.commands)
 
     def _confirm_oldest(self) -> None:
@@ -217,7 +217,7 @@ class Importer:
                 self._find_refused(batch, error)
         except DkvError as error:
             wait([each.answers for each in self._in_flight])
-            self._is_ahead |= any(_may_have_stored(each) for each in self._in_flight)
+            self._may_have_stored_later_lines |= any(_may_have_stored(each) for each in self._in_flight)
             error.message = f"{error.message} {self.where_it_stands(error.outcome)}"
             raise
 
@@ -238,14 +238,16 @@ class Importer:
             elif isinstance(answer, CasMismatch):
                 self.kept += 1
             else:
-                self.next_line, self._is_ahead = numbers[place], place + 1 < len(answers)
+                self.next_line, self._may_have_stored_later_lines = numbers[place], place + 1 < len(answers)
                 raise answer
         self.next_line = numbers[-1] + 1
 
     def where_it_stands(self, outcome: Outcome = Outcome.NOT_APPLIED) -> str:
         """Return a sentence that says what is stored, and how to continue."""
-        doubt = ", and perhaps some behind them" if outcome is Outcome.UNKNOWN or self._is_ahead else ""
-        return f"The lines before {self.next_line} are stored{doubt}; go on with --from-line {self.next_line}."
+        perhaps_more = (
+            ", and perhaps some behind them" if outcome is Outcome.UNKNOWN or self._may_have_stored_later_lines else ""
+        )
+        return f"The lines before {self.next_line} are stored{perhaps_more}; go on with --from-line {self.next_line}."
 
 
 def _is_utf8(raw: bytes) -> bool:

@@ -86,7 +86,7 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
     """Report when the watch's trouble begins and ends. Otherwise a stalled watch would look like a quiet one."""
     ended = threading.Event()
 
-    def look() -> None:
+    def report_changes() -> None:
         was_troubled = False
         while not ended.wait(POLL_INTERVAL_S):
             trouble = events.trouble
@@ -96,7 +96,7 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
                 complain("the watch is served again, and has missed nothing")
             was_troubled = trouble is not None
 
-    thread = threading.Thread(target=look, daemon=True)
+    thread = threading.Thread(target=report_changes, daemon=True)
     thread.start()
     try:
         yield

@@ -107,7 +107,7 @@ class AutopilotRunner:
         self._replica, self._new_autopilot = replica, new_autopilot
         self._clock, self._wall_ms = clock, wall_ms
         self._autopilot: Autopilot | None = None
-        self._written: deque[dict[str, str]] = deque(maxlen=DECISIONS_MAX)
+        self._decisions: deque[dict[str, str]] = deque(maxlen=DECISIONS_MAX)
         self._leads = asyncio.Event()
 
     def follow(self) -> None:
@@ -123,7 +123,7 @@ class AutopilotRunner:
 
     def decisions(self) -> list[dict[str, str]]:
         """Return this node's latest decisions, each with ``at``, ``member``, ``decision`` and ``reason``."""
-        return list(self._written)
+        return list(self._decisions)
 
     async def run(self) -> None:
         # Two loops, because a member may take minutes to catch up.
@@ -149,10 +149,10 @@ class AutopilotRunner:
             log.info("the leadership could not be handed over: %s", error)
             return
         if successor is not None:
-            self._write(Decision(Kind.TRANSFER, successor, f"{name_in(me)} can hardly write: {why}"))
+            self._record_decision(Decision(Kind.TRANSFER, successor, f"{name_in(me)} can hardly write: {why}"))
         elif not tenure.was_told:
             tenure.was_told = True
-            self._write(Decision(Kind.KEEP, me, f"{why}; but no other voter is ready to lead"))
+            self._record_decision(Decision(Kind.KEEP, me, f"{why}; but no other voter is ready to lead"))
 
     async def _poll_members(self) -> None:
         while True:
@@ -169,7 +169,7 @@ class AutopilotRunner:
     async def _evaluate(self, autopilot: Autopilot) -> None:
         evaluation = autopilot.evaluate(self._membership.picture(), self._clock.now())
         for decision in evaluation.news:
-            self._write(decision)
+            self._record_decision(decision)
         if evaluation.change is None:
             return
         try:
@@ -191,10 +191,10 @@ class AutopilotRunner:
         else:
             await self._membership.expel(change.member, self._clock.now() + REMOVE_S)
 
-    def _write(self, decision: Decision) -> None:
+    def _record_decision(self, decision: Decision) -> None:
         at = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         name = name_in(decision.member)
-        self._written.append({"at": at, "member": name, "decision": decision.kind, "reason": decision.reason})
+        self._decisions.append({"at": at, "member": name, "decision": decision.kind, "reason": decision.reason})
         log.log(
             logging.WARNING if decision.kind is Kind.KEEP else logging.INFO,
             "autopilot: %s %s, because %s",

@@ -182,7 +182,7 @@ class Kernel:
             return False
         match event:
             case JoinFinished():
-                self._count(event)
+                self._record_join_result(event)
                 self._close_joins(now)
             case Refuted() | AckReceived():
                 self._events.append(event)
@@ -191,7 +191,7 @@ class Kernel:
         return True
 
     def _from_serf(self, now: float) -> bool:
-        self.serf.advance_departure(now, death_is_told=self.swim.leave_is_told)
+        self.serf.advance_departure(now, death_is_broadcast=self.swim.leave_is_broadcast)
         event = self.serf.next_event()
         if event is None:
             return False
@@ -211,7 +211,7 @@ class Kernel:
                 self._events.append(event)
         return True
 
-    def _count(self, finished: JoinFinished) -> None:
+    def _record_join_result(self, finished: JoinFinished) -> None:
         for join in self._joins:
             if finished.address in join.waiting:
                 join.waiting.discard(finished.address)

@@ -144,27 +144,27 @@ class Certificates:
     def load(self) -> None:
         """Use the files for all new connections. Raises ``StartupError``, and then changes nothing."""
         server, client = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
-        contexts = Contexts(self._context(server, asks=False), self._context(server), self._context(client))
+        contexts = Contexts(self._context(server, verifies_peer=False), self._context(server), self._context(client))
         try:
-            dialler = _shake_hands(contexts.dialling, contexts.accepting)
+            dialler = _handshake(contexts.dialling, contexts.accepting)
         except ssl.SSLError as error:
             raise Unfit(self.files[0], explain(error)) from None
         if wrong := misnamed(dialler.getpeercert() or {}, self._node):
             raise Unfit(self.files[0], wrong)
-        first = _first_to_end(contexts, _verified_chain(dialler))
+        first = _first_to_expire(contexts, _verified_chain(dialler))
         self.contexts, self.first_to_end = contexts, first.subject
         self.expires_at_s, self.lifetime_s = first.ends_s, first.ends_s - first.begins_s
 
-    def _context(self, protocol: int, *, asks: bool = True) -> ssl.SSLContext:
+    def _context(self, protocol: int, *, verifies_peer: bool = True) -> ssl.SSLContext:
         cert, key, ca = self.files
         context = _with_our_rules(ssl.SSLContext(protocol))
-        context.minimum_version = ssl.TLSVersion.TLSv1_3 if asks else ssl.TLSVersion.TLSv1_2
+        context.minimum_version = ssl.TLSVersion.TLSv1_3 if verifies_peer else ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.check_hostname = False
         reading, files = f"--tls-cert {cert} with --tls-key {key}", [cert, key]
         try:
             context.load_cert_chain(cert, key, password=_no_password)
-            if asks:
+            if verifies_peer:
                 reading, files = f"--tls-ca {ca}", [ca]
                 context.load_verify_locations(ca)
                 context.verify_mode = ssl.CERT_REQUIRED
@@ -179,7 +179,7 @@ def _no_password() -> NoReturn:
     raise OSError("the key is encrypted")
 
 
-def _first_to_end(contexts: Contexts, verified: Sequence[Link]) -> Link:
+def _first_to_expire(contexts: Contexts, verified: Sequence[Link]) -> Link:
     """Return the certificate of the node's chain that expires first.
 
     ``verified`` stops at the first trusted authority. Clients may trust only the root, so the chain up to the root
@@ -208,7 +208,7 @@ def _chain_under(authorities: Sequence[bytes], serving: ssl.SSLContext, *, needs
         client.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         client.load_verify_locations(cadata=b"".join(authorities))
-        return _verified_chain(_shake_hands(client, serving))
+        return _verified_chain(_handshake(client, serving))
     except ssl.SSLError:
         return []
 
@@ -227,7 +227,7 @@ def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
     return links
 
 
-def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
+def _handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
     """Perform a handshake in memory, and return the client's end. Raises ``ssl.SSLError``."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialler, acceptor = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)

@@ -144,7 +144,7 @@ class TlsLayer(asyncio.Protocol):
         self._host = (transport.get_extra_info("peername") or ("an unknown address",))[0]
         self._protocol.connection_made(cast(asyncio.Transport, self))
         if not self._tls.server_side:
-            self._shake_hands()
+            self._handshake()
 
     def data_received(self, data: bytes) -> None:
         if self._is_secure:
@@ -160,7 +160,7 @@ class TlsLayer(asyncio.Protocol):
             self._has_heard = True
             self._received += data
             if self._pacer is None:
-                self._shake_hands()
+                self._handshake()
             else:
                 self._raw.pause_reading()
                 self._pacer.add(self._take_turn)
@@ -200,9 +200,9 @@ class TlsLayer(asyncio.Protocol):
     def _take_turn(self) -> None:
         if not self._raw.is_closing():
             self._raw.resume_reading()
-            self._shake_hands()
+            self._handshake()
 
-    def _shake_hands(self) -> None:
+    def _handshake(self) -> None:
         self._buffers.feed(self._received)
         self._received = b""
         try:

@@ -29,7 +29,7 @@ PACE_S: Final = 0.002
 """The pause between two pulls of a mirror that has caught up, so that one pull carries many entries of a busy group."""
 RETRY_S: Final = 0.05
 """The pause after a failed pull, before the next replica is asked."""
-KNOWN_S: Final = 1.0
+EXHAUSTED_CACHE_S: Final = 1.0
 """How long a mirror remembers that no replica goes back further, since thousands of watchers may ask at once."""
 PULL_BYTES: Final = 256 * 1024
 """The size of the changes in one answer, which shares its link with Raft. The change that exceeds it is the last."""
@@ -124,7 +124,7 @@ class Mirror:
         self._routing, self.group, self._on_news, self.is_placed = routing, group, on_news, is_placed
         self.history = History()
         self.revision = self.cleared = self.silent_beats = 0
-        self._reaching = asyncio.Lock()
+        self._reach_back_lock = asyncio.Lock()
         self._exhausted_until = float("-inf")
 
     async def run(self) -> None:
@@ -142,7 +142,7 @@ class Mirror:
             else:
                 if (leader := pulled.leader) is not None:
                     self.silent_beats = 0
-                self._take(pulled)
+                self._append_pulled(pulled)
                 await asyncio.sleep(PACE_S if self.revision >= pulled.revision else 0)
 
     async def _next(self, node: NodeId) -> Pulled:
@@ -154,7 +154,7 @@ class Mirror:
                 return await self._fetch_anywhere(pull)
         return await self._fetch(node, Pull(self.group))
 
-    def _take(self, pulled: Pulled) -> None:
+    def _append_pulled(self, pulled: Pulled) -> None:
         excerpt = pulled.excerpt
         if excerpt.after < self.revision:
             return
@@ -171,14 +171,14 @@ class Mirror:
     async def reach_back(self, place: Place) -> None:
         """Fetch older changes until those after ``place`` are here, or no replica has more. Raises ``NoLeader``."""
         while not self.history.reaches(place):
-            async with self._reaching:
+            async with self._reach_back_lock:
                 history = self.history
                 if history.reaches(place) or history.is_trimmed or self._routing.clock.now() < self._exhausted_until:
                     return
                 try:
                     pulled = await self._fetch_anywhere(Pull(self.group, until=history.oldest))
                 except Compacted:
-                    self._exhausted_until = self._routing.clock.now() + KNOWN_S
+                    self._exhausted_until = self._routing.clock.now() + EXHAUSTED_CACHE_S
                     return
                 if pulled.excerpt.until == history.oldest:
                     history.prepend(pulled.excerpt)

@@ -279,7 +279,7 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Pat
         testbed.up(1)
         command = (*LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
         code, out = run(tmp_path, *command, "--dkv-run-dir", str(testbed.run_dir.path))
-        assert partitions.look(testbed.run_dir).sentences() == []
+        assert partitions.current_faults(testbed.run_dir).sentences() == []
         refused = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "--headless", *more[1:], "-H", testbed.addresses[0])
     finally:
         testbed.down()

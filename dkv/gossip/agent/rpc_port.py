@@ -119,18 +119,18 @@ class RpcPort:
 
     def _take(self, connection: _Connection, data: bytes) -> None:
         connection.session.receive(data, self._clock.now())
-        for wish in connection.session.wishes():
-            self._spawn(self._resolve_join(connection, wish))
+        for pending_join in connection.session.pending_joins():
+            self._spawn(self._resolve_join(connection, pending_join))
         self._wake()
 
-    async def _resolve_join(self, connection: _Connection, wish: PendingJoin) -> None:
+    async def _resolve_join(self, connection: _Connection, pending_join: PendingJoin) -> None:
         addresses, failures = list[Address](), dict[str, str]()
-        for place in wish.places:
+        for place in pending_join.places:
             try:
                 addresses += await look_up(place, DEFAULT_PORT)
             except NotFound as error:
                 failures[place] = str(error)
-        connection.session.looked_up(wish, addresses, failures, self._clock.now())
+        connection.session.looked_up(pending_join, addresses, failures, self._clock.now())
         connection.news.set()
         self._wake()
 

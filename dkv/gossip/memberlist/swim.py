@@ -192,12 +192,12 @@ class Swim:
         self._claims.restate(meta, now)
 
     def leave(self, now: float) -> None:
-        """Tell everybody that we go. Keep the machine running until ``leave_is_told``, and a while to answer pings."""
+        """Announce our leave. Keep running until ``leave_is_broadcast``, and then a while to answer pings."""
         if not self._claims.leaving:
             self._claims.leave(now)
 
     @property
-    def leave_is_told(self) -> bool:
+    def leave_is_broadcast(self) -> bool:
         """Whether our leave has been broadcast the full number of times, or no other member is left."""
         nobody = not any(node.state not in GONE for node in self._members)
         return self._claims.leaving and (nobody or self._name not in self._broadcasts)

@@ -1,8 +1,8 @@
 """The state of one RPC connection (``serf members`` and the like), without I/O.
 
 ``receive`` takes bytes, ``deliver`` and ``log`` take events, and ``data_to_send`` returns bytes. The shell resolves
-host names for joins (``wishes``). The session behaves like Serf's agent, down to the wording of errors, which scripts
-read.
+host names for joins (``pending_joins``). The session behaves like Serf's agent, down to the wording of errors, which
+scripts read.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ from dkv.gossip.wire.particulars import Address
 
 def select(members: Iterable[Member], wanted: Members) -> list[Member]:
     """Return the members whose tags, status and name match ``wanted``, in order. Raises ``BadExpression``."""
-    tags = {tag: _whole(pattern) for tag, pattern in wanted.tags.items()}
-    status, name = _whole(wanted.status), _whole(wanted.name)
+    tags = {tag: _anchored(pattern) for tag, pattern in wanted.tags.items()}
+    status, name = _anchored(wanted.status), _anchored(wanted.name)
     return [
         member
         for member in members
@@ -70,7 +70,7 @@ def select(members: Iterable[Member], wanted: Members) -> list[Member]:
     ]
 
 
-def _whole(pattern: str) -> Expression:
+def _anchored(pattern: str) -> Expression:
     """Anchor a pattern as Serf does, without a group: ``a|b`` becomes ``^a|b$``."""
     return Expression(f"^{pattern}$")
 
@@ -119,9 +119,9 @@ class RpcSession:
         self._kernel, self._serf, self._log_tail, self._stats = kernel, kernel.serf, log_tail, stats
         self._token, self._own_tags = token, own_tags
         self._reader, self._subscriptions = RequestReader(), Subscriptions()
-        self._shook_hands, self._authenticated = False, not token
+        self._has_handshake, self._authenticated = False, not token
         self._output = bytearray()
-        self._wishes: list[PendingJoin] = []
+        self._pending_joins: list[PendingJoin] = []
         self._joins: dict[int, tuple[int, Mapping[str, str]]] = {}
         self._inquiries = RpcInquiries(self._serf, self._answer, self._record)
         self._leaves: list[int] = []
@@ -146,21 +146,21 @@ class RpcSession:
         self._output.clear()
         return data
 
-    def wishes(self) -> list[PendingJoin]:
+    def pending_joins(self) -> list[PendingJoin]:
         """Take the joins whose host names the shell must resolve."""
-        wishes, self._wishes = self._wishes, []
-        return wishes
+        pending_joins, self._pending_joins = self._pending_joins, []
+        return pending_joins
 
     def looked_up(
-        self, wish: PendingJoin, addresses: Sequence[Address], failures: Mapping[str, str], now: float
+        self, pending_join: PendingJoin, addresses: Sequence[Address], failures: Mapping[str, str], now: float
     ) -> None:
         """Start a pending join with the resolved ``addresses``. ``failures`` says why other names did not resolve."""
         try:
-            number = self._kernel.join(addresses, now, replay=wish.replay)
+            number = self._kernel.join(addresses, now, replay=pending_join.replay)
         except Leaving as error:
-            self._answer(wish.sequence, str(error), rpc_responses.joined_body(0))
+            self._answer(pending_join.sequence, str(error), rpc_responses.joined_body(0))
             return
-        self._joins[number] = wish.sequence, failures
+        self._joins[number] = pending_join.sequence, failures
 
     def deliver(self, event: KernelEvent, now: float) -> None:
         """Handle an event of the gossip kernel. Every session gets every event, and picks what concerns it."""
@@ -203,10 +203,10 @@ class RpcSession:
         """Return the error for a command that is not allowed in the connection's state, or "" if it is allowed."""
         command = request.command
         if isinstance(command, Handshake):
-            if self._shook_hands:
+            if self._has_handshake:
                 return "Handshake already performed"
             return "" if command.version == VERSION else "Unsupported IPC version"
-        if not self._shook_hands:
+        if not self._has_handshake:
             self.closed = True
             return "Handshake required"
         if not self._authenticated and not isinstance(command, Auth | Unsupported):
@@ -217,7 +217,7 @@ class RpcSession:
         sequence, command = request.sequence, request.command
         match command:
             case Handshake():
-                self._shook_hands = True
+                self._has_handshake = True
             case Auth():
                 self._authenticate(command)
             case Event():
@@ -255,7 +255,7 @@ class RpcSession:
             case GetCoordinate():
                 self._answer(sequence, NO_COORDINATES, rpc_responses.no_coordinate_body())
             case Join():
-                self._wishes.append(PendingJoin(sequence, command.existing, command.replay))
+                self._pending_joins.append(PendingJoin(sequence, command.existing, command.replay))
             case Leave():
                 self._leaves.append(sequence)
                 self._serf.leave(now)

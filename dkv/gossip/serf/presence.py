@@ -76,9 +76,9 @@ class Departure:
         assert self.staying, f"leaving twice: {self.stage.value}"
         self.stage, self._due = Stage.INTENT, now + BROADCAST_TIMEOUT_S
 
-    def advance(self, now: float, *, intent_is_told: bool, death_is_told: bool) -> Stage | None:
+    def advance(self, now: float, *, intent_is_broadcast: bool, death_is_broadcast: bool) -> Stage | None:
         """Move to the next stage if the current one is complete or timed out. Return the new stage, or None."""
-        told = {Stage.INTENT: intent_is_told, Stage.DEATH: death_is_told}
+        told = {Stage.INTENT: intent_is_broadcast, Stage.DEATH: death_is_broadcast}
         if self.stage not in _STEPS or not (told.get(self.stage, False) or now >= self._due):
             return None
         self.stage, lasts_s = _STEPS[self.stage]
@@ -99,7 +99,7 @@ clusters repeat broadcasts so rarely (twice per member in the local profile) tha
 intent, and take the leave for a failure.
 """
 
-Seen = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
+SwimMemberEvent = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
 
 
 class Presence:
@@ -120,15 +120,15 @@ class Presence:
         """The stage of this member's graceful leave."""
         return self._departure.stage
 
-    def see(self, seen: Seen, now: float) -> None:
+    def on_swim_event(self, seen: SwimMemberEvent, now: float) -> None:
         """Apply SWIM's report about a member, which may be this one."""
         match seen:
             case events.MemberJoined():
-                self._tell(self.roster.joined(seen.member))
+                self._emit_all(self.roster.joined(seen.member))
             case events.MemberUpdated():
-                self._tell(self.roster.updated(seen.member))
+                self._emit_all(self.roster.updated(seen.member))
             case _:
-                self._tell(self.roster.gone(seen.member.name, now))
+                self._emit_all(self.roster.gone(seen.member.name, now))
 
     # --- intents ------------------------------------------------------------------------------------------------------
 
@@ -139,10 +139,10 @@ class Presence:
         """
         self.clock.witness(intent.ltime)
         verdict, happened = self.roster.hear(intent, now, staying=self._departure.staying)
-        self._tell(happened)
+        self._emit_all(happened)
         if verdict is Verdict.REFUTE:
             self._emit(Note(Level.DEBUG, "refuting an older leave intent"))
-            self.tell_that_we_stay(now)
+            self.broadcast_join_intent(now)
         elif verdict is not Verdict.IGNORE and payload is not None:
             self._outflow.intent(payload)
 
@@ -159,7 +159,7 @@ class Presence:
         else:
             self.hear(LeaveIntent(ltime=ltime + 1, node=name), None, now)
 
-    def tell_that_we_stay(self, now: float) -> None:
+    def broadcast_join_intent(self, now: float) -> None:
         """Broadcast a join intent that is newer than all intents about this member, unless it is leaving."""
         if self._departure.staying:
             intent = JoinIntent(ltime=self.clock.time, node=self.name)
@@ -179,17 +179,17 @@ class Presence:
         self._departure.begin(now)
         intent = LeaveIntent(ltime=self.clock.time, node=self.name)
         self.clock.witness(intent.ltime)
-        self._tell(self.roster.hear(intent, now, staying=False)[1])
+        self._emit_all(self.roster.hear(intent, now, staying=False)[1])
         others = self.roster.with_status(Status.ALIVE)  # This excludes us, as our status is now leaving.
         if others:
             self._outflow.own_leave(encode(intent))
         for member in others if len(others) <= DIRECT_LEAVES_MAX else ():
             self._emit(SendUserMessage(member.address, encode(intent)))
 
-    def advance_departure(self, now: float, *, death_is_told: bool) -> None:
+    def advance_departure(self, now: float, *, death_is_broadcast: bool) -> None:
         """Move our graceful leave to its next stage, if that is due."""
         told = self._outflow.own_leave_is_sent
-        match self._departure.advance(now, intent_is_told=told, death_is_told=death_is_told):
+        match self._departure.advance(now, intent_is_broadcast=told, death_is_broadcast=death_is_broadcast):
             case Stage.DEATH:
                 self._emit(LeaveSwim())
             case Stage.GONE:
@@ -203,10 +203,10 @@ class Presence:
         return min(due, math.inf if prune_due is None else prune_due)
 
     def fire_timer(self, now: float) -> None:
-        self._tell(self.roster.prune(now))
+        self._emit_all(self.roster.prune(now))
         if now >= self._reap_due:
             self._reap_due = now + REAP_INTERVAL_S
-            self._tell(self.roster.reap(now, failed_s=RECONNECT_TIMEOUT_S, left_s=TOMBSTONE_TIMEOUT_S))
+            self._emit_all(self.roster.reap(now, failed_s=RECONNECT_TIMEOUT_S, left_s=TOMBSTONE_TIMEOUT_S))
         if now >= self._reconnect_due:
             self._reconnect_due = now + RECONNECT_INTERVAL_S
             self._maybe_reconnect()
@@ -218,6 +218,6 @@ class Presence:
         if failed and self._departure.staying and self._rng.random() <= len(failed) / max(1, present):
             self._emit(Reconnect(self._rng.choice(failed).address))
 
-    def _tell(self, happened: Iterable[MemberEvent]) -> None:
+    def _emit_all(self, happened: Iterable[MemberEvent]) -> None:
         for each in happened:
             self._emit(each)

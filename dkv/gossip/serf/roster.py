@@ -117,7 +117,7 @@ MEMBERS_MAX: Final = NODES_MAX
 same limit, but drops dead members within seconds.
 """
 
-_UNTOLD: Final = Versions(0, 0, 0, 0, 0, 0)
+_UNKNOWN_VERSIONS: Final = Versions(0, 0, 0, 0, 0, 0)
 _GONE: Final = (Status.FAILED, Status.LEFT)
 
 
@@ -266,7 +266,9 @@ def _read(told: events.Member, status: Status) -> Member:
         tags = decode_tags(told.meta)
     except BadPacket:
         tags = {}
-    return Member(node=told.name, address=told.address, tags=tags, status=status, versions=told.versions or _UNTOLD)
+    return Member(
+        node=told.name, address=told.address, tags=tags, status=status, versions=told.versions or _UNKNOWN_VERSIONS
+    )
 
 
 def _stamp(entry: Entry) -> list[MemberEvent]:

@@ -107,7 +107,7 @@ class Serf:
         """Handle an event of SWIM. Events that do not concern Serf are ignored."""
         match event:
             case events.MemberJoined() | events.MemberUpdated() | events.MemberFailed() | events.MemberLeft():
-                self._presence.see(event, now)
+                self._presence.on_swim_event(event, now)
             case events.NameConflict():
                 self._conflict(event, now)
             case events.UserMessage():
@@ -164,19 +164,19 @@ class Serf:
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replace this member's tags. Raises ``limits.TooLarge`` or ``Leaving``."""
-        self._must_stay("change tags")
+        self._require_not_leaving("change tags")
         self._events.append(Advertise(encode_tags(tags)))
 
     def begin_join(self, *, replay: bool) -> None:
         """Call this before a join's push/pulls. With ``replay``, earlier user events are delivered too."""
-        self._must_stay("join")
+        self._require_not_leaving("join")
         self._joins_without_history += not replay
 
     def end_join(self, joined: int, now: float, *, replay: bool) -> None:
         """Call this after a join's push/pulls, of which ``joined`` succeeded."""
         self._joins_without_history -= not replay
         if joined:
-            self._presence.tell_that_we_stay(now)
+            self._presence.broadcast_join_intent(now)
 
     def force_leave(self, name: str, now: float, *, prune: bool = False) -> None:
         """Mark the failed member ``name`` as left in the whole cluster. With ``prune``, also drop it from the list."""
@@ -186,12 +186,12 @@ class Serf:
         """Begin a graceful leave, which ends with a ``Departed`` event. Calling it again has no effect."""
         self._presence.leave(now)
 
-    def advance_departure(self, now: float, *, death_is_told: bool) -> None:
+    def advance_departure(self, now: float, *, death_is_broadcast: bool) -> None:
         """Move a graceful leave on. Call this after each send, and at ``next_timer``.
 
-        Pass ``Swim.leave_is_told`` as ``death_is_told``.
+        Pass ``Swim.leave_is_broadcast`` as ``death_is_broadcast``.
         """
-        self._presence.advance_departure(now, death_is_told=death_is_told)
+        self._presence.advance_departure(now, death_is_broadcast=death_is_broadcast)
 
     # --- what we know -------------------------------------------------------------------------------------------------
 
@@ -312,7 +312,7 @@ class Serf:
 
     # --- inside -------------------------------------------------------------------------------------------------------
 
-    def _must_stay(self, to: str) -> None:
+    def _require_not_leaving(self, to: str) -> None:
         if self.stage is not Stage.STAYING:
             raise Leaving(f"Serf can't {to} after Leave or Shutdown")
 

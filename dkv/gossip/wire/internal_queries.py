@@ -8,7 +8,7 @@ from enum import IntEnum, StrEnum
 import msgspec
 
 from dkv.gossip.wire import msgpack
-from dkv.gossip.wire.limits import KEYS_TOLD_MAX, TAGS_MAX, BadPacket
+from dkv.gossip.wire.limits import KEYS_LISTED_MAX, TAGS_MAX, BadPacket
 from dkv.gossip.wire.msgpack import Fields, Value, boolean, integer, text, value_at
 from dkv.gossip.wire.particulars import (
     OUR_VERSIONS,
@@ -113,7 +113,7 @@ def decode_key_response(payload: bytes) -> KeyResponse:
     return KeyResponse(
         result=fields["Result"].boolean(),
         message=fields["Message"].shown_text(),
-        keys=tuple(key.shown_text() for key in fields["Keys"].array(KEYS_TOLD_MAX)),
+        keys=tuple(key.shown_text() for key in fields["Keys"].array(KEYS_LISTED_MAX)),
         primary_key=fields["PrimaryKey"].shown_text(),
     )
 

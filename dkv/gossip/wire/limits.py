@@ -91,7 +91,7 @@ TAGS_MAX = META_ACCEPTED_BYTES_MAX // 2
 FILTERS_MAX = 64
 """The most filters in a query, and the most names in a filter. An encoded query has at most 1,024 bytes."""
 
-KEYS_TOLD_MAX = 64
+KEYS_LISTED_MAX = 64
 """The most keys in an answer to list-keys. An answer has at most 1,024 bytes, and a key takes 25 or more."""
 
 EVENTS_MAX = 4096

@@ -39,7 +39,7 @@ NOT_DECRYPTABLE: Final = "Remote state is encrypted and encryption is not config
 """Two error messages in Serf's wording, suitable for an ``ErrorReply``."""
 
 _FRAME = struct.Struct(">BI")
-_ARRIVALS_BYTES_MAX = STREAM_BYTES_MAX + 512
+_BUFFER_BYTES_MAX = STREAM_BYTES_MAX + 512
 """The most bytes buffered: a message with its label (257 bytes), its frame and the overhead of encryption."""
 
 T = TypeVar("T")
@@ -83,8 +83,8 @@ class StreamReader:
     """Parses one TCP message incrementally. With ``dialling``, this side connected and so reads the answer."""
 
     def __init__(self, envelope: Envelope = PLAIN, *, dialling: bool) -> None:
-        self._arrivals = _Arrivals()
-        self._reading = (_read_sealed if dialling else _read_request)(self._arrivals, envelope)
+        self._buffer = _Buffer()
+        self._reading = (_read_sealed if dialling else _read_request)(self._buffer, envelope)
         self._over = False
 
     def feed(self, data: bytes) -> StreamMessage | None:
@@ -93,7 +93,7 @@ class StreamReader:
         After a message or an error, the reader must not be fed again.
         """
         assert not self._over, "this message is read, or refused"
-        self._arrivals.data += data
+        self._buffer.data += data
         self._over = True
         try:
             next(self._reading)
@@ -113,7 +113,7 @@ def _encode(message: StreamMessage) -> bytes:
     return messages.encode(message)
 
 
-class _Arrivals:
+class _Buffer:
     """The bytes received so far, with a read position. Each method yields until enough bytes have arrived."""
 
     def __init__(self, data: bytes = b"") -> None:
@@ -145,75 +145,75 @@ class _Arrivals:
         return fields_of(bytes(self.data[begin:end]))
 
     def _more(self) -> Reading[None]:
-        if len(self.data) >= _ARRIVALS_BYTES_MAX:
+        if len(self.data) >= _BUFFER_BYTES_MAX:
             raise TooMuch(f"a message of more than {STREAM_BYTES_MAX} bytes")
         yield
 
 
-def _read_request(arrivals: _Arrivals, envelope: Envelope) -> Reading[StreamMessage]:
+def _read_request(buffer: _Buffer, envelope: Envelope) -> Reading[StreamMessage]:
     """Read a request, which begins with the label if the cluster has one."""
-    labelled = (yield from arrivals.first()) == MessageType.LABEL
+    labelled = (yield from buffer.first()) == MessageType.LABEL
     if labelled != bool(envelope.label):
         raise WrongLabel("a label, ours is not set" if labelled else "no label, ours is set")
     header = label_header(envelope.label)
-    if (yield from arrivals.take(len(header))) != header:
+    if (yield from buffer.take(len(header))) != header:
         raise WrongLabel("the label of another cluster")
-    return (yield from _read_sealed(arrivals, envelope))
+    return (yield from _read_sealed(buffer, envelope))
 
 
-def _read_sealed(arrivals: _Arrivals, envelope: Envelope) -> Reading[StreamMessage]:
+def _read_sealed(buffer: _Buffer, envelope: Envelope) -> Reading[StreamMessage]:
     """Read a message after its label. It must be encrypted if and only if the cluster has a keyring."""
-    encrypted = (yield from arrivals.first()) == MessageType.ENCRYPT
+    encrypted = (yield from buffer.first()) == MessageType.ENCRYPT
     if envelope.keyring is None:
         if encrypted:
             raise NotOurKey(NOT_DECRYPTABLE)
-        return (yield from _read_plain(arrivals))
+        return (yield from _read_plain(buffer))
     if not encrypted:
         raise NotOurKey(NOT_ENCRYPTED)
-    frame = yield from arrivals.take(_FRAME.size)
+    frame = yield from buffer.take(_FRAME.size)
     _, size = _FRAME.unpack(frame)
     if size > STREAM_BYTES_MAX + SEALED_OVERHEAD_BYTES:
         raise TooMuch(f"an encrypted message of {size} bytes")
-    sealed = yield from arrivals.take(size)
+    sealed = yield from buffer.take(size)
     plain = envelope.keyring.open(sealed, associated=frame + envelope.label)
-    return _whole(_read_plain(_Arrivals(plain)))
+    return _read_complete(_read_plain(_Buffer(plain)))
 
 
-def _read_plain(arrivals: _Arrivals) -> Reading[StreamMessage]:
+def _read_plain(buffer: _Buffer) -> Reading[StreamMessage]:
     """Read an unencrypted message, which may be compressed once."""
-    if (yield from arrivals.first()) != MessageType.COMPRESS:
-        return (yield from _read_message(arrivals))
-    yield from arrivals.take(1)
-    compressed = yield from arrivals.fields(COMPRESSED_BYTES_MAX)
-    return _whole(_read_message(_Arrivals(decompress(compressed, STREAM_BYTES_MAX))))
+    if (yield from buffer.first()) != MessageType.COMPRESS:
+        return (yield from _read_message(buffer))
+    yield from buffer.take(1)
+    compressed = yield from buffer.fields(COMPRESSED_BYTES_MAX)
+    return _read_complete(_read_message(_Buffer(decompress(compressed, STREAM_BYTES_MAX))))
 
 
-def _read_message(arrivals: _Arrivals) -> Reading[StreamMessage]:
-    kind = (yield from arrivals.take(1))[0]
+def _read_message(buffer: _Buffer) -> Reading[StreamMessage]:
+    kind = (yield from buffer.take(1))[0]
     if kind == MessageType.PUSH_PULL:
-        return (yield from _read_push_pull(arrivals))
+        return (yield from _read_push_pull(buffer))
     if kind == MessageType.USER:
-        header = yield from arrivals.fields()
-        return User(payload=(yield from arrivals.take(header["UserMsgLen"].integer(STREAM_BYTES_MAX))))
+        header = yield from buffer.fields()
+        return User(payload=(yield from buffer.take(header["UserMsgLen"].integer(STREAM_BYTES_MAX))))
     if kind not in (MessageType.PING, MessageType.ACK, MessageType.ERROR):
         raise BadPacket(f"a message of the type {kind} over TCP")
-    message = messages.read(kind, (yield from arrivals.fields()))
+    message = messages.read(kind, (yield from buffer.fields()))
     assert isinstance(message, Ping | Ack | ErrorReply), f"the type {kind} gave a {type(message).__name__}"
     return message
 
 
-def _read_push_pull(arrivals: _Arrivals) -> Reading[PushPull]:
-    header = push_pull.read_header((yield from arrivals.fields()))
+def _read_push_pull(buffer: _Buffer) -> Reading[PushPull]:
+    header = push_pull.read_header((yield from buffer.fields()))
     nodes: list[NodeState] = []
     for _ in range(header.nodes):
-        node = push_pull.read_node((yield from arrivals.fields()))
+        node = push_pull.read_node((yield from buffer.fields()))
         if node is not None:
             nodes.append(node)
-    user_state = yield from arrivals.take(header.user_state_bytes)
+    user_state = yield from buffer.take(header.user_state_bytes)
     return PushPull(join=header.join, nodes=tuple(nodes), user_state=user_state, left_out=header.nodes - len(nodes))
 
 
-def _whole(reading: Reading[StreamMessage]) -> StreamMessage:
+def _read_complete(reading: Reading[StreamMessage]) -> StreamMessage:
     """Run a parser on input that cannot grow. Raises ``BadPacket`` if the parser needs more."""
     try:
         next(reading)

@@ -93,7 +93,7 @@ NO_OPERATIONS = "there is no operation in it, so nothing was judged"
 NOTHING_ACKNOWLEDGED = (
     "nothing in it was acknowledged: every operation failed or is of unknown outcome, so there is no answer to judge"
 )
-TIES = (
+EQUAL_TIMESTAMPS = (
     "its rows do not stand in the order of their times, and the times are too coarse to tell it: clients end one "
     "operation and begin the next at the same moment as others do, and whether that can be explained depends on who "
     "was first. Record finer times, or write the rows in the order in which they happen"
@@ -171,7 +171,7 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
             for operation in checker.operations:
                 operation.process = history.processes[operation.process]
         else:
-            doubt = TIES
+            doubt = EQUAL_TIMESTAMPS
     if not checker.operations:
         doubt = NO_OPERATIONS
     elif not any(operation.known or operation.error == MISMATCH for operation in checker.operations):

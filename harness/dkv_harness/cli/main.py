@@ -44,7 +44,7 @@ from dkv_harness.cluster.cluster import GRACE_S, Cluster, Say
 from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
-from dkv_harness.cluster.startup import Plan, Serving
+from dkv_harness.cluster.startup import PreparedCluster, Serving
 from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.cluster.survey import Survey, serves
 from dkv_harness.cluster.view import View
@@ -163,7 +163,7 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
     with view.progress() as say:
         cluster = _cluster(run_dir, say)
         told = action(cluster)
-        survey, broken = partitions.stand(cluster, detailed=True)
+        survey, broken = partitions.survey_with_faults(cluster, detailed=True)
     view.done(told, survey, broken)
 
 
@@ -313,7 +313,9 @@ def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], sur
     foreground.stop(cluster, supervisor, view)
 
 
-def _present(view: View, run_dir: RunDir, plan: Plan, serving: Serving, detach: bool, not_done: Sequence[str]) -> None:
+def _present(
+    view: View, run_dir: RunDir, plan: PreparedCluster, serving: Serving, detach: bool, not_done: Sequence[str]
+) -> None:
     survey, names = serving.survey, plan.roster.names
     began = "went on from its data in" if plan.resumed else "new in"
     told = [f"{terminal.counted(len(names), 'node')}, {began} {run_dir.path}"]
@@ -379,7 +381,7 @@ def status(view: View, run_dir: RunDir) -> None:
             f"; `up` starts its {terminal.counted(len(roster.nodes), 'node')} again" if roster else "; `up` makes one"
         )
         raise Refused(f"no cluster is running in {run_dir.path}{known}")
-    survey, broken = partitions.stand(_cluster(run_dir), detailed=True)
+    survey, broken = partitions.survey_with_faults(_cluster(run_dir), detailed=True)
     view.survey(survey, broken)
     if not serves(survey):
         sys.exit(VerbExit.REFUSED)

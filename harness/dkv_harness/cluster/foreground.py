@@ -27,7 +27,7 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
     while not terminal.unheard():
         time.sleep(WATCH_S)
         try:
-            now, broken_now = partitions.stand(cluster)
+            now, broken_now = partitions.survey_with_faults(cluster)
         except HarnessError:
             if supervisor.poll() is not None:
                 raise Ended from None

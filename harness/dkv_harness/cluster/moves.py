@@ -23,7 +23,7 @@ SETTLE_S = 120.0
 
 
 def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
-    survey, table = _sharded(cluster, group)
+    survey, table = _require_sharded(cluster, group)
     away = [slot for slot in slots if table.slots[slot] != group]
     if not away:
         return [f"group {group} has {shards.named(slots)} already"]
@@ -31,14 +31,14 @@ def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
 
 
 def move_replica(cluster: Cluster, group: int, source: str, target: str) -> list[str]:
-    survey, _ = _sharded(cluster, group)
+    survey, _ = _require_sharded(cluster, group)
     order = {"group": group, "from": survey.member(source).name, "to": survey.member(target).name}
     return _move(cluster, survey, order, f"the replica of group {group} from {source} to {target}")
 
 
 def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
     """Move a group's leadership to ``name``, or else to the follower that has applied most."""
-    survey, _ = _sharded(cluster, group)
+    survey, _ = _require_sharded(cluster, group)
     its = survey.groups[group]
     able = [
         (m.status.applied_index, m.name)
@@ -51,7 +51,7 @@ def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
     return _move(cluster, survey, {"group": group, "leader": target}, f"the leadership of group {group} to {target}")
 
 
-def _sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
+def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
     survey = cluster.survey_for("leader")
     if survey.leader is None:
         raise Refused("nobody leads group 1, which decides on moves; `dkv-harness status` tells why")

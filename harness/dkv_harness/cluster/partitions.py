@@ -29,7 +29,7 @@ DELAY_S_MAX = 60.0
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 
-def look(run_dir: RunDir) -> Broken:
+def current_faults(run_dir: RunDir) -> Broken:
     """Return the active faults, as the running nodes' fault ports and the supervisor report them."""
     nodes = ask(run_dir, "state")["nodes"]
     awake = [node for node in nodes if node["fault"] and state_of(node) is State.RUNNING]
@@ -43,9 +43,9 @@ def look(run_dir: RunDir) -> Broken:
     )
 
 
-def stand(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
+def survey_with_faults(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
     """Return a survey that takes the cut links into account, and the active faults."""
-    survey, broken = cluster.survey(detailed=detailed), look(cluster.run_dir)
+    survey, broken = cluster.survey(detailed=detailed), current_faults(cluster.run_dir)
     return replace(survey, cuts=broken.cuts), broken
 
 
@@ -57,7 +57,7 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
     groups = _groups(cluster, sides)
     cuts = links.between(groups)
     return _set_links(
-        cluster, Broken(cuts, look(cluster.run_dir).shapes), " | ".join(",".join(group) for group in groups)
+        cluster, Broken(cuts, current_faults(cluster.run_dir).shapes), " | ".join(",".join(group) for group in groups)
     )
 
 
@@ -65,7 +65,7 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
     """Cut all links of the selected nodes, in addition to the earlier cuts."""
     survey = cluster.survey_for(selector)
     names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
-    now = look(cluster.run_dir)
+    now = current_faults(cluster.run_dir)
     return _set_links(
         cluster, Broken(now.cuts | links.around(names, survey.names), now.shapes), f"isolated {','.join(names)}"
     )
@@ -76,7 +76,7 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
     delay_s, survey = parse_duration(delay), cluster.survey_for(*ends)
     chosen = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
     slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
-    now = look(cluster.run_dir)
+    now = current_faults(cluster.run_dir)
     shapes = {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))}
     return _set_links(
         cluster, Broken(now.cuts, shapes), f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way"
@@ -85,13 +85,13 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
-    directed, now = _directed(cluster, source, target), look(cluster.run_dir)
+    directed, now = _directed(cluster, source, target), current_faults(cluster.run_dir)
     return _set_links(cluster, Broken(now.cuts | directed, now.shapes), f"cut {source} → {target}")
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     """Heal the direction from ``source`` to ``target``."""
-    directed, now = _directed(cluster, source, target), look(cluster.run_dir)
+    directed, now = _directed(cluster, source, target), current_faults(cluster.run_dir)
     shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
     return _set_links(cluster, Broken(now.cuts - directed, shapes), f"{source} → {target} is whole again")
 

@@ -58,7 +58,7 @@ STOP_SLACK_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class PreparedCluster:
     """A cluster that is ready for ``launch``: its roster, and its ports, which are ``held``.
 
     ``is_known`` says that the directory held a cluster already. It is ``resumed`` if that cluster also has data.
@@ -97,7 +97,7 @@ def prepare(
     tokens: bool = False,
     layout: Layout = ONE_GROUP,
     places: Places = lambda _: roster.HERE,
-) -> Plan:
+) -> PreparedCluster:
     """Load or make the roster, hold its ports, and make its keys and certificates.
 
     Raises Refused if the directory's cluster is running, or differs from the one that is asked for. ``encrypted`` gives
@@ -127,7 +127,7 @@ def prepare(
         security.prepare(run_dir, made)
         run_dir.save(made)
         undo.pop_all()
-    return Plan(made, known is not None, held)
+    return PreparedCluster(made, known is not None, held)
 
 
 def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bool) -> None:
@@ -172,7 +172,7 @@ def words_of(node_command: str) -> tuple[str, ...]:
     return words
 
 
-def passed_over(plan: Plan, port_offset: int, fault_ports: bool | None) -> list[str]:
+def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | None) -> list[str]:
     """Return a warning for each option that had no effect. ``fault_ports`` is None if that option was not given."""
     told, known = [], plan.roster
     asked, got = (ports.ports_of(1, offset).rest for offset in (port_offset, known.offset))

@@ -13,8 +13,8 @@ from dkv_harness.cluster.columns import NodeRow, node_row
 from dkv_harness.cluster.placement import Placement
 from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus
 from dkv_harness.cluster.survey import Member, State, Survey, headline, health
-from dkv_harness.live.looks import FeedEntry, Gap, Leadership, Look
 from dkv_harness.live.meters import Pace, Traffic
+from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Poll
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
@@ -84,40 +84,40 @@ class Dashboard(msgspec.Struct, frozen=True):
     """Whether the nodes are another system's. Then nothing is known of their links, their clients and their data."""
 
 
-def answer(look: Look, writes: Pace) -> str:
+def answer(poll: Poll, writes: Pace) -> str:
     """Return the headline, as in ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
 
     A commit is one entry of the log, which may hold the writes of many clients.
     """
-    if not look.survey.members:
+    if not poll.survey.members:
         return NOTHING
-    if look.survey.leader is None or look.adapted:
-        return headline(look.survey)
+    if poll.survey.leader is None or poll.adapted:
+        return headline(poll.survey)
     p99 = "" if writes.p99_s is None else f" p99 {duration(writes.p99_s)}"
-    return headline(look.survey, f"commits {rate(writes.per_s)}{p99}")
+    return headline(poll.survey, f"commits {rate(writes.per_s)}{p99}")
 
 
-def state(look: Look) -> str:
+def state(poll: Poll) -> str:
     """Return the cluster's health as a word, such as ``healthy``, or ``nothing`` if no cluster runs."""
-    return health(look.survey).value if look.survey.members else "nothing"
+    return health(poll.survey).value if poll.survey.members else "nothing"
 
 
-def cards(look: Look) -> tuple[Card, ...]:
+def cards(poll: Poll) -> tuple[Card, ...]:
     """Return a card for each node, in the order of the survey."""
-    return tuple(_card(look, member) for member in look.survey.members)
+    return tuple(_card(poll, member) for member in poll.survey.members)
 
 
-def _card(look: Look, member: Member) -> Card:
-    row, status = node_row(look.survey, member), member.status or NodeStatus()
+def _card(poll: Poll, member: Member) -> Card:
+    row, status = node_row(poll.survey, member), member.status or NodeStatus()
     if member.state is State.DEAD and not row.role:
         row = msgspec.structs.replace(row, role=f"exit code {member.exit_code}")
-    standing, trouble = _condition(look.survey, member)
+    standing, trouble = _condition(poll.survey, member)
     return Card(
         **msgspec.structs.asdict(row),
         first=status.first_index,
         checkpoint=status.checkpoint_index,
         last=max(status.last_index, status.applied_index),
-        leads=member.name in look.survey.group_leaders.values(),
+        leads=member.name in poll.survey.group_leaders.values(),
         standing=standing,
         trouble=trouble,
     )
@@ -138,22 +138,22 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 
-def wires(look: Look) -> tuple[Wire, ...]:
+def wires(poll: Poll) -> tuple[Wire, ...]:
     """Return the link for every ordered pair of nodes."""
-    names, found = look.survey.names, []
+    names, found = poll.survey.names, []
     for source in names:
-        status = look.statuses.get(source)
+        status = poll.statuses.get(source)
         peers = {peer.name: peer for peer in status.peers.values()} if status else {}
         for target in names:
             if source == target:
                 continue
-            peer, shape = peers.get(target), look.broken.shapes.get((source, target))
+            peer, shape = peers.get(target), poll.broken.shapes.get((source, target))
             found.append(
                 Wire(
                     source,
                     target,
                     up=peer is not None and peer.link == "up",
-                    cut=(source, target) in look.broken.cuts,
+                    cut=(source, target) in poll.broken.cuts,
                     rtt_s=peer.rtt_s if peer else None,
                     delay_s=shape.delay_s if shape else 0.0,
                     loss=shape.loss if shape else 0.0,

@@ -23,8 +23,8 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State, Survey, decisions, sightings
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
-from dkv_harness.live.looks import Look
 from dkv_harness.live.poller import AskStatus, Poller
+from dkv_harness.live.polls import Poll
 from dkv_harness.live.timeline import Timeline
 
 POLL_S = 0.5
@@ -53,14 +53,14 @@ class Monitor:
         self._timeout_s: float | None = None  # The first poll has no older answers to fall back on, so it waits.
         self._epoch_s = time.time() - time.monotonic()  # Times are monotonic, so a step of the wall clock does no harm.
 
-    async def look(self) -> Look:
+    async def poll(self) -> Poll:
         """Poll the cluster once. If no cluster runs, the result has no members."""
         loop = asyncio.get_running_loop()
         try:
             facts = await loop.run_in_executor(self._pool, ask, self._run_dir, "state")
         except HarnessError:
             self._keep_pollers(())
-            return Look(self._now_s(), Survey(()))
+            return Poll(self._now_s(), Survey(()))
         nodes = facts["nodes"]
         self._keep_pollers(nodes)
         states = {node["name"]: state_of(node) for node in nodes}
@@ -104,7 +104,7 @@ class Monitor:
             poller.close()
         self._pollers = kept
 
-    def _composed(self, supervisor: int, nodes: list[dict[str, Any]], states: dict[str, State]) -> Look:
+    def _composed(self, supervisor: int, nodes: list[dict[str, Any]], states: dict[str, State]) -> Poll:
         now_s = self._now_s()
         pollers = {name: poller for name, poller in self._pollers.items() if states[name] is State.RUNNING}
         statuses = {name: status for name, poller in pollers.items() if (status := poller.status(now_s)) is not None}
@@ -120,7 +120,7 @@ class Monitor:
         if survey.leader is not None:
             survey = replace(survey, autopilot=decisions(views[survey.leader.name]))
         table = shards.newest((pollers[name].table for name in statuses), survey.leader.name if survey.leader else None)
-        return Look(
+        return Poll(
             now_s,
             replace(survey, table=table),
             supervisor,
@@ -140,7 +140,7 @@ async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> Asyn
     shown: Dashboard | None = None
     try:
         while True:
-            dashboard = timeline.see(await monitor.look())
+            dashboard = timeline.see(await monitor.poll())
             if shown is None or _has_news(shown, dashboard) or dashboard.at_s - shown.at_s > SHOW_S - ELECTION_POLL_S:
                 shown = dashboard
                 yield dashboard

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from dkv_harness.cluster.placement import placement
 from dkv_harness.cluster.status import Digest
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
-from dkv_harness.live.looks import KEPT_S, FeedEntry, Leadership, Look, gaps, happenings, updated_leaderships
 from dkv_harness.live.meters import Meters, Traffic, traffic
+from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, gaps, happenings, updated_leaderships
 
 LASTING_S = 1.5
 """How long a disagreement must last to be shown. This is longer than an election."""
@@ -24,14 +24,14 @@ Digests = Mapping[int, Mapping[str, str]]
 """Index → node → digest."""
 
 
-def opinions(look: Look) -> list[str]:
+def opinions(poll: Poll) -> list[str]:
     """Return a sentence for each way in which nodes disagree with the leader about the leader or the voters."""
-    leader = look.survey.leader
+    leader = poll.survey.leader
     if leader is None or leader.status is None:
         return []
     held: dict[str, list[str]] = {}
-    for name, status in look.statuses.items():
-        if name == leader.name or not status.role or (look.adapted and status.role == "follower"):
+    for name, status in poll.statuses.items():
+        if name == leader.name or not status.role or (poll.adapted and status.role == "follower"):
             continue
         if status.role == "leader":
             held.setdefault(f"leads as well (term {status.term})", []).append(name)
@@ -80,7 +80,7 @@ class Timeline:
     """Remembers earlier polls. Call ``see`` with each poll, in order."""
 
     def __init__(self) -> None:
-        self._last: Look | None = None
+        self._last: Poll | None = None
         self._since_s = 0.0
         self._reigns: tuple[Leadership, ...] = ()
         self._happenings: tuple[FeedEntry, ...] = ()
@@ -89,38 +89,38 @@ class Timeline:
         self._disagreeing_since_s: dict[str, float] = {}
         self._digests: dict[int, Digests] = {}
 
-    def see(self, look: Look) -> Dashboard:
+    def see(self, poll: Poll) -> Dashboard:
         """Take in the next poll, and return the dashboard to show."""
-        self._since_s = self._since_s or look.at_s
-        if self._last is not None and look.supervisor != self._last.supervisor:
+        self._since_s = self._since_s or poll.at_s
+        if self._last is not None and poll.supervisor != self._last.supervisor:
             self._digests = {}  # The cluster was started anew, perhaps with other data.
-        self._reigns = updated_leaderships(self._reigns, look)
-        self._happenings = (*self._happenings, *happenings(self._last, look))[-HAPPENINGS_KEPT:]
-        self._disagreeing_since_s = lasting(self._disagreeing_since_s, opinions(look), look.at_s)
-        self._remember(look)
-        self._measure(look)
-        self._last = look
+        self._reigns = updated_leaderships(self._reigns, poll)
+        self._happenings = (*self._happenings, *happenings(self._last, poll))[-HAPPENINGS_KEPT:]
+        self._disagreeing_since_s = lasting(self._disagreeing_since_s, opinions(poll), poll.at_s)
+        self._remember(poll)
+        self._measure(poll)
+        self._last = poll
         return Dashboard(
-            at_s=look.at_s,
+            at_s=poll.at_s,
             since_s=self._since_s,
-            health=state(look),
-            headline=answer(look, self._traffic.writes),
-            cards=cards(look),
-            wires=wires(look),
-            broken=tuple(look.broken.sentences()),
-            can_cut=look.can_cut,
+            health=state(poll),
+            headline=answer(poll, self._traffic.writes),
+            cards=cards(poll),
+            wires=wires(poll),
+            broken=tuple(poll.broken.sentences()),
+            can_cut=poll.can_cut,
             traffic=self._traffic,
             reigns=self._reigns,
-            gaps=tuple(gap for gap in gaps(self._reigns, look.at_s) if gap.until_s > look.at_s - KEPT_S),
+            gaps=tuple(gap for gap in gaps(self._reigns, poll.at_s) if gap.until_s > poll.at_s - KEPT_S),
             happenings=self._happenings,
-            disagreements=(*self._damage(), *self._lasting(look.at_s)),
-            placement=placement(look.survey),
-            adapted=look.adapted,
+            disagreements=(*self._damage(), *self._lasting(poll.at_s)),
+            placement=placement(poll.survey),
+            adapted=poll.adapted,
         )
 
-    def _remember(self, look: Look) -> None:
+    def _remember(self, poll: Poll) -> None:
         heard: dict[int, dict[str, Digest]] = {}
-        for name, told in look.digests.items():
+        for name, told in poll.digests.items():
             for digest in told.groups or (told,):
                 heard.setdefault(digest.id, {})[name] = digest
         for group, digests in heard.items():
@@ -133,12 +133,12 @@ class Timeline:
             for told in damage(known, f" of group {group}" if len(self._digests) > 1 else "")
         ]
 
-    def _measure(self, look: Look) -> None:
+    def _measure(self, poll: Poll) -> None:
         """Update the traffic if the counters were read again. They are read less often than the status."""
-        if {name: meters.at_s for name, meters in look.meters.items()} != {
+        if {name: meters.at_s for name, meters in poll.meters.items()} != {
             name: meters.at_s for name, meters in self._meters.items()
         }:
-            self._traffic, self._meters = traffic(self._meters, look.meters), look.meters
+            self._traffic, self._meters = traffic(self._meters, poll.meters), poll.meters
 
     def _lasting(self, now_s: float) -> list[str]:
         return [told for told, since_s in self._disagreeing_since_s.items() if now_s - since_s >= LASTING_S]

@@ -43,7 +43,7 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
 
     ``known_pids`` gathers the processes that were there at first or have answered since. Any other is starting."""
     try:
-        broken, survey = partitions.look(run_dir), observe.survey(run_dir)
+        broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir)
         serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
     except HarnessError:
         return Look([Condition("the testbed does not answer")])

@@ -27,7 +27,9 @@ from dkv_harness.systems.adapted_client import status_of
 from dkv_harness.systems.adapter import Node, Role
 
 
-def prepare(run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int) -> startup.Plan:
+def prepare(
+    run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int
+) -> startup.PreparedCluster:
     """Plan what ``up`` starts: the run directory's stopped cluster, or a new one. Raises HarnessError.
 
     A cluster that never served is created again, since its adapter or its command may have been fixed meanwhile.
@@ -46,7 +48,7 @@ def prepare(run_dir: RunDir, system: str, count: int | None, node_command: str |
     _, roster, held = lay_out(system, adapter, run_dir, count, offset)
     roster = replace(roster, founded=False, command=tuple(adapter.program or roster.nodes[0].commands[0]), told=True)
     run_dir.save(roster)
-    return startup.Plan(roster, False, held)
+    return startup.PreparedCluster(roster, False, held)
 
 
 class AdaptedCluster(Cluster):

@@ -130,11 +130,11 @@ def test_the_tally_of_keys() -> None:
 def test_going_step_by_step() -> None:
     for told in (True, False):
         departure, stages = Departure(), []
-        assert departure.advance(0.0, intent_is_told=True, death_is_told=True) is None
+        assert departure.advance(0.0, intent_is_broadcast=True, death_is_broadcast=True) is None
         departure.begin(10.0)
         now = 10.0
         while departure.stage is not Stage.GONE:
-            if departure.advance(now, intent_is_told=told, death_is_told=told):
+            if departure.advance(now, intent_is_broadcast=told, death_is_broadcast=told):
                 stages.append((now, departure.stage))
             else:
                 now = departure.next_timer()

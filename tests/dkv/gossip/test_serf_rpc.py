@@ -166,14 +166,14 @@ def test_a_join() -> None:
     for addresses, failures, joined in (((b,), {}, 1), ((Address("10.9.9.9", 1),), {"nowhere": "unknown host"}, 0)):
         places = array([text("b:7002"), text("nowhere")])
         assert connection.ask(request("join", Existing=places, Replay=boolean(True))) == b""
-        (wish,) = connection.session.wishes()
-        assert (wish.places, wish.replay) == (("b:7002", "nowhere"), True)
-        connection.session.looked_up(wish, addresses, failures, cluster.now)
+        (pending_join,) = connection.session.pending_joins()
+        assert (pending_join.places, pending_join.replay) == (("b:7002", "nowhere"), True)
+        connection.session.looked_up(pending_join, addresses, failures, cluster.now)
         head, body = connection.objects(b"", run_s=1)
         assert body == {"Num": joined}
         assert ("2 errors occurred" in head["Error"]) is (joined == 0)
     cluster.members["a"].serf.leave(cluster.now)
-    connection.session.looked_up(wish, (b,), {}, cluster.now)
+    connection.session.looked_up(pending_join, (b,), {}, cluster.now)
     head, body = connection.objects(b"")
     assert ("after Leave" in head["Error"], body) == (True, {"Num": 0})
 

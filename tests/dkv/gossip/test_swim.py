@@ -126,12 +126,12 @@ def test_leaving() -> None:
     bench = Bench("b")
     bench.swim.leave(0.0)
     assert [type(event) for event in bench.events()] == [MemberLeft]
-    assert not bench.swim.leave_is_told
+    assert not bench.swim.leave_is_broadcast
     assert bench.until(Dead)[0] == dead("a", "a")
     bench.hear(suspect("a", "b"), alive("a", 9), dead("a", "b", 9))
     assert bench.events() == []
     list(bench.run(5.0))
-    assert bench.swim.leave_is_told
+    assert bench.swim.leave_is_broadcast
     bench.hear(Ping(sequence=1, node="a"))
     assert bench.said(Ack), "a member that leaves keeps answering"
 
@@ -149,7 +149,7 @@ def test_who_has_left_knows_itself_for_as_long_as_it_runs(others: tuple[str, ...
 def test_alone_there_is_nobody_to_take_leave_of() -> None:
     bench = Bench()
     bench.swim.leave(0.0)
-    assert bench.swim.leave_is_told
+    assert bench.swim.leave_is_broadcast
 
 
 def test_new_tags_are_a_new_incarnation() -> None:

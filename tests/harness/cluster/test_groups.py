@@ -13,7 +13,7 @@ from dkv_harness.cluster.selectors import select
 from dkv_harness.cluster.shards import Decision, Group, Move
 from dkv_harness.cluster.survey import changes, headline, serves
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.live.looks import Digest, Look
+from dkv_harness.live.polls import Digest, Poll
 from dkv_harness.live.screen import frame
 from dkv_harness.live.timeline import Timeline
 from msgspec.structs import replace
@@ -63,7 +63,7 @@ def test_who_watches_hears_of_each_groups_leader_and_of_decisions() -> None:
 
 
 def test_a_small_screen_keeps_the_group_in_trouble() -> None:
-    lines = [line.plain for line in frame(Timeline().see(Look(1.0, survey(["n4"]))), 100, 18)]
+    lines = [line.plain for line in frame(Timeline().see(Poll(1.0, survey(["n4"]))), 100, 18)]
     assert any(line.split()[:2] == ["4", "–"] for line in lines)
     assert any("3 groups more" in line for line in lines)
 
@@ -72,7 +72,7 @@ def test_digests_are_compared_within_a_group() -> None:
     def seen(digest: str) -> tuple[str, ...]:
         told = {"n2": "b", "n3": digest}
         digests = {node: Digest(7, "a", groups=(Digest(7, "a", 1), Digest(7, its, 2))) for node, its in told.items()}
-        return Timeline().see(Look(1.0, survey(), digests=digests)).disagreements
+        return Timeline().see(Poll(1.0, survey(), digests=digests)).disagreements
 
     assert seen("b") == ()
     assert seen("c")[0].startswith("DIFFERENT DATA at index 7 of group 2: n2 / n3")

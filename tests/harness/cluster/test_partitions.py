@@ -82,7 +82,7 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     harness.run("slow-disk", "n2", "200ms")
     told = harness.run("-o", "json", "throttle", "n2,n3", "50%").last["links"]
     assert told["cpu_shares"] == {"n2": 0.5, "n3": 0.5}
-    assert partitions.look(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms"
+    assert partitions.current_faults(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms"
     deadline_s = time.monotonic() + 60
     for stands in (True, False, True):
         while is_paused(nodes["n3"].pid) is not stands:
@@ -91,10 +91,10 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     assert {member.state for member in cluster.survey().members} == {State.RUNNING}
 
     cluster.pause("n3")
-    assert partitions.look(cluster.run_dir).cpu_shares == {"n2": 0.5}
+    assert partitions.current_faults(cluster.run_dir).cpu_shares == {"n2": 0.5}
     partitions.heal(cluster)
     cluster.wait(lambda now: now.member("n3").state is State.PAUSED, 60, "the pause")
-    assert (partitions.look(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
+    assert (partitions.current_faults(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
 
     cluster.resume("n3")
     told = cluster.restart_in_turn("n2,n3")

@@ -11,38 +11,38 @@ import pytest
 from dkv_harness.cluster.status import Trouble
 from dkv_harness.cluster.survey import State
 from dkv_harness.live.dashboard import Condition, cards
-from dkv_harness.live.looks import Look
+from dkv_harness.live.polls import Poll
 from dkv_harness.live.screen import table
 from dkv_harness.live.timeline import Timeline
 
-from tests.harness.live.looks import look, status
+from tests.harness.live.polls import poll, status
 
 
-def with_n3(**fields: object) -> Look:
-    seen = look(10)
+def with_n3(**fields: object) -> Poll:
+    seen = poll(10)
     *others, last = seen.survey.members
     return replace(seen, survey=replace(seen.survey, members=(*others, replace(last, **fields))))
 
 
-def troubled(code: str, *, serves: bool) -> Look:
+def troubled(code: str, *, serves: bool) -> Poll:
     return with_n3(status=status("n3", "n1", troubles=(Trouble(code, "n3 has it", None if serves else "disk"),)))
 
 
 @pytest.mark.parametrize(
     ("seen", "standing", "trouble"),
     [
-        (look(10), Condition.WELL, ""),
-        (look(10, ended={"n3": State.DEAD}), Condition.FAILING, ""),
-        (look(10, ended={"n3": State.KILLED}), Condition.FAILING, ""),
-        (look(10, ended={"n3": State.STOPPED}), Condition.IMPAIRED, ""),
-        (look(10, ended={"n3": State.PAUSED}), Condition.IMPAIRED, ""),
+        (poll(10), Condition.WELL, ""),
+        (poll(10, ended={"n3": State.DEAD}), Condition.FAILING, ""),
+        (poll(10, ended={"n3": State.KILLED}), Condition.FAILING, ""),
+        (poll(10, ended={"n3": State.STOPPED}), Condition.IMPAIRED, ""),
+        (poll(10, ended={"n3": State.PAUSED}), Condition.IMPAIRED, ""),
         (with_n3(status=None, damage="a block is wrong"), Condition.FAILING, ""),
         (troubled("disk_full", serves=False), Condition.FAILING, "disk full"),
         (troubled("slow_disk", serves=True), Condition.IMPAIRED, "slow disk"),
         (troubled("no_vote", serves=False), Condition.IMPAIRED, "no vote"),
     ],
 )
-def test_only_the_node_in_trouble_has_its_colour(seen: Look, standing: Condition, trouble: str) -> None:
+def test_only_the_node_in_trouble_has_its_colour(seen: Poll, standing: Condition, trouble: str) -> None:
     well = (Condition.WELL, "")
     assert [(card.standing, card.trouble) for card in cards(seen)] == [well, well, (standing, trouble)]
     rows = table(Timeline().see(seen), 100, 5)[1:4]
@@ -59,7 +59,7 @@ def test_a_node_without_a_leader_is_red_only_if_there_is_one(role: str, standing
 
 
 def test_a_leader_of_an_older_term_is_not_shown_as_the_leader() -> None:
-    seen = look(10, "n2", 8, statuses={"n1": status("n1", "n1", 7)})
+    seen = poll(10, "n2", 8, statuses={"n1": status("n1", "n1", 7)})
     assert [card.name for card in cards(seen) if card.leads] == ["n2"]
 
 

@@ -11,18 +11,18 @@ from dkv_harness.live.screen import FOOT, frame
 from dkv_harness.live.timeline import Timeline
 from rich.cells import cell_len
 
-from tests.harness.live.looks import NAMES, look, status
+from tests.harness.live.polls import NAMES, poll, status
 
 
 def drawn(width: int, height: int, nodes: int = 3) -> list[str]:
     names = tuple(f"n{number}" for number in range(1, nodes + 1))
     ended = {"n1": State.KILLED}
     timeline = Timeline()
-    timeline.see(look(1_000_000, names=names))
-    timeline.see(look(1_000_050, None, ended=ended, names=names))
+    timeline.see(poll(1_000_000, names=names))
+    timeline.see(poll(1_000_050, None, ended=ended, names=names))
     behind = {"n3": status("n3", "n2", 8, applied_index=40)}
     cuts = links.around(["n2"], names)
-    dashboard = timeline.see(look(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, statuses=behind))
+    dashboard = timeline.see(poll(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, statuses=behind))
     return [line.plain for line in frame(dashboard, width, height)]
 
 
@@ -66,8 +66,8 @@ def troubled(name: str) -> NodeStatus:
 @pytest.mark.parametrize("width", [80, 120])
 def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
     timeline = Timeline()
-    timeline.see(look(1_000_000))
-    dashboard = timeline.see(look(1_000_001, statuses={"n2": troubled("n2")}))
+    timeline.see(poll(1_000_000))
+    dashboard = timeline.see(poll(1_000_001, statuses={"n2": troubled("n2")}))
     lines = [line.plain for line in frame(dashboard, width, 24)]
     assert dashboard.health == "degraded"
     assert lines[0].startswith("DEGRADED · leader n1")
@@ -78,7 +78,7 @@ def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
 def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
     """What turns a line round or moves the cursor is made visible; a combining mark takes no cell of its own."""
     names = ("n1", "no\u0308de-with-a-long-name", "n3\u202e\x1b[2J")
-    dashboard = Timeline().see(look(1_000_000))
+    dashboard = Timeline().see(poll(1_000_000))
     cards = [msgspec.structs.replace(card, name=name) for card, name in zip(dashboard.cards, names, strict=True)]
     rows = frame(msgspec.structs.replace(dashboard, cards=tuple(cards)), 80, 24)
     shown = [line.plain for line in rows if " running " in line.plain]
@@ -91,9 +91,9 @@ def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
 def test_no_sentence_loses_its_end(width: int) -> None:
     names = tuple(f"n{number}" for number in range(1, 7))
     timeline = Timeline()
-    timeline.see(look(1_000_000, names=names))
+    timeline.see(poll(1_000_000, names=names))
     dashboard = timeline.see(
-        look(1_000_001, names=names, cuts=links.around(["n6"], names), statuses={"n2": troubled("n2")})
+        poll(1_000_001, names=names, cuts=links.around(["n6"], names), statuses={"n2": troubled("n2")})
     )
     (cut,) = dashboard.broken
     text = " ".join(line.plain for line in frame(dashboard, width, 100))

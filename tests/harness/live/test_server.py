@@ -18,7 +18,7 @@ from dkv_harness.live.server import ASSETS, LOGO, Command, First, policy, refusa
 from dkv_harness.live.timeline import Timeline
 
 from tests.harness.command import VERB_S, Harness
-from tests.harness.live.looks import look
+from tests.harness.live.polls import poll
 
 OURS = {"Host": "127.0.0.1:8000", "Origin": "http://127.0.0.1:8000", "X-DKV-Token": "secret"}
 FORWARDED = "localhost:9"
@@ -77,7 +77,7 @@ def test_what_can_be_done_from_the_page(command: Command, allowed: bool) -> None
 
 def test_the_page_asks_nothing_of_any_network_and_takes_no_word_for_markup() -> None:
     assets = {**dict.fromkeys((*ASSETS, LOGO), ""), "page.html": "%%nonce%%|%%first%%|%%script%%"}
-    page = render(First(Timeline().see(look(10)), ["</script><b>"], "t", "s"), "abc", assets)
+    page = render(First(Timeline().see(poll(10)), ["</script><b>"], "t", "s"), "abc", assets)
     nonce, first, _ = page.split("|")
     assert nonce == "abc"
     assert "<" not in first

@@ -7,17 +7,17 @@ from dkv_harness.cluster import links
 from dkv_harness.cluster.status import Digest
 from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.live.dashboard import NOTHING, Dashboard
-from dkv_harness.live.looks import KEPT_S, Look
+from dkv_harness.live.polls import KEPT_S, Poll
 from dkv_harness.live.timeline import Timeline
 
-from tests.harness.live.looks import look, status
+from tests.harness.live.polls import poll, status
 
 KILLED = {"n1": State.KILLED}
 
 
-def seen(*looks: Look) -> Dashboard:
+def seen(*polls: Poll) -> Dashboard:
     timeline = Timeline()
-    return [timeline.see(one) for one in looks][-1]
+    return [timeline.see(one) for one in polls][-1]
 
 
 def gaps(dashboard: Dashboard) -> list[tuple[float, float, bool, bool]]:
@@ -29,18 +29,18 @@ DEAF = {name: status(name, None) for name in ("n2", "n3")}
 
 
 @pytest.mark.parametrize(
-    ("looks", "found"),
+    ("polls", "found"),
     [
-        ([look(10), look(11)], []),
+        ([poll(10), poll(11)], []),
         # The followers heard the dead leader 0.4 s before this look: the gap began then.
-        ([look(10), look(11, "n1", ended=KILLED, statuses=FOLLOWERS)], [(10.6, 11.0, True, True)]),
-        ([look(10), look(11, None, ended=KILLED), look(12, None, ended=KILLED)], [(10.0, 12.0, True, True)]),
-        ([look(10), look(11, None, ended=KILLED), look(11.2, "n2", 8, ended=KILLED)], [(10.0, 11.2, True, False)]),
-        ([look(10), look(10.5, "n2", 8)], [(10.0, 10.5, False, False)]),
-        ([look(10), look(10.5, "n2", 8, ended=KILLED, ends={"n1": 10.45})], [(10.45, 10.5, False, False)]),
-        ([look(10), look(11, None, statuses=DEAF), look(12)], []),
-        ([look(10, None)], []),
-        ([look(10), look(11, "n2", 8), look(12 + KEPT_S, "n2", 8)], []),
+        ([poll(10), poll(11, "n1", ended=KILLED, statuses=FOLLOWERS)], [(10.6, 11.0, True, True)]),
+        ([poll(10), poll(11, None, ended=KILLED), poll(12, None, ended=KILLED)], [(10.0, 12.0, True, True)]),
+        ([poll(10), poll(11, None, ended=KILLED), poll(11.2, "n2", 8, ended=KILLED)], [(10.0, 11.2, True, False)]),
+        ([poll(10), poll(10.5, "n2", 8)], [(10.0, 10.5, False, False)]),
+        ([poll(10), poll(10.5, "n2", 8, ended=KILLED, ends={"n1": 10.45})], [(10.45, 10.5, False, False)]),
+        ([poll(10), poll(11, None, statuses=DEAF), poll(12)], []),
+        ([poll(10, None)], []),
+        ([poll(10), poll(11, "n2", 8), poll(12 + KEPT_S, "n2", 8)], []),
     ],
     ids=[
         "one leader",
@@ -54,12 +54,12 @@ DEAF = {name: status(name, None) for name in ("n2", "n3")}
         "long ago",
     ],
 )
-def test_gaps_without_a_leader(looks: list[Look], found: list[tuple[float, float, bool, bool]]) -> None:
-    assert gaps(seen(*looks)) == found
+def test_gaps_without_a_leader(polls: list[Poll], found: list[tuple[float, float, bool, bool]]) -> None:
+    assert gaps(seen(*polls)) == found
 
 
 def test_a_leadership_is_one_of_a_term() -> None:
-    dashboard = seen(look(10), look(11), look(12, "n1", 8), look(13, "n2", 9))
+    dashboard = seen(poll(10), poll(11), poll(12, "n1", 8), poll(13, "n2", 9))
     assert [(r.leader, r.term, r.since_s, r.until_s) for r in dashboard.reigns] == [
         ("n1", 7, 10, 11),
         ("n1", 8, 12, 12),
@@ -70,11 +70,11 @@ def test_a_leadership_is_one_of_a_term() -> None:
 def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
     cut = links.both_ways(["n2"], ["n3"])
     dashboard = seen(
-        look(10),
-        look(11, None, ended=KILLED),
-        look(12, "n2", 8, ended=KILLED),
-        look(13, "n2", 8, ended=KILLED, cuts=cut),
-        look(14, "n2", 8, ended=KILLED),
+        poll(10),
+        poll(11, None, ended=KILLED),
+        poll(12, "n2", 8, ended=KILLED),
+        poll(13, "n2", 8, ended=KILLED, cuts=cut),
+        poll(14, "n2", 8, ended=KILLED),
     )
     assert [(happening.at_s, happening.kind, happening.text) for happening in dashboard.happenings] == [
         (10, "watch", "first look: HEALTHY · leader n1 · term 7 · can lose 1 more of 3"),
@@ -89,7 +89,7 @@ def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
 def test_members_come_and_go() -> None:
     four = ("n1", "n2", "n3", "n4")
     votes = {"n1": status("n1", "n1", voters=four)}
-    dashboard = seen(look(10), look(11, names=four), look(12, names=four, statuses=votes), look(13))
+    dashboard = seen(poll(10), poll(11, names=four), poll(12, names=four, statuses=votes), poll(13))
     assert [happening.text for happening in dashboard.happenings[1:]] == [
         "n4 was added",
         "n4 votes now",
@@ -100,37 +100,37 @@ def test_members_come_and_go() -> None:
 
 def test_only_opinions_that_last_are_told() -> None:
     behind = {"n3": status("n3", "n2", 6), "n2": status("n2", "n2", 6)}
-    assert seen(look(10, statuses=behind)).disagreements == ()
-    assert seen(look(10, statuses=behind), look(11), look(12, statuses=behind)).disagreements == ()
-    assert seen(look(10, statuses=behind), look(11, statuses=behind), look(12, statuses=behind)).disagreements == (
+    assert seen(poll(10, statuses=behind)).disagreements == ()
+    assert seen(poll(10, statuses=behind), poll(11), poll(12, statuses=behind)).disagreements == ()
+    assert seen(poll(10, statuses=behind), poll(11, statuses=behind), poll(12, statuses=behind)).disagreements == (
         "n1 leads term 7, but n2 leads as well (term 6)",
         "n1 leads term 7, but n3 takes n2 for the leader (term 6)",
     )
     alone = {"n3": status("n3", "n1", voters=("n1", "n3"))}
-    assert seen(look(10, statuses=alone), look(12, statuses=alone)).disagreements == (
+    assert seen(poll(10, statuses=alone), poll(12, statuses=alone)).disagreements == (
         "n1 leads term 7, but n3 counts other voters (n1, n3)",
     )
 
 
 def test_other_data_at_an_equal_index_are_told_at_once_and_for_good() -> None:
     one, other, later = Digest(5, "aa"), Digest(5, "bb"), Digest(6, "cc")
-    agreed = seen(look(10, digests={"n1": one, "n2": later}), look(11, digests={"n1": later, "n2": later}))
+    agreed = seen(poll(10, digests={"n1": one, "n2": later}), poll(11, digests={"n1": later, "n2": later}))
     assert agreed.disagreements == ()
-    differing = seen(look(10, digests={"n1": one, "n2": one}), look(11, digests={"n3": other}), look(12))
+    differing = seen(poll(10, digests={"n1": one, "n2": one}), poll(11, digests={"n3": other}), poll(12))
     assert [told.partition(";")[0] for told in differing.disagreements] == ["DIFFERENT DATA at index 5: n1,n2 / n3"]
 
 
 def test_no_cluster_is_a_scene_too() -> None:
-    nothing = Look(11, Survey(()))
+    nothing = Poll(11, Survey(()))
     assert seen(nothing).headline == NOTHING
-    assert [happening.text for happening in seen(look(10), nothing, nothing).happenings[1:]] == [
+    assert [happening.text for happening in seen(poll(10), nothing, nothing).happenings[1:]] == [
         "the cluster was stopped"
     ]
 
 
 def test_a_card_says_how_a_node_stands_and_a_wire_how_a_link_does() -> None:
     behind = {"n3": status("n3", "n1", 6, applied_index=90, last_index=95)}
-    dashboard = seen(look(10, statuses=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
+    dashboard = seen(poll(10, statuses=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
     cards = {card.name: card for card in dashboard.cards}
     assert (cards["n3"].term, cards["n3"].lag, cards["n3"].applied, cards["n3"].last) == (6, 10, 90, 95)
     assert (cards["n2"].state, cards["n2"].term, cards["n2"].lag) == ("dead", None, None)

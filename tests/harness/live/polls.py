@@ -10,7 +10,7 @@ from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.shards import Leader
 from dkv_harness.cluster.status import Digest, NodeStatus, Peer
 from dkv_harness.cluster.survey import Member, State, Survey
-from dkv_harness.live.looks import Look
+from dkv_harness.live.polls import Poll
 from dkv_harness.system import Link
 
 NAMES = ("n1", "n2", "n3")
@@ -35,7 +35,7 @@ def status(name: str, leader: str | None, term: int = 7, contact_s: float = 0.1,
     return msgspec.structs.replace(found, **fields)
 
 
-def look(
+def poll(
     at_s: float,
     leader: str | None = "n1",
     term: int = 7,
@@ -46,7 +46,7 @@ def look(
     cuts: frozenset[Link] = frozenset(),
     ends: Mapping[str, float] | None = None,
     names: tuple[str, ...] = NAMES,
-) -> Look:
+) -> Poll:
     """Every node follows ``leader``, but for those that have ``ended`` and those whose ``statuses`` say otherwise."""
     ended = ended or {}
     told = {name: status(name, leader, term) for name in names if name not in ended} | dict(statuses or {})
@@ -61,5 +61,5 @@ def look(
         )
         for name in names
     )
-    found = Look(at_s, Survey(members, cuts), supervisor=1, statuses=told, digests=digests or {}, can_cut=True)
+    found = Poll(at_s, Survey(members, cuts), supervisor=1, statuses=told, digests=digests or {}, can_cut=True)
     return replace(found, broken=Broken(cuts), ends=ends or {})

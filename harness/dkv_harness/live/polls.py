@@ -1,4 +1,4 @@
-"""The result of one poll of a cluster (``Look``), and what follows from successive polls: events and leaderships.
+"""The result of one poll of a cluster (``Poll``), and what follows from successive polls: events and leaderships.
 
 Pure. All times are those of the polls, by the harness's clock.
 """
@@ -26,7 +26,7 @@ from dkv_harness.live.meters import Meters
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Poll:
     """What ``Monitor`` found in one poll, at ``at_s`` seconds since 1970.
 
     Each node's status is fetched at every poll, and the other answers may be a second or two old. The mappings are by
@@ -66,7 +66,7 @@ class FeedEntry(msgspec.Struct, frozen=True):
     node: str = ""
 
 
-def happenings(before: Look | None, after: Look) -> list[FeedEntry]:
+def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
     """Return the events between two polls, oldest first. ``before`` is None at the first poll."""
     at_s, now = after.at_s, after.survey
     if not now.members:
@@ -92,7 +92,7 @@ def _of_member(was: Member | None, now: Member, at_s: float) -> list[FeedEntry]:
     return [FeedEntry(at_s, text, now.state.value if was else "members", now.name) for text in member_changes(was, now)]
 
 
-def _of_voters(before: Look, after: Look) -> list[FeedEntry]:
+def _of_voters(before: Poll, after: Poll) -> list[FeedEntry]:
     """Return the changes of voters, if both polls found a leader. Without a leader the voters are only a guess."""
     if before.survey.leader is None or after.survey.leader is None:
         return []
@@ -136,21 +136,21 @@ class Gap(msgspec.Struct, frozen=True):
     open: bool = False
 
 
-def updated_leaderships(reigns: tuple[Leadership, ...], look: Look) -> tuple[Leadership, ...]:
+def updated_leaderships(reigns: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
     """Return the leaderships updated by one more poll, without those that ended before the timeline begins."""
     before, last = reigns[:-1], reigns[-1] if reigns else None
     latest: tuple[Leadership, ...]
-    leader = look.survey.leader
+    leader = poll.survey.leader
     if leader is None:
         if last is None:
             return ()
-        latest = (msgspec.structs.replace(last, until_s=_last_sign_s(last, look), missed=True),)
-    elif last is not None and (last.leader, last.term) == (leader.name, look.survey.term):
-        latest = (msgspec.structs.replace(last, until_s=look.at_s, missed=False),)
+        latest = (msgspec.structs.replace(last, until_s=_last_sign_s(last, poll), missed=True),)
+    elif last is not None and (last.leader, last.term) == (leader.name, poll.survey.term):
+        latest = (msgspec.structs.replace(last, until_s=poll.at_s, missed=False),)
     else:
-        new = Leadership(leader.name, look.survey.term, look.at_s, look.at_s)
-        latest = (new,) if last is None else (msgspec.structs.replace(last, until_s=_last_sign_s(last, look)), new)
-    return tuple(reign for reign in before if reign.until_s > look.at_s - KEPT_S) + latest
+        new = Leadership(leader.name, poll.survey.term, poll.at_s, poll.at_s)
+        latest = (new,) if last is None else (msgspec.structs.replace(last, until_s=_last_sign_s(last, poll)), new)
+    return tuple(reign for reign in before if reign.until_s > poll.at_s - KEPT_S) + latest
 
 
 def gaps(reigns: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
@@ -161,11 +161,11 @@ def gaps(reigns: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
     return tuple(found)
 
 
-def _last_sign_s(reign: Leadership, look: Look) -> float:
+def _last_sign_s(reign: Leadership, poll: Poll) -> float:
     """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended."""
     heard = [
-        look.at_s - (status.leader_contact_s or 0.0)
-        for status in look.statuses.values()
+        poll.at_s - (status.leader_contact_s or 0.0)
+        for status in poll.statuses.values()
         if status.leader is not None and (status.leader.id, status.term) == (reign.leader, reign.term)
     ]
-    return max(reign.until_s, look.ends.get(reign.leader, 0.0), *heard)
+    return max(reign.until_s, poll.ends.get(reign.leader, 0.0), *heard)
