@@ -145,7 +145,7 @@ class SlowRequest(DkvError):
 
 
 class CasMismatch(DkvError):
-    """The key's revision is another than the one that the caller named."""
+    """The key's revision differs from the one that the caller named."""
 
     code, status = "CAS_MISMATCH", 409
 
@@ -163,19 +163,19 @@ class Locked(DkvError):
 
 
 class LockLost(DkvError):
-    """The lock is its holder's no more: its time was over before it could be renewed, or it was given back."""
+    """The caller no longer holds the lock: it expired before it could be renewed, or it was released."""
 
     code, status = "LOCK_LOST", 409
 
 
 class MembershipRefused(DkvError):
-    """A change of the cluster's members that would be unsafe, or that another one is in the way of."""
+    """A change of the cluster's members is refused, because it is unsafe or another change is in progress."""
 
     code, status = "MEMBERSHIP_REFUSED", 409
 
 
 class Compacted(DkvError):
-    """What a token stands for is no longer kept: the changes since then, or the state that a scan was reading."""
+    """What a watch or scan token refers to is no longer kept: the changes since then, or the scan's snapshot."""
 
     code, status = "COMPACTED", 410
 
@@ -219,7 +219,7 @@ class NotLeader(DkvError):
 
 
 class HistoryElsewhere(DkvError):
-    """This node's history begins later than the place from which a watch is to go on; that of ``node`` does not."""
+    """This node no longer has the changes from which a watch is to resume, but the node ``node`` has them."""
 
     code, status, retryable = "HISTORY_ELSEWHERE", 307, True
 
@@ -231,7 +231,7 @@ class Unimplemented(DkvError):
 
 
 class UpgradePending(DkvError):
-    """Not before all members run a version that knows what is asked for."""
+    """The request needs a feature that some member's version lacks. Upgrade all members first."""
 
     code, status = "UPGRADE_PENDING", 501
 
@@ -249,7 +249,7 @@ class SlotMoved(DkvError):
 
 
 class Misdirected(DkvError):
-    """A request on a connection that calls share cannot be served at once by the group that it names."""
+    """A pipelined request cannot be served at once by the group that it names. Send it on its own connection."""
 
     code, status, retryable = "MISDIRECTED", 421, True
 
@@ -267,7 +267,7 @@ class NotReady(DkvError):
 
 
 class LeadershipLost(DkvError):
-    """The leader that had taken the operation was deposed before it knew the end of it."""
+    """The leader that had accepted the operation was deposed before it knew the outcome."""
 
     code, status, retryable = "LEADERSHIP_LOST", 503, True
     default_outcome = Outcome.UNKNOWN

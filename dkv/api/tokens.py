@@ -132,7 +132,7 @@ class TokenRoutes:
 
 
 def _refuse_anonymous(exchange: Exchange) -> None:
-    """Refuse anonymous clients. The first token closes an open cluster, so not every client may create it."""
+    """Refuse anonymous clients. The first token turns authentication on, so not every client may create it."""
     exchange.parse_parameters(frozenset())
     if exchange.grant is ANYBODY:
         raise Forbidden(

@@ -1,7 +1,7 @@
 """The ``Importer`` of ``dkv import`` turns the lines of an export into batches of sets, and keeps several in flight.
 
 Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So the last line
-of a key wins, and whatever ends an import, it can go on from one line and comes to the same state.
+of a key wins, and an interrupted import can be resumed from one line with the same result.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Line(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PlainLine(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A line with nothing optional, and within a node's limits whatever its characters take in UTF-8."""
+    """A line without optional fields, and short enough for a node's limits even at four bytes per character."""
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX // 4)]
     val: Annotated[str, msgspec.Meta(max_length=VALUE_BYTES_MAX // 4)]
@@ -194,7 +194,7 @@ class Importer:
         """Send a batch in the cheapest way, and fall back to a plain batch for nodes before 0.7.
 
         A sharded cluster gets it without two-phase commit. A single group gets a transaction, which has one idempotency
-        id. A plain batch has one per set, and each costs as much as a set.
+        id. An ordinary batch has an id for each set, and storing an id costs as much as the set.
         """
         call = None
         if self._client._session.nodes.routes.is_sharded:
@@ -204,7 +204,8 @@ class Importer:
         if call is not None and self._nodes_take_cheap_calls:
             try:
                 return self._client._run(call)
-            except (BadRequest, RouteNotFound, UpgradePending):  # After an attempt in doubt it is UnknownOutcome.
+            except (BadRequest, RouteNotFound, UpgradePending):
+                # Resending is safe: had any attempt been applied, the error would be UnknownOutcome.
                 self._nodes_take_cheap_calls = False
         return self._ask(batch.commands)
 

@@ -1,7 +1,7 @@
 """Limits how many calls of one client are in progress; the others wait their turn. Pure.
 
-Without a limit all calls of a large burst share the cluster, and all of them time out. Each queue of each group has a
-limit of its own, so a group that stalls delays no call to another.
+Without a limit all calls of a large burst share the cluster, and all of them time out. Each Raft group has a queue for
+its log and one for each read level. Each queue has its own limit, so a group that stalls delays no call to another.
 
 Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
 probably time out loses its turn to a younger one, and is refused when its time is over.
@@ -57,7 +57,7 @@ class Queue:
         return True
 
     def record(self, took_s: float) -> None:
-        """Record how long a call that had waited took from its admission to its end."""
+        """Update the moving average with the time that a call took from its admission, after a wait, to its end."""
         self._usual_s += (took_s - self._usual_s) / 16
 
     def leave(self, now: float) -> None:

@@ -7,8 +7,9 @@ It is pure: the time and a random generator come in, and a ``Step`` goes out (se
   applied.
 - A call that was refused each time ends with the last refusal.
 - No attempt is begun that could hardly be answered before the deadline.
-- All attempts under an id carry one mark (``dkv.protocol.marks``). A call gets another mark only if the cluster has
-  refused the first, and it is certain that no attempt was applied.
+- All attempts under an id carry the same *mark*: a point in the cluster's time before the call began, by which the
+  cluster knows whether it may have forgotten the id (``dkv.protocol.marks``). A call gets another mark only if the
+  cluster has refused the first, and it is certain that no attempt was applied.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ MARK_TIMEOUT_S: Final = 1.0
 """The timeout for fetching a mark: as long as connecting may take. A write can go with an old mark as well."""
 
 MARK_ASKS_MAX: Final = 3
-"""The most nodes asked for a mark without a pause. If all are silent, the write still has two thirds of its time."""
+"""The most nodes asked for a mark in a row. Each gets an eighth of the time left, so a write keeps two thirds."""
 
 MARK_WAIT_S: Final = 0.002
 MARK_WAITS_MAX: Final = 6
@@ -67,11 +68,11 @@ ms in all. Otherwise a thousand tasks that start together would open a connectio
 """
 
 NEW_MARKS_MAX: Final = 3
-"""How often one call may take a new mark. More than one is needed where its groups' leaders have different marks."""
+"""How often one call may take a new mark. It needs several if it spans Raft groups whose marks differ."""
 
 REACH_SHARE: Final = 0.8
-"""The share of ``reach_s``, the time for which the cluster has forgotten no id, that a call may rely on. A younger call
-has had no attempt forgotten, even if the clocks of client and leader are each off by a tenth."""
+"""The share of the cluster's retention time for ids (``reach_s``) that a call may rely on. Within it the cluster has
+forgotten no attempt, even if the clocks of client and leader are each off by a tenth."""
 
 POLL_S_MIN: Final = 0.01
 POLL_S_MAX: Final = 0.1
@@ -119,7 +120,7 @@ for a wait of a second or less.
 _SHARDS: Final = slots.HEADER.lower()
 
 _SERVED: Final = frozenset({200, 404, 409})
-"""The HTTP statuses of replies that reveal a cluster's data."""
+"""The HTTP statuses of replies from a cluster's data. The first such reply binds the client to that cluster."""
 
 _VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
 """Codes that the state machine itself gives. Under an idempotency id they are the verdict on *all* attempts,
@@ -368,7 +369,7 @@ class Operation(Generic[T]):
     def _take_new_mark(self, error: DkvError, now: float) -> bool:
         """Replace an expired mark by the one in ``error``, and return whether that was safe.
 
-        A mark expires when its client is idle beside many writes. The caller has checked that no attempt is in doubt.
+        A mark expires if its client is idle while others write. The caller has checked that no attempt is in doubt.
         But a proxy may have sent an attempt twice, so the cluster must also have forgotten nothing since the first one
         left.
         """
@@ -506,8 +507,8 @@ class Operation(Generic[T]):
     def _pause(self, now: float, retry_after_s: float | None, *, awaits_leader: bool = False) -> Step[T]:
         """Wait with full jitter, or for the longer time that the node asked for.
 
-        The last attempt keeps its time; a call that would have to wait longer ends. With ``awaits_leader`` the news of
-        a new leader ends the pause.
+        Time is reserved for a last attempt, and a call that would have to wait longer ends. With ``awaits_leader`` the
+        news of a new leader ends the pause.
         """
         if self._is_waiting():
             return self._wait(now)
@@ -556,7 +557,7 @@ class Operation(Generic[T]):
         call, nodes = self._call, self._nodes
         may_retry = self._only is None and call.resendable and self._retry.allows(self._attempts)
         may_overlap, is_alone = may_retry and hedging.may_overlap(call), len(nodes) == 1
-        # A silent node gets half of the time that is left. With one address the request stays open beside the next.
+        # A silent node gets half of the time left. With only one address, the request stays open during its retry.
         timeout_s = left_s
         if may_retry and not (may_overlap and is_alone):
             timeout_s = (left_s + call.wait_s) / 2 if call.wait_s < left_s else left_s

@@ -38,7 +38,7 @@ class Registration:
     """The state machine of one ephemeral key, from its first write to its deletion. Pure.
 
     The renewing thread and the end of the block may run at once. The thread stores a write in ``_unsettled`` before it
-    reads ``is_over``, and the end does the reverse, so the end sees every write that is sent.
+    reads ``is_over``, and ``removing`` does the reverse, so ``removing`` sees every write that is sent.
     """
 
     def __init__(self, key: str, value: str | bytes, ttl_s: float, new_id: Callable[[], str] = random_id) -> None:

@@ -2,7 +2,7 @@
 
 ``getaddrinfo`` has no timeout, so each lookup runs in its own thread, and callers may stop waiting for it. The event
 loop's executor would not do, since the program's own jobs may fill it. Every new connection looks its name up again, so
-a changed address is seen at once. The last answer is used only if the name server is slow or down.
+a changed address is seen at once. The cached last answer is used only if the name server is slow or down.
 
 Nothing here takes a lock that another caller needs, so it is safe in signal handlers and forked children. Two callers
 that race start two lookups, which is harmless.

@@ -18,8 +18,9 @@ PATH: Final = "/livez"
 """Where a client asks for a mark: every version answers there at once, without its leader."""
 
 REST_S: Final = 30.0
-"""After so long without a reply a write first asks for a new mark. A cluster that is not flooded with single writes
-still takes the old one, and a client that writes every few seconds never asks."""
+"""How long a mark counts as fresh. After this time without a reply, a write first asks for a new mark. A cluster that
+is not flooded with single writes still takes the old one, and a client that writes every few seconds never asks.
+"""
 
 _MARK: Final = marks.HEADER.lower()
 _CLUSTER: Final = cluster_header.HEADER.lower()

@@ -88,8 +88,8 @@ class Succession:
 class AutopilotRunner:
     """While this node leads, evaluates the autopilot periodically, carries out its decisions, and records them.
 
-    Every node calls ``run`` once, and ``follow`` after each turn. Invariant: the autopilot is not evaluated while a
-    change of members is in progress, whether its own or a requested one.
+    Every node calls ``run`` once, and ``follow`` after each turn (one round of the Raft host). Invariant: the autopilot
+    is not evaluated while a change of members is in progress, whether its own or a requested one.
     """
 
     def __init__(

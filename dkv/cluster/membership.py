@@ -63,7 +63,7 @@ class Membership:
     """Adds, promotes and removes members, and keeps this node's links in step with the directory and with gossip.
 
     As a change of members must not overlap with them, it also raises the feature level and begins sharding. ``follow``
-    must be called after each turn.
+    must be called after each turn (one round of the Raft host).
     """
 
     def __init__(

@@ -6,7 +6,7 @@ All of a node's writes pass through here: SQLite's through ``disk_sqlite``, and 
   next start finds no byte that was not fsynced, and no rename whose directory was not. An orderly stop (``flush``)
   writes the rest out, as an operating system would.
 - ``torn`` imitates a real disk, which may keep any part of unflushed data. A prefix of each unflushed write reaches the
-  disk at once, with a length that is no multiple of a sector. By a random draw, the rest follows at the next write. A
+  disk at once, with a length that is no multiple of a sector. At random, the rest may follow at the next write. A
   power cut then leaves earlier writes whole or partial, and the newest partial. Flushed data stays, and bytes outside a
   write never change (SQLite's "powersafe overwrite").
 - ``full`` refuses every write, even over existing bytes, as copy-on-write file systems do.

@@ -1,8 +1,8 @@
 """A complete member of a Serf cluster without I/O: the SWIM layer, the Serf layer above it, and the glue between them.
 
-The shell (``dkv.gossip.agent``) supplies bytes and time, and collects events with ``next_event``. What the layers ask
-of each other is handled here. ``Rekey`` is also passed out: the new keyring is already in use, but the shell must save
-it.
+The I/O layer (``dkv.gossip.agent``, the *shell*) supplies bytes and time, and collects events with ``next_event``. What
+the layers ask of each other is handled here. ``Rekey`` is also passed out: the new keyring is already in use, but the
+shell must save it.
 """
 
 from __future__ import annotations

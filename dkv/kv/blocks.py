@@ -50,7 +50,7 @@ class RowsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2, f
 
 
 class IdsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3, forbid_unknown_fields=True):
-    """Groups of answered ids, oldest first."""
+    """Batches of answered idempotency ids, oldest first."""
 
     groups: list[bytes]
 

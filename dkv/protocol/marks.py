@@ -16,7 +16,7 @@ level 6 on it counts as too old, so an attempt with it can only fetch an earlier
 """
 
 DIGITS_MAX: Final = 18
-"""So that a mark fits the 64 bits of the log."""
+"""The most digits of a mark, so that it fits the 64 bits that the log has for it."""
 
 
 def parse(text: str) -> int | None:

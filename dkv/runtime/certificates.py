@@ -182,9 +182,11 @@ def _no_password() -> NoReturn:
 def _first_to_expire(contexts: Contexts, verified: Sequence[Link]) -> Link:
     """Return the certificate of the node's chain that expires first.
 
-    ``verified`` stops at the first trusted authority. Clients may trust only the root, so the chain up to the root
-    counts if --tls-ca has it. An authority that is listed twice, renewed with the same name and key, lasts as long as
-    its later certificate, which OpenSSL uses once the earlier one has expired.
+    ``verified`` stops at the first trusted authority. Clients may trust only the root, so the certificates up to
+    the root count too, as far as --tls-ca has them.
+
+    An authority that is listed twice, renewed with the same name and key, lasts as long as its later certificate, which
+    OpenSSL uses once the earlier one has expired.
     """
     authorities = contexts.dialling.get_ca_certs(binary_form=True)
     to_root = _chain_under(authorities, contexts.serving, needs_root=True)

@@ -34,7 +34,7 @@ class Groups(Protocol):
         ...
 
     def follow(self) -> None:
-        """Called after each turn."""
+        """Called after each turn (one round of the Raft host)."""
         ...
 
     def publish(self) -> None:

@@ -1,7 +1,8 @@
-"""Copies a group's history to a node that has watchers. The sharded feed keeps such a *mirror* of each group but home.
+"""Copies the history of a Raft group to a node that has watchers. Such a copy is a *mirror*.
 
-A mirror pulls from any replica: this node's if it has one, else the leader's. Watchers read only the mirror, so they do
-not notice when a replica opens, closes or is given a snapshot. A mirror has the size limits of every history, and
+The sharded feed keeps a mirror of each group except group 1, the *home* group, which is at every node anyway. A mirror
+pulls from any replica: this node's if it has one, else the leader's. Watchers read only the mirror, so they do not
+notice when a replica opens, closes or is given a snapshot. A mirror has the same size limits as any ``History``, and
 shares its keys and values with a replica at this node.
 """
 
@@ -30,7 +31,7 @@ PACE_S: Final = 0.002
 RETRY_S: Final = 0.05
 """The pause after a failed pull, before the next replica is asked."""
 EXHAUSTED_CACHE_S: Final = 1.0
-"""How long a mirror remembers that no replica goes back further, since thousands of watchers may ask at once."""
+"""How long a mirror remembers that no replica has older changes, since thousands of watchers may ask at once."""
 PULL_BYTES: Final = 256 * 1024
 """The size of the changes in one answer, which shares its link with Raft. The change that exceeds it is the last."""
 
@@ -48,7 +49,10 @@ class Pull(GroupRequest, frozen=True):
 
 
 class Pulled(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a ``Pull``. ``revision`` and ``cleared`` are the replica's (see ``Track``), as is ``leader``."""
+    """The answer to a ``Pull``, with the replica's applied ``revision`` and the ``leader`` that it knows.
+
+    ``cleared`` is the number of the group's last deletion of a prefix up to that revision.
+    """
 
     excerpt: Excerpt
     revision: int
@@ -65,7 +69,7 @@ class HistoryServer:
         routing.rpc.serve(Pull, self._pull)
 
     def follow(self) -> None:
-        """Wake the long polls whose group has new entries. Call after each turn."""
+        """Wake the long polls whose group has new entries. Call this after each turn (one round of the Raft host)."""
         for news, (track, after) in self._polls.items():
             if track.revision > after:
                 news.set()
@@ -116,8 +120,10 @@ class Mirror:
     """A local copy of one group's history, which ``run`` keeps up to date; a ``dkv.watch.merge.Track``.
 
     If ``is_placed`` is set from the outset, the mirror copies its group from the start. Otherwise it begins at the
-    revision of the first replica that answers. ``on_news`` is called after each pull that it takes. The owner counts
-    ``silent_beats`` up, and each answer from a replica that knows a leader resets it.
+    revision of the first replica that answers. ``on_news`` is called after each pull that it has applied.
+
+    ``silent_beats`` tells the sharded feed when the mirror is cut off. The feed increments it at each of its beats, and
+    each answer from a replica that knows a leader resets it.
     """
 
     def __init__(self, routing: Routing, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
@@ -182,7 +188,7 @@ class Mirror:
                     return
                 if pulled.excerpt.until == history.oldest:
                     history.prepend(pulled.excerpt)
-                await asyncio.sleep(0)  # This node's own replica answers without a pass of the loop.
+                await asyncio.sleep(0)  # Yield to the event loop, as a local replica answers without doing so.
 
     def _hosts(self) -> list[NodeId]:
         """Return the group's nodes, the best source first: this node, then the leader."""

@@ -114,7 +114,7 @@ TABLE_BYTES_MAX = STREAM_BYTES_MAX - USER_STATE_BYTES_MAX - 1024
 """The largest table. It must fit a push/pull together with Serf's state and a header."""
 
 ENTRY_BYTES = 96
-"""Of a member in a push/pull, besides its name and meta: field names, numbers, an IPv6 address."""
+"""The bytes of a member in a push/pull, besides its name and metadata: field names, numbers, an IPv6 address."""
 
 _ALL_TRIED_MAX = 32
 """Up to this many members, ``pick`` tries all. Above, it makes three draws per member, as memberlist does."""

@@ -1,4 +1,4 @@
-"""memberlist's three profiles: every number by memberlist's name, in seconds.
+"""memberlist's three profiles of timing (local, lan and wan), in seconds.
 
 All members of a cluster should use the same one: a member on ``wan`` suspects later than its peers on ``lan`` expect.
 """

@@ -121,7 +121,7 @@ class Swim:
         return self._outbox.drain()
 
     def send_user_message(self, payload: bytes, address: Address, now: float) -> None:
-        """One payload to one member (or ourselves), directly, once, and with nothing beside it."""
+        """Send one payload directly to one member, which may be this one: once, and in a packet of its own."""
         self._outbox.send_alone(User(payload=payload), address)
 
     # --- streams --------------------------------------------------------------------------------------------------

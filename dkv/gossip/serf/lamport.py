@@ -1,6 +1,7 @@
 """A Lamport clock, which orders messages without a wall clock. Serf has one each for members, events and queries.
 
-A message carries the current time. The sender then witnesses it like a received one, so that its next is later.
+A message carries the current time. The sender then advances its clock as for a received message, so that its next
+message has a later time.
 """
 
 from __future__ import annotations

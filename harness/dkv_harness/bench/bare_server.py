@@ -19,7 +19,7 @@ async def _answer(request: web.BaseRequest) -> web.Response:
 
 
 async def main() -> None:
-    """Until it is killed."""
+    """Serve until the process is killed."""
     runner = web.ServerRunner(web.Server(_answer, access_log=None))
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()

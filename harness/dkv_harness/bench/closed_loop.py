@@ -1,8 +1,8 @@
-"""This generator keeps a number of requests in flight on a number of connections, in any protocol of ``wires``.
+"""The closed-loop load generator: it keeps a fixed number of requests in flight on a number of connections.
 
-The window slides: each answer is followed at once by the next request on its connection, and each request has a latency
-of its own. The clock starts when every connection has had a reply, and stops at the last answer. It runs in a process
-of its own, for every contender that has a wire, and also loads keys.
+Each answer is followed at once by the next request on its connection, and each request has its own latency. The clock
+starts when every connection has had a reply, and stops at the last answer. The generator runs in its own process. It
+loads every system whose protocol is implemented in ``wires``, and also fills in their keys before a measurement.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dkv_harness.bench.wires.wire import FAILED, Wire
 
 NAME = "closed loop of dkv-harness"
 CONNECT_S = 20.0
-"""The timeout for all connections and their first replies. Each of ZooKeeper's sessions is a transaction."""
+"""The timeout for all connections and their first replies. It is long because ZooKeeper commits each new session."""
 DIALLING_MAX = 64
 """Connections that are made at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
 LAST_ANSWERS_S = 10.0
@@ -58,7 +58,10 @@ async def load(
     *,
     once: bool = False,
 ) -> LoadResult:
-    """The connections are dealt out to the addresses, and the requests to the connections. Raises HarnessError."""
+    """Run the load in another process, and return its result. Raises HarnessError.
+
+    The connections are spread over the addresses, and the requests in flight over the connections.
+    """
     assert 0 < connections <= in_flight, f"{in_flight} requests on {connections} connections"
     job = Job(
         wire=f"{wire.__module__}:{wire.__qualname__}",
@@ -74,18 +77,18 @@ async def load(
 
 
 class ClosedLoop:
-    """One job, and what its connections share."""
+    """Runs one job, and holds the state that its connections share."""
 
     def __init__(self, job: Job) -> None:
         self._job = job
         self.order: Iterator[int] = iter(job.order) if job.once else itertools.cycle(job.order)
         self.deadline_ns = 0
-        """Until when an answer is followed by the next request."""
+        """The time after which an answer is no longer followed by another request."""
         self.latencies_ns: list[int] = []
         self.failed = 0
 
     async def run(self) -> LoadResult:
-        """Raises OSError, or TimeoutError (which is one), if there are no connections in time."""
+        """Connect, run the load, and return its result. Raises OSError, or its subclass TimeoutError, if that fails."""
         job, connections = self._job, list[_Connection]()
         try:
             async with asyncio.timeout(CONNECT_S):
@@ -113,7 +116,7 @@ class ClosedLoop:
         )
 
     async def _connect(self, connections: list[_Connection]) -> None:
-        """A first request has the server accept each connection and set it up. A single pass has none to spare."""
+        """Open the connections, and warm each up with a request. With ``once`` there is no request to spare."""
         job, loop = self._job, asyncio.get_running_loop()
         kind: type[Wire[Any]] = pkgutil.resolve_name(job.wire)
         prepared = {address: [kind.prepare(each, address) for each in job.requests] for address in job.addresses}

@@ -37,7 +37,7 @@ from dkv_harness.systems.dkv import DkvSystem
 SERVE_S = 60.0
 """The timeout for the first write of a new cluster, or after a leader's death."""
 CHECK_S = 5.0
-"""Between two checks for dead nodes while the stopwatch runs: longer than a usual failover, which so meets none."""
+"""The interval of checks for dead nodes during a timing. It exceeds a usual failover, so none disturbs one."""
 SETTLE_S = 30.0
 """The timeout for a leader that all nodes follow, after nodes were resumed or restarted."""
 STEADY_S = 0.3
@@ -52,7 +52,7 @@ STATUS_S = 1.0
 LOG_LINES = 20
 METRICS_S = 10.0
 ONE_EACH = sys.maxsize
-"""As a number of connections: one for each request in flight."""
+"""The number of connections that stands for one connection per request in flight."""
 
 
 class Unmeasurable(Refused):
@@ -81,7 +81,7 @@ class Contender(ABC):
     connection_counts: ClassVar[Sequence[int]] = (ONE_EACH,)
     """The numbers of connections to a node among which its best is looked for."""
     first_write_s: float
-    """From the start of the nodes to the first acknowledged write. ``start`` sets it."""
+    """The time from the start of the nodes to the first acknowledged write. ``start`` sets it."""
 
     @abstractmethod
     async def start(self) -> None:
@@ -213,7 +213,7 @@ class Contender(ABC):
         return [self.address(name) for name in names[cell.target]]
 
     def configuration(self) -> Mapping[str, Any]:
-        """For the manifest: version, durability, and every node's command line without this machine's paths."""
+        """Return the version, durability and command lines for the manifest, without this machine's paths."""
         home, commands = str(self.system.run_dir.path), {}
         for name, pid in self.pids().items():
             program, *words = psutil.Process(pid).cmdline()

@@ -42,7 +42,7 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
 
 NODES = 3
 ATTEMPT_EVERY_S = 0.01
-"""Between two attempts at one node, and so the measurement's error. More attempts would compete with the election."""
+"""The interval of attempts at one node, and so the measurement's error. More would compete with the election."""
 
 
 async def failovers(runner: Runner, systems: Sequence[str], kills: int) -> None:

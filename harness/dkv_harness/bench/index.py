@@ -61,8 +61,7 @@ def _row(directory: Path) -> str:
 
 
 def _text(path: Path) -> str:
-    """As any editor saves it: in UTF-8 or UTF-16, which the first characters tell, with a byte order mark or without,
-    and any line ends. Raises ValueError."""
+    """Read a text file in UTF-8 or UTF-16, with or without a byte order mark, and any line ends. Raises ValueError."""
     content = path.read_bytes()
     try:
         text = content.decode(json.detect_encoding(content))

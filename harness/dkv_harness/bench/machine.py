@@ -34,7 +34,7 @@ PAUSES = "pauses_s"
 """The manifest's field for the length of each stall that made a measurement be repeated."""
 FILE = "flushed"
 EVERY_S = 0.25
-"""Between two flushes of the detector: a hundredth of the flushes that the measured systems make."""
+"""The interval of the detector's flushes, which then number a hundredth of those of the measured systems."""
 
 
 class StallDetector:

@@ -1,6 +1,6 @@
 """A matrix is a table of cells, each a load to measure. ``bench --matrix`` and ``--only`` choose from it. Pure.
 
-A cell that a system cannot do is left out for it, and the run says so: ``ABLE`` is the whole truth about that.
+``ABLE`` lists what each system supports. A cell that a system cannot do is left out for it, and the run says so.
 """
 
 from __future__ import annotations
@@ -18,21 +18,23 @@ from dkv_harness.workloads import ycsb
 
 IN_FLIGHT = (1, 64, 256, 1_024)
 BUSY = 64
-"""The requests in flight where only one number is measured. From here on processor time limits the rate, not the
-disk."""
+"""The requests in flight where only one number is measured. With this many or more, the processor limits the rate, and
+not the disk.
+"""
 KEYS, MANY_KEYS = 1_000, 1_000_000
 KIB = 1_024
 YCSB_RECORD_BYTES = 1_000
-"""YCSB's ten fields of 100 bytes. Runs from before these cells had YCSB's skew have values of 16 bytes, so their cells
-are other cells, and ``compare`` never judges one definition by the other."""
+"""YCSB's record: ten fields of 100 bytes. The size is part of a cell's name, so ``compare`` never pairs these cells
+with those of older runs, which had 16 bytes and no skew.
+"""
 BATCH = 100
 PAGE = 100
 """Keys of one page of a scan."""
 TXN_KEYS = 2
 OFFERED_PER_S = (500, 2_000, 4_000)
-"""The rates of open loops. Every peer can serve them on two cores, so latencies are compared and not queues."""
+"""The rates of open loops. Every compared system serves them on two cores, so no queue distorts the latencies."""
 READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50}
-"""Mixed loads that take their keys in turn."""
+"""The percentage of reads in each mixed load. These loads take their keys in turn, without a skew."""
 MIXES = (*READS_PER_CENT, *ycsb.WORKLOADS)
 
 _COMMON = (("batch", ""), ("set", ""), ("mix", LINEARIZABLE), ("get", LINEARIZABLE), ("get", NONE))
@@ -42,7 +44,8 @@ ABLE: dict[str, Sequence[tuple[str, str]]] = {
     "etcd": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
     "etcd-grpc": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
     "nats": [("set", "")],
-    # A sync before each get: the nearest that it has, since a sync is not committed (ZOOKEEPER-1675).
+    # ZooKeeper's nearest to a linearizable read is a sync before each get, though a sync is not committed
+    # (ZOOKEEPER-1675).
     "zookeeper": _COMMON,
     "pysyncobj": [("set", ""), ("get", NONE)],
     "an old build": _COMMON,
@@ -51,7 +54,7 @@ ABLE: dict[str, Sequence[tuple[str, str]]] = {
 CLOSED_ONLY = frozenset({"etcd-grpc", "nats", "zookeeper"})
 """The open loop speaks HTTP/1.1 alone."""
 WHOLE_SINCE = (0, 5)
-"""From this version on, a build of dkv has every operation."""
+"""The first version of dkv that has every operation."""
 
 
 def kind(operation: str) -> str:
@@ -60,7 +63,8 @@ def kind(operation: str) -> str:
 
 
 def is_able(system: str, cell: Cell) -> bool:
-    """Whether the system has the cell's operation and read level, and its generator the cell's loop.
+    """Return whether the system has the cell's operation and read level, and can be loaded in its (open or closed)
+    loop.
 
     A system without a row in ``ABLE`` is taken for another build of dkv, whose name has its version.
     """
@@ -87,12 +91,12 @@ def quick() -> tuple[Cell, ...]:
 
 
 def ycsb_workloads() -> tuple[Cell, ...]:
-    """A to F."""
+    """Return the cells of YCSB's workloads A to F."""
     return tuple(map(_mix, ycsb.WORKLOADS))
 
 
 def full() -> tuple[Cell, ...]:
-    """Everything; cells of one cluster stand together."""
+    """Return all cells, with those that can share a cluster next to each other."""
     levels = sorted((*IN_FLIGHT, 16))
     cells = [_set(connections, target) for target in ("leader", "spread") for connections in levels]
     cells += [_get(target, connections) for target in ("leader", "follower", "spread") for connections in levels]
@@ -119,7 +123,7 @@ MATRICES: dict[str, Callable[[], tuple[Cell, ...]]] = {
 
 
 def name(cell: Cell) -> str:
-    """A word a property, as people read it and ``--only`` matches it: ``get-none@follower 64c 16B 3n 1000keys``."""
+    """Return a cell's name, which ``--only`` matches: ``get-none@follower 64c 16B 3n 1000keys``."""
     level = f"-{cell.level}" if cell.level and kind(cell.operation) == "get" else ""
     words = [f"{cell.operation}{level}@{cell.target}", f"{cell.connections}c", f"{cell.value_bytes}B", f"{cell.nodes}n"]
     words += [f"{cell.keys}keys"] + ([f"{cell.offered_per_s}/s"] if cell.loop is Loop.OPEN else [])
@@ -127,7 +131,10 @@ def name(cell: Cell) -> str:
 
 
 def narrowed(cells: Sequence[Cell], only: Iterable[str]) -> tuple[Cell, ...]:
-    """Those that every word of one of ``only`` fits (``set@leader 64c``, ``get*``). UsageError if none is left."""
+    """Return the cells that match a pattern in ``only``. Raises UsageError if there is none.
+
+    A pattern such as ``get* 64c`` matches a cell if each of its words matches a word of the cell's name.
+    """
     patterns = [pattern.split() for pattern in only]
     chosen = tuple(cell for cell in cells if not patterns or any(_fits(cell, pattern) for pattern in patterns))
     if cells and not chosen:

@@ -152,7 +152,7 @@ class RoutedLoad:
 
 
 class _Connection:
-    """It carries one request at a time. ``request`` is sent as soon as it is connected, if a reply is awaited."""
+    """A connection with one request at a time. If a reply is awaited, ``request`` is sent as soon as it connects."""
 
     link: openloop.Link
 
@@ -163,7 +163,7 @@ class _Connection:
         self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))
 
     async def greet(self) -> None:
-        """Until a first request is answered, in whatever way, or the connection is lost."""
+        """Wait until a first request has any answer, or the connection is lost."""
         await self.dialling
         if not self.greeted.is_set():
             self.link.send(GREETING)

@@ -101,17 +101,18 @@ JIT_FIRST_S, JIT_LATER_S = 40.0, 6.0
 """The warm-ups of a JVM, before its first cell and before each other operation. It interprets code until that was
 called often enough, and its compilers share the cores: ZooKeeper's rate of sets still doubled after ten seconds."""
 TRIALS = 4
-"""For the estimate: about how many numbers of connections a system tries, each for half of a warm-up."""
+"""About how many connection counts a system tries, each for half a warm-up. This and the next constants
+serve only to estimate a run's length."""
 CHOICES = "connections_tried"
 """Field of a manifest: the rate of each system in each cell with each number of connections that it tried."""
 AROUND_S = 0.9
-"""For the estimate: the measured time around a block, to resume, find the leader, and prepare and read the load."""
+"""The measured overhead of a block: resuming, finding the leader, and preparing and reading the load."""
 START_S = 4.0
-"""For the estimate: the measured time to start one system and load its keys."""
+"""The measured time to start one system and load its keys."""
 CALIBRATION_S = 1.3
-"""For the estimate: the measurement of the machine's speed before each cell."""
+"""The time that measuring the machine's speed takes before each cell."""
 LOAD_PER_S = 15_000
-"""For the estimate: the keys a second that the slowest system with batches loads."""
+"""The keys a second that the slowest system with batches loads."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,7 +45,7 @@ BALANCING_BLOCKS = 11
 SIZES = (3, 6, 9)
 CLIENTS_PER_NODE = 64
 LIMITED_WARM_S = 0.5
-"""After the limit is set, for the queues to fill: a set then takes up to a fifth of a second."""
+"""The time for the queues to fill after the limit is set. A set then takes up to a fifth of a second."""
 BUSIEST_MIN = 0.9
 """The part of its share that the busiest node must use. Below it, the generator, the disk or other work sets the
 rate."""

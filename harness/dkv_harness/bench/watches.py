@@ -24,7 +24,7 @@ from dkv_harness.bench.runner import Runner, in_turn
 WATCHERS = 100
 SETS = 40
 PAUSE_S = 0.02
-"""Between two sets: longer than an event takes, so that none waits for the one before."""
+"""The pause between two sets. It is longer than an event takes, so that no event waits for the one before."""
 PREFIX = "watched/"
 SETTLED_S = 0.5
 """The wait after the last watcher's request, since etcd's gateway confirms a watch only with its first event."""

@@ -112,7 +112,8 @@ class FileVerdict:
     """The result for one file.
 
     If the file could not be understood, ``judgement`` is None and ``trouble`` says why. ``doubt`` says why the verdict
-    is unknown although every key was decided. If a promise was named, ``assessment`` gives the verdict.
+    is unknown although every key was decided. If --promise named a consistency model, ``assessment`` gives the
+    verdict.
     """
 
     path: str
@@ -163,7 +164,7 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
         events, loose = as_numbers(events), as_numbers(loose)
     checker, judgement = judge(events, meaning, steps_max)
     doubt = note = ""
-    # A violation counts only if no order of equal times explains it.
+    # A violation counts only if no order of the events with equal timestamps explains it.
     if judgement.validity is Validity.INVALID and loose:
         other, found = judge(loose, meaning, steps_max)
         if found.validity is Validity.INVALID:
@@ -178,7 +179,7 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
         doubt = NOTHING_ACKNOWLEDGED
     elif judgement.validity is Validity.VALID and not history.beginnings:
         doubt = NO_BEGINNINGS
-    # Our own format leaves no room for other meanings.
+    # A foreign file may be valid if its operations are read differently. Our own format is unambiguous.
     elif judgement.refuted and not doubt and history.header is None:
         note = other_meaning(events, meaning, steps_max)
     if not history.sessions:

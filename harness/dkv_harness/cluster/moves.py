@@ -1,4 +1,4 @@
-"""Verbs that move slots, replicas and leaderships of a sharded cluster, by HTTP to the leader of group 1."""
+"""The subcommands that move slots, replicas and leaderships of a sharded cluster, by HTTP to group 1's leader."""
 
 from __future__ import annotations
 
@@ -90,8 +90,9 @@ def command(address: str, method: str, path: str, body: Any, timeout_s: float, c
 
 
 def is_settled(survey: Survey, groups_min: int = 1) -> bool:
-    """Whether the table is settled, covers all present voters and ``groups_min`` groups, and each group has a
-    leader.
+    """Return whether a sharded cluster has nothing left to move, and each group has a leader.
+
+    Its table of slots must also cover all present voters, and have at least ``groups_min`` groups.
     """
     table = survey.table
     if table is None:

@@ -48,7 +48,7 @@ class Ports(NamedTuple):
     gossip: int
     """UDP and TCP."""
     gossip_rpc: int
-    """For ``serf members -rpc-addr=…``."""
+    """The port of Serf's RPC, as in ``serf members -rpc-addr=…``."""
     fault: int
 
 

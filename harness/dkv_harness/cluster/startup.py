@@ -79,7 +79,7 @@ class Serving:
 
     first_write_s: float
     all_voters_s: float | None
-    """None if not all nodes became voters within VOTERS_S."""
+    """The time until all nodes were voters, or None if that took longer than VOTERS_S."""
     survey: Survey
     settled_s: float | None = None
     """When the groups had settled, or None if they did not."""

@@ -16,7 +16,7 @@ TOKEN_CHARACTERS_MAX = 16 * 1024 * 1024
 """dkv's largest value has 2 MiB, and 12 MiB where each of its characters is written as an escape."""
 
 LINE_CHARACTERS_MAX = 4 * TOKEN_CHARACTERS_MAX
-"""For formats with a line for each event. A line holds several values, and a reply of dkv up to 32 MiB of them."""
+"""The longest line in formats with one event per line. It holds several values, of which dkv returns up to 32 MiB."""
 
 LEVELS_MAX = 100
 """How deeply lists and maps may be nested.

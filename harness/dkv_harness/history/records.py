@@ -103,7 +103,7 @@ class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
     """The same moment in seconds since 1970."""
     waited_s: float
     sizes: dict[str, int]
-    """In bytes, by paths such as ``n1/stderr.log``."""
+    """Each log's size in bytes, by paths such as ``n1/stderr.log``."""
 
 
 class Validity(StrEnum):

@@ -20,7 +20,7 @@ LABEL_CHARACTERS_MAX = 36
 UPPER_PANELS = 2
 """Rate and latency."""
 STEPS_MAX = 600
-"""Of a line. A longer run has several seconds in each."""
+"""The most steps of a line in the chart. In a longer run, each step covers several seconds."""
 LEGEND_MAX = 6
 """Names beside a title. Each line tells its own when it is pointed at."""
 GREEN, RED, BLUE, AMBER, GRID = "#15803d", "#dc2626", "#2563eb", "#b45309", "#d4d4d8"
@@ -90,7 +90,7 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
 
 
 def _cost_span(number: int, row: Cost) -> Span:
-    """From the first request that the event delayed, or else from its command, until latency was as before."""
+    """Return an event's span: from the first request that it delayed, or else its command, until latency recovered."""
     window = row.window
     is_its_cost = row.disturbed_from_s is not None and row.disturbed_from_s <= window.done_s + 1
     from_s = row.disturbed_from_s if row.disturbed_from_s and is_its_cost else window.at_s

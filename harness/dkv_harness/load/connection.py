@@ -19,7 +19,7 @@ from dkv_harness.load.replies import Response, usual_reply
 
 READ_BYTES = 64 * 1024
 IDLE_S = 0.1
-"""After so long the node may have hung up or restarted, which is no failure of the next request: look before it."""
+"""A connection idle for this long is checked before use, so that a node's hang-up does not fail the next request."""
 _READABLE = 1
 _poll = get_original("select", "poll")
 

@@ -13,7 +13,7 @@ install()
 
 
 def _tasks(*, get: int, set: int, delete: int = 0, scan: int = 0, txn: int = 0) -> list[Any]:
-    """So many of each: Locust draws from the list."""
+    """Return a list with each task as often as its weight says. Locust draws from it at random."""
     usual = [KvUser.get] * get + [KvUser.set] * set + [KvUser.delete] * delete
     return usual + [KvUser.scan] * scan + [KvUser.txn] * txn
 

@@ -17,11 +17,11 @@ from dkv_harness.load.stages import Stage, mean_level, parse_stages
 from dkv_harness.workloads import ycsb
 
 NODES = 3
-"""Of a cluster that is started here, unless ``--dkv-nodes`` says otherwise."""
+"""The size of a cluster that the load test starts itself, unless ``--dkv-nodes`` says otherwise."""
 NO_WORKLOAD = "none"
 CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 EVENTS_RATE_PER_S = 500
-"""Of a test with events and without a rate: a tenth of what two cores serve, and a request every 2 ms."""
+"""The default rate of a test with events: a tenth of what two cores serve, and a request every 2 ms."""
 COMMAND_S, EVENT_REQUESTS_MAX = 1, 5_000_000
 """About how long an event's command takes; and how many requests the table may be made of, which takes a gigabyte."""
 VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024

@@ -13,7 +13,9 @@ from dkv_harness.load.connection import Connection
 from dkv_harness.load.targets import Access
 
 CHECK_S, RECHECK_S = 1.0, 0.1
-"""Between two checks of a node that serves, and of one that does not: the second is the error of an outage's end."""
+"""The intervals of checks of a node that serves, and of one that does not. The second is the error in the measured end
+of an outage.
+"""
 ANSWER_S = 1.0
 """A node that takes longer is silent; the others would soon elect without it."""
 NOT_READY_S, SILENT_S = 60.0, 600.0

@@ -40,7 +40,7 @@ class Latencies:
         self.failures[name, code] += 1
 
     def encode(self) -> dict[str, Any]:
-        """As plain values, for the way to the master."""
+        """Return the data as plain values, which a worker can send to the master."""
         return {
             "counts": {name: list(counts.items()) for name, counts in self._counts.items()},
             "failures": [[name, code, count] for (name, code), count in self.failures.items()],

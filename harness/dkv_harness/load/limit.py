@@ -20,7 +20,9 @@ GAP = LIMIT_GAP
 FAILED_MAX = 5
 """Steps. Each overloads the cluster, and five take the first rate down to a sixteenth."""
 ENDED_SHARE_MIN = 0.95
-"""Of the offered rate. Latencies are of answered requests, and would not show a cluster that answers only some."""
+"""The share of the offered requests that must end. Latencies count answered requests only, so they would not reveal a
+cluster that answers just some.
+"""
 
 
 class Step(NamedTuple):

@@ -28,7 +28,7 @@ from dkv_harness.load.schedule import Schedule
 from dkv_harness.load.window import Window
 
 USERS_MAX = 1_000
-"""Of one process. Each has a connection to each node, and Locust provides for 10,000 open files."""
+"""The most users of one process. Each has a connection to each node, and Locust provides for 10,000 open files."""
 ADDS_PER_TICK = 16
 """Enough for any rate of one process."""
 BEHIND_S = 0.005
@@ -37,16 +37,19 @@ They catch up sooner than new ones, whose connections would put it further behin
 TICK_S_MIN = 0.0002
 """More wake-ups tell nothing more, and cost: what is due is taken together."""
 COARSE_TICK_S = 0.001
-"""Of gevent's own timers, which have to do where the system has no finer one."""
+"""The resolution of gevent's own timers, which are used where the system has no finer one."""
 HANDSHAKES_EVERY_S = 0.02
-"""Between two users that open TLS connections while requests are timed. A user's handshakes take this process some
-milliseconds; many at once would delay the answers to all others, for which still more users would be added."""
+"""The least interval between users that open TLS connections while requests are timed. A user's handshakes take this
+process some milliseconds. Many at once would delay all other answers, and so cause still more users to be added.
+"""
 TLS_USERS_MIN = 32
-"""With TLS a process has so many users before the timing begins, since later ones come slowly: enough for 3,000
-requests a second that take 10 ms."""
+"""The users that a process starts before the timing if TLS is on, since later ones are added slowly. They suffice for
+3,000 requests a second that take 10 ms.
+"""
 ADDS_PAUSE_S_MAX = 0.2
-"""After a user's handshakes none is added for three times as long as they took, but no longer than this: handshakes
-then take a quarter of the time at most, also on a slow machine."""
+"""The longest pause after a user's handshakes. The pause is three times as long as they took, so that handshakes take
+at most a quarter of the time, also on a slow machine.
+"""
 
 
 class Pacer:
@@ -277,5 +280,5 @@ class PacedEvent:
         return self._request(*arguments, context={**(context or {}), **waited}, **options)
 
     def fire(self, *, response_time: float, context: dict[str, Any], **told: Any) -> None:
-        """As Locust's event, with the latency from the intended start."""
+        """Fire Locust's request event, with the latency counted from the request's intended start."""
         self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **told)

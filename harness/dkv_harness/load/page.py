@@ -31,7 +31,7 @@ SCRIPT = f"""<style>#root>div{{min-height:0!important}}</style><div id="dkv"></d
   }}
 }})();
 </script>"""
-"""It refreshes the section as often as Locust refreshes its own figures."""
+"""The script that refreshes dkv's section of Locust's page, as often as Locust refreshes its own figures."""
 
 
 def section(timeline: Timeline, rows: Sequence[Cost], verdict: Sequence[str]) -> str:

@@ -16,11 +16,11 @@ from dkv_harness.load.requirement import Term
 from dkv_harness.load.window import Window
 
 SHARE_S = 0.02
-"""Between two looks at who is at work."""
+"""The interval of polls for which generators are at work."""
 SETTLE_S = 1.0
-"""Of each step of a search, not counted: users are added and connections opened."""
+"""The start of each step of a search, which is not counted because users are added and connections opened."""
 MIX_S = 0.25
-"""Between two counts of the users of each class; a count visits every user."""
+"""The interval at which the users of each class are counted. A count visits every user."""
 
 Offer = Callable[[float, Mapping[str, float]], bool]
 """Has a rate sent in the mix of these users, unless it is sent already. Returns whether any process is ready to."""

@@ -34,7 +34,7 @@ from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD, RandomClient
 from dkv_harness.workloads.recorder import Recorder
 
 PAUSE_S = 0.2
-"""Between two operations of a client: 30 a second in all, which hardly adds to the load."""
+"""A client's pause between operations. All clients make 30 a second, which hardly adds to the load."""
 OPERATIONS_PER_KEY = 6
 """Then the clients go on to a new key, so that no later write can hide a lost one from the final reads."""
 SHARES = {"read": 0.4, "write": 0.6}

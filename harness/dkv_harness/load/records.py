@@ -72,7 +72,7 @@ class Records:
         return f"{key(zipfian.scrambled(number) % self._loaded)}-{self._mark}{number}"
 
     def inserted(self, number: int) -> None:
-        """Its insert was acknowledged."""
+        """Record that the insert of record ``number`` was acknowledged."""
         self._inserted.append(number)
 
 

@@ -45,7 +45,7 @@ class Term(NamedTuple):
 
     @property
     def limit_ms(self) -> float | None:
-        """None unless it is about latency."""
+        """The requirement's limit in milliseconds, or None if it is not about latency."""
         return self.limit * _MICROS[self.unit] / 1_000 if self.unit in _MICROS else None
 
 

@@ -43,11 +43,11 @@ from dkv_harness.workloads import ycsb
 from dkv_harness.workloads.zipf import Zipf
 
 events: Any = locust.events
-"""Its hooks have no types."""
+"""Locust's events, as ``Any`` because its hooks have no types."""
 LOOK_S = 0.25
-"""Between two polls of the cluster for the chart: elections take longer."""
+"""The interval of polls of the cluster for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
-"""Between two polls of the nodes' processes, which cost a millisecond."""
+"""The interval of polls of the nodes' processes. A poll costs a millisecond."""
 SEED = 1
 
 
@@ -453,7 +453,7 @@ class Run:
         return page.section(self.timeline, rows, verdict_lines(missed_so_far(self.plan.terms, rows)))
 
     def _say(self, *lines: str) -> None:
-        """With ``--json`` standard output belongs to a program."""
+        """Print lines for people. With ``--json`` they avoid standard output, which a program reads."""
         if not self._is_worker:
             print(*lines, sep="\n", file=sys.stderr if getattr(self.options, "json", False) else None, flush=True)
 

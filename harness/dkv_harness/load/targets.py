@@ -40,7 +40,7 @@ class Access:
 
     @property
     def scheme(self) -> str:
-        """Of the nodes' URLs."""
+        """The scheme of the nodes' URLs."""
         return "http" if self.tls is None else "https"
 
     def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:

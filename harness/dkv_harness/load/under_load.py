@@ -31,9 +31,9 @@ from dkv_harness.load.timeline import Condition, Look, Usage
 from dkv_harness.measures import wording
 
 FOLLOW_S = 1.0
-"""Between two questions for the members."""
+"""The interval at which the cluster is asked for its members."""
 FILL_S = 30.0
-"""For a batch of records, with its repetitions: an election, and a slow disk."""
+"""The timeout for loading a batch of records, with retries. It allows for an election and a slow disk."""
 FOREIGN_WRITERS = 16
 
 

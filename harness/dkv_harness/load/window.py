@@ -10,11 +10,13 @@ from dkv_harness.load.latency import Latencies, rounded
 from dkv_harness.measures import statistics, wording
 
 GENERATOR_SHARE_MAX = 0.8
-"""Of a core: above it a request waits for the generator, and the generator's own queue is in the figures."""
+"""The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
 LATE_MS_MAX = 1.0
 """Requests of an open loop that leave so soon after their time are punctual, as in ``bench``."""
 LATE_SHARE_MAX = 0.5
-"""Of the latency at the same percentile. A generator that is later makes more of the figure than the cluster does."""
+"""How late a generator may be, as a share of the latency at the same percentile. Beyond it, the figure says more about
+the generator than about the cluster.
+"""
 UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
 """A test has made its load if no more is missing than this share, or than is due in this time. The time is for a start,
 an end, and the hand-over from a worker that died."""
@@ -28,11 +30,11 @@ class Window:
         self.began_s = self.ended_s = began_s
         self.latencies = Latencies()
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
-        """Of each process that makes load."""
+        """The processor time of each process that makes load."""
         self.late_micros: Counter[int] = Counter()
         """How long after their time the requests of an open loop left, but for those that were queued."""
         self.counts: Counter[str] = Counter()
-        """Of an open loop: requests ``queued`` for want of a user, requests ``unsent``, users ``added``."""
+        """An open loop's counts: requests ``queued`` for want of a user, requests ``unsent``, and users ``added``."""
         self.empty: Counter[str] = Counter()
         """The reads that succeeded and found nothing, by their kind: ``get`` or ``scan``."""
         self.due = 0.0

@@ -13,10 +13,10 @@ from locust.runners import STATE_RUNNING
 
 RATE, ASK, REPORT = "dkv_rate", "dkv_ask", "dkv_report"
 ANSWER_S = 3.0
-"""For all workers to report. Locust gives up on one that is silent for longer."""
+"""The timeout for all workers to report. Locust gives up on a worker that is silent for longer."""
 POLL_S = 0.01
 REPORT_S = 0.25
-"""Between two reports of a worker during a test: so much of its figures is lost if it dies."""
+"""The interval of a worker's reports during a test. If it dies, its figures of at most this time are lost."""
 SILENT_S = 1.0
 """A worker whose last report is so much older than the newest of any loses its rate and users, until it reports
 again. Locust itself misses a worker only after four seconds."""
@@ -65,8 +65,10 @@ class Workers:
         return bool(sending)
 
     def follow(self) -> None:
-        """For one test, until it is killed: deal the users out anew whenever workers come, go or return. Locust
-        does that for one that dies only after a minute, and for the others not always."""
+        """Redistribute the users whenever workers come, go or return. Runs for one test, until it is killed.
+
+        Locust itself does that only a minute after a worker dies, and not always in the other cases.
+        """
         runner, dealt_to = self._runner, self._alive()
         self._ready.clear()
         self._reported_s.clear()

@@ -140,7 +140,7 @@ def svg(chart: Chart) -> str:
 
 
 def themed(image: str) -> str:
-    """With the reader's fonts, and with colours for dark pages."""
+    """Return the image with the reader's fonts, and with colours for dark pages."""
     image = re.sub(r"'DejaVu Sans'(, [^;\"]*)?", FONT_STACK, image)
     colours = DARK | {style.light: style.dark for style in (*wording.SYSTEMS.values(), *wording.OTHER_STYLES)}
     rules = "".join(
@@ -260,7 +260,7 @@ RATIO_TICKS = (0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 7, 10
 
 
 TICKS_WIDE = 20
-"""From here on, of an axis's greatest ratio to its least, only 1, 2, 5, 10 … have room for their names."""
+"""An axis whose ends differ by this factor or more has room only for the labels 1, 2, 5, 10 and so on."""
 
 
 def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:

@@ -75,7 +75,7 @@ class Recording:
 
 
 def read(run_directory: Path) -> Recording:
-    """Raises Refused for a directory that is no benchmark's, and for lines that say something twice or wrongly."""
+    """Read a benchmark's directory. Raises Refused for any other directory, and for duplicate or invalid lines."""
     names = (SAMPLES, FIGURES, EVENT_ROWS)
     files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
     if not files:

@@ -24,7 +24,7 @@ def number(value: float) -> str:
 
 
 def short(value: float) -> str:
-    """For axes: 1k, 25k, 1M, 0.5."""
+    """Format a number for an axis: 1k, 25k, 1M, 0.5."""
     for unit, size in (("M", 1e6), ("k", 1e3)):
         if abs(value) >= size:
             return f"{value / size:g}{unit}"
@@ -120,7 +120,7 @@ BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
 
 
 def is_other_build(system: str) -> bool:
-    """By the names that ``cluster.builds`` gives."""
+    """Return whether ``system`` names another build of dkv, as ``cluster.builds`` names them."""
     return system.startswith(f"{OURS}-")
 
 
@@ -252,5 +252,5 @@ FIGURES: dict[str, FigureName] = {
 
 
 def figure_name(name: str) -> FigureName:
-    """Of any figure; one that is not known counts as better when it is less, unless it is a rate."""
+    """Describe a figure. For an unknown figure less counts as better, unless it is a rate."""
     return FIGURES.get(name) or FigureName(name.replace("-", " "), more_is_better=name.endswith("rate"))

@@ -82,9 +82,9 @@ WORKLOADS: dict[str, Workload] = {
 WORKLOADS["watch"] = WORKLOADS["register"]
 """The run adds watchers to these clients."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]
-"""With clients beside them that send requests ahead of their replies."""
+"""The register workload, beside clients that send requests ahead of their replies."""
 WORKLOADS["client"] = WORKLOADS["register"]
-"""By dkv's Python clients with their default settings."""
+"""The register workload, sent by dkv's Python clients with their default settings."""
 
 
 @dataclass(frozen=True, slots=True)

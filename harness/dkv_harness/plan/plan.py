@@ -20,7 +20,7 @@ from dkv_harness.history.text import NoText, clean
 FORMAT = "dkv-plan"
 VERSION = 1
 DEFAULTS_EVERY = "default_clients_every"
-"""In a plan's mix: see ``Plan.has_defaults``."""
+"""The key in a plan's mix that ``Plan.has_defaults`` reads."""
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True):

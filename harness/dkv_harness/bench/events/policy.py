@@ -17,11 +17,11 @@ from dkv_harness.systems.adapted_client import FAILURES
 from dkv_harness.systems.adapter import Connection, Node
 
 TIMEOUT_S = 5.0
-"""For a request with all its attempts: the default of dkv's client."""
+"""The timeout of a request with all its attempts. It is the default of dkv's client."""
 ATTEMPT_S = 1.0
-"""For one node's answer. A set that waits for three flushes of the slow disk, at 200 ms each, still gets through."""
+"""The timeout of one attempt. A set that waits for three flushes of the slow disk, at 200 ms each, still succeeds."""
 PROBE_EVERY_S = 0.05
-"""Between two probes of a node that has failed. A stall is measured too long by at most this."""
+"""The interval of probes of a node that has failed. A stall is measured too long by at most this."""
 CONNECTIONS_MIN = 32
 """Connections to each node that are opened before the load, since a new session of ZooKeeper is a transaction."""
 ATTEMPTS_MAX = 256

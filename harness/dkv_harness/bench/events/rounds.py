@@ -53,7 +53,7 @@ HEALED_S = 4.0
 WARM_S, JIT_WARM_S = 1.0, 30.0
 """Load before the quiet window. After 10 s on a busy machine, a tenth of ZooKeeper's requests were still slow."""
 START_S = 8.0
-"""For the estimate: a cluster's start, its keys, its warm-up and its end."""
+"""The estimated time for a cluster's start, its keys, its warm-up and its end."""
 SYSTEM_OF: Mapping[Via, str] = {
     Via.COMMON: OURS,
     Via.ASYNC_CLIENT: wording.ASYNC_CLIENT,

@@ -129,7 +129,7 @@ def tables_of(rows: Iterable[EventRow]) -> list[EventTable]:
 
 
 def charts(rows: Iterable[EventRow]) -> Iterator[Dots]:
-    """For each list, the longest stall and the share of slow requests of each event and system."""
+    """Yield charts of the longest stall and the share of slow requests, by event and system, for each list."""
     for place, table in enumerate(tables_of(rows), 1):
         slow = "Sets and gets together, each timed from its intended start"
         for figure, stem, finding in (("stall_ms", "stalls", table.worst()), ("slow_per_cent", "slow", slow)):

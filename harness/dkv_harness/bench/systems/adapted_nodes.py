@@ -42,7 +42,7 @@ class AdaptedNodes(Contender):
     batch_max: ClassVar[int] = 1
     dialect: Dialect = adapted_load.AdapterDialect()
     wire: ClassVar[type[Wire[Any]] | None] = None
-    """With one, ``closed_loop`` makes the load, and ``matrix.ABLE`` says which loads there are."""
+    """The system's protocol, if implemented. ``closed_loop`` then makes the loads that ``matrix.ABLE`` lists."""
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
         self.name, self.durability, self._adapter = name, adapter.durability, adapter
@@ -70,7 +70,7 @@ class AdaptedNodes(Contender):
         return self._once(address, lambda connection: connection.write(PROBE_KEY, "serving"), timeout_s) is not None
 
     def holds(self, address: str, key: str) -> bool:
-        """By the one kind of read that an adapter has."""
+        """Return whether the node has the key, by the only kind of read that an adapter has."""
         version = self._once(address, lambda connection: connection.read(key), STATUS_S)
         return version is not None and version.value is not None
 

@@ -24,7 +24,7 @@ from dkv_harness.errors import HarnessError, Undecided
 SETTLE_S = 90.0
 """The timeout for replicas and leaderships to be placed, on a machine with fewer cores than nodes."""
 POLL_S = 0.25
-"""Between two reads of the table: as often as the Python client reads it while slots move."""
+"""The interval of reads of the table of slots. The Python client uses the same while slots move."""
 WARM_S = 0.3
 """Load before anything is counted, in which nodes accept the connections and their queues fill."""
 
@@ -154,7 +154,7 @@ def _leaders(table: Table) -> list[str]:
 
 
 def _replicas(table: Table) -> set[tuple[int, str]]:
-    """Without the home group, which is at every node."""
+    """Return each replica as (group, node), except those of group 1 (the home group), which is at every node."""
     return {(group["id"], name) for group in table["groups"] if group["id"] != HOME for name in group["replicas"]}
 
 

@@ -44,7 +44,10 @@ class Wire(ABC, Generic[Prepared]):
 
     @abstractmethod
     def feed(self, data: bytes) -> list[int]:
-        """For each request that this completes, when it was sent, or FAILED. ValueError for a broken protocol."""
+        """Add received bytes, and return the sending time of each request now answered, or FAILED for a failed one.
+
+        Raises ValueError if the bytes violate the protocol.
+        """
 
     def _with_pending(self, requests: bytes, count: int, now_ns: int) -> bytes:
         """Note the requests as sent, and put the pending bytes before them. For protocols that answer in order."""
