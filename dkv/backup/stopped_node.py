@@ -89,7 +89,9 @@ def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -
         raise StartupError(f"the node of {directory} was about to join another cluster: start it once to let it finish")
     source = _source_of(directory)
     if not log_paths(source) and not any(source.glob("checkpoint-*")):
-        raise StartupError(f"{directory} is no data directory of dkv: it has no {DATABASE}{_set_aside_hint(directory)}")
+        raise StartupError(
+            f"{directory} is not a data directory of dkv: it has no {DATABASE}{_set_aside_hint(directory)}"
+        )
     with ExitStack() as locks:
         _lock_for_reading(directory, locks)
         yield _read(directory, source, files, progress, locks.close)
@@ -279,7 +281,7 @@ def _identity_by_checkpoints(
         return Identity(cluster=clusters.pop(), name=directory.resolve().name, identity="", founder="")
     if not headers and not log.damage:
         raise StartupError(_never_a_member(directory))
-    others = "its checkpoints are of several clusters" if clusters else "no checkpoint of it is whole"
+    others = "its checkpoints are of several clusters" if clusters else "it has no intact checkpoint"
     raise StartupError(
         f"nothing tells which cluster {directory} is of: {', '.join(log.damage) or 'its log is empty'}, and {others}. "
         "Leave that node out, or restore a backup."

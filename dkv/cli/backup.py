@@ -80,8 +80,8 @@ def working() -> Iterator[StatusLine]:
 
 @client_command("backup")
 @click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
-@click.option("--check", is_flag=True, help="Only read FILE, and say whether it is whole. No node is asked.")
-@click.option("--direct", is_flag=True, help="Ask --nodes in their order, and look for no follower.")
+@click.option("--check", is_flag=True, help="Only verify FILE, without asking a node.")
+@click.option("--direct", is_flag=True, help="Ask --nodes in their order, instead of finding a follower.")
 def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     """Save the state of a running cluster in FILE, for "dkv restore".
 
@@ -125,7 +125,7 @@ def _save(options: Options, file: Path | None, direct: bool) -> Checked:
     if file is None and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("a backup is binary, and standard output is a terminal: redirect it, or name a file")
     if file is not None and os.path.exists(file) and not os.path.isfile(file):
-        raise click.UsageError(f"{file} is no ordinary file. For a pipe, give - and redirect it; nothing was saved")
+        raise click.UsageError(f"{file} is not a regular file. For a pipe, give - and redirect it; nothing was saved")
 
     def failed(error: DkvError) -> None:
         line.say("")

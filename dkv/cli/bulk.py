@@ -59,9 +59,9 @@ class Progress:
 @client_command("scan")
 @click.argument("prefix", default="")
 @click.option("--keys", is_flag=True, help="Without the values.")
-@click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="No more than so many.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="The most keys to list.")
 @click.option("--after", default="", metavar="KEY", help="Only keys after this one.")
-@click.option("--snapshot", is_flag=True, help="All of one state, also beyond a thousand keys.")
+@click.option("--snapshot", is_flag=True, help="Read one consistent state, even beyond a thousand keys.")
 @level_option
 def _scan(options: Options, prefix: str, keys: bool, limit: int | None, after: str, snapshot: bool, level: str) -> None:
     """List the keys that begin with PREFIX, and their values, in order.
@@ -123,7 +123,7 @@ def _export(options: Options, prefix: str) -> None:
         try:
             _write_lines((_exported(item) for item in items), Progress("exported"))
         except DkvError as error:
-            error.message = f"{error.message} What was written is not all."
+            error.message = f"{error.message} The export is incomplete."
             raise
 
 
@@ -177,9 +177,9 @@ def _interrupted_between_writes() -> Iterator[list[int]]:
 
 @client_command("import")
 @click.argument("file", type=click.File("rb"), default="-")
-@click.option("--keep", is_flag=True, help="Leave keys as they are that have a value already.")
+@click.option("--keep", is_flag=True, help="Do not overwrite keys that exist.")
 @click.option(
-    "--from-line", "first", type=click.IntRange(min=1), default=1, metavar="NUMBER", help="Skip the lines before it."
+    "--from-line", "first", type=click.IntRange(min=1), default=1, metavar="NUMBER", help="Start at this line."
 )
 def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
     """Set the keys of FILE, which "dkv export" wrote; "-" or nothing: of standard input.

@@ -37,7 +37,7 @@ def _parse_nodes(context: click.Context, parameter: click.Parameter, texts: Sequ
     for text in texts:
         name, _, hosts = text.partition("=")
         if not _NODE.fullmatch(name):
-            raise click.BadParameter(f"{name!r} is no node's --id; a host goes behind one, as in n1=db1.example.")
+            raise click.BadParameter(f"{name!r} is not a valid node name; write hosts after it, as in n1=db1.example.")
         if name == "ca" or name.endswith("-key"):
             raise click.BadParameter(f"{name}.pem would be taken for the authority or a key; choose another name.")
         nodes.setdefault(name, []).extend(_parse_host(host) for host in hosts.split(",") if host)
@@ -54,7 +54,7 @@ def _parse_host(text: str) -> str:
 @click.command("certs", epilog=exit_codes("dkv"))
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.argument("nodes", metavar="NAME[=HOST,...]...", nargs=-1, required=True, callback=_parse_nodes)
-@click.option("--days", type=float, default=365, metavar="DAYS", help="How long they are valid. [365]")
+@click.option("--days", type=float, default=365, metavar="DAYS", help="How long the certificates are valid. [365]")
 def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None:
     """Make a certificate for each node, and the authority that signs them.
 

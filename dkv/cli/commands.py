@@ -379,7 +379,7 @@ _COMMON = (
         type=_Seconds(arguments.PATIENCE_S_MAX),
         show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for changes of the cluster",
         metavar="SECONDS",
-        help="For everything together, with all retries.",
+        help="The timeout of the whole command, with all retries.",
     ),
     click.option(
         "--token-file",
@@ -528,7 +528,7 @@ def _get(options: Options, key: str, level: str, meta: bool) -> None:
     "--ttl",
     type=_Seconds(arguments.TTL_S_MAX),
     metavar="SECONDS",
-    help="The key is gone after so long.",
+    help="The key expires after this time.",
 )
 def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None) -> None:
     """Write VALUE to KEY; "-" reads the value, to its last byte, from standard input, and stores it as bytes if it is
@@ -593,7 +593,7 @@ def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
 @client_command("delete")
 @click.argument("key")
 @_cas
-@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, at one moment.")
+@click.option("--prefix", is_flag=True, help="Atomically delete all keys that begin with KEY.")
 def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
     """Delete KEY. A key that was not there is no error.
 

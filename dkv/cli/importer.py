@@ -136,8 +136,8 @@ class Importer:
     def _unreadable(self, number: int, error: ValueError, rest: bytes) -> BadRequest:
         """Return the error for line ``number``. ``rest`` holds that line and the following ones that were read."""
         if not (self.stored or self.kept) and (what := foreign_format(rest)):
-            return BadRequest(f"Nothing was stored. The file is no export of dkv, but {what}")
-        return BadRequest(f"Line {number} is no key of an export: {error}. {self.where_it_stands()}")
+            return BadRequest(f"Nothing was stored. The file is not an export of dkv, but {what}")
+        return BadRequest(f"Line {number} is not a valid line of an export: {error}. {self.where_it_stands()}")
 
     def _command(self, raw: bytes) -> Command:
         """Convert a line to a set command. Raises ``ValueError``."""
@@ -154,7 +154,7 @@ class Importer:
                 command["ttl"] = arguments.ttl("ttl", line.ttl)
         except (ValueError, DkvError) as error:  # msgspec's errors, and UnicodeDecodeError
             why = str(error).rstrip(".") if _is_utf8(raw) else "its encoding is neither UTF-8 nor UTF-16"
-            cut = "" if raw.endswith(b"\n") else "; it has no end, as if the file had been cut off there"
+            cut = "" if raw.endswith(b"\n") else "; it has no line break, as if the file had been cut off there"
             raise ValueError(f"{why}{cut}") from None
         if self._keep_existing:
             command["cas"] = 0
@@ -246,7 +246,7 @@ class Importer:
     def where_it_stands(self, outcome: Outcome = Outcome.NOT_APPLIED) -> str:
         """Return a sentence that says what is stored, and how to continue."""
         perhaps_more = (
-            ", and perhaps some behind them" if outcome is Outcome.UNKNOWN or self._may_have_stored_later_lines else ""
+            ", and perhaps some after them" if outcome is Outcome.UNKNOWN or self._may_have_stored_later_lines else ""
         )
         return f"The lines before {self.next_line} are stored{perhaps_more}; go on with --from-line {self.next_line}."
 

@@ -61,16 +61,16 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="After so long it is free if this machine dies.",
+    help="The lock is free after this time if this machine dies.",
 )
 @click.option(
     "--wait",
     "wait_s",
     type=click.FloatRange(min=0, max=arguments.PATIENCE_S_MAX),
     metavar="SECONDS",
-    help="For the lock, also while the cluster is down; 0: not at all. [as long as it takes]",
+    help="How long to wait for the lock, also through an outage; 0: not at all. [for ever]",
 )
-@click.option("--label", metavar="TEXT", help="What others see of its holder. [host:pid]")
+@click.option("--label", metavar="TEXT", help="The holder's name, which others see. [host:pid]")
 def lock_command(
     options: Options, name: str, command: Sequence[str], ttl: float, wait_s: float | None, label: str | None
 ) -> None:
@@ -125,7 +125,7 @@ def unlock_command(options: Options, name: str, token: int | None, at_once: bool
         sentence = "ok, the lock was free"
     elif at_once:
         complain(f"the holder of token {done.token} may still be at work; only what checks the token refuses it")
-        sentence = f"ok, token {done.token} holds the lock no more"
+        sentence = f"ok, token {done.token} no longer holds the lock"
     else:
         sentence = f"ok, token {done.token} is not renewed any more; the lock passes on within {done.ttl:.1f} s"
     options.say(sentence, done)

@@ -62,8 +62,15 @@ _partial = click.option("--partial", is_flag=True, help="Go on though keys or lo
 
 @click.command("restore", epilog=exit_codes("dkv"))
 @click.argument("sources", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, allow_dash=True))
-@click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty one; made if absent.")
-@click.option("--id", "name", default="n1", show_default=True, metavar="NAME", help="The node that will run there.")
+@click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty directory; made if absent.")
+@click.option(
+    "--id",
+    "name",
+    default="n1",
+    show_default=True,
+    metavar="NAME",
+    help="The name of the node that will use the directory.",
+)
 @_partial
 @_above
 @_output
@@ -116,7 +123,7 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
     required=True,
     multiple=True,
     metavar="DIR",
-    help="A stopped survivor's; once for each. The first gets the data of all.",
+    help="A stopped survivor's directory; repeatable. The first gets the data of all.",
 )
 @click.option("--dry-run", is_flag=True, help="Only say what the survivors have, and what may be lost.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
@@ -281,7 +288,7 @@ def _warn_of_groups(found: Survivors) -> None:
 
 def _confirm(*, is_possible: bool) -> None:
     if not is_possible or sys.stdin is None or not sys.stdin.isatty():
-        raise StartupError("nobody can be asked here. To go on, add --yes.")
+        raise StartupError("there is no terminal to ask for confirmation. To go on, add --yes.")
     try:
         if not click.confirm("Recover from these data?", err=True):
             raise StartupError("you said no.")

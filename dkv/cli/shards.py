@@ -195,7 +195,7 @@ def _parse_slots(context: click.Context, parameter: click.Parameter, text: str) 
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,3})(?:-([0-9]{1,3}))?", part.strip())
         if match is None or not (first := int(match[1])) <= (last := int(match[2] or match[1])) < SLOTS:
-            raise click.BadParameter(f"{part!r} is no slot from 0 to {SLOTS - 1}, nor a range such as 0-15")
+            raise click.BadParameter(f"{part!r} is not a slot from 0 to {SLOTS - 1}, nor a range such as 0-15")
         slots.update(range(first, last + 1))
     return sorted(slots)
 

@@ -31,9 +31,16 @@ def token_commands() -> list[click.Command]:
 
 def _with_rights(command: F) -> F:
     for option in (
-        click.option("--admin", is_flag=True, help="It may do everything: all keys, members, backups, tokens."),
-        click.option("--write", metavar="PREFIX", multiple=True, help="It may write and read these; repeatable."),
-        click.option("--read", metavar="PREFIX", multiple=True, help="It may read keys that begin so; '': all."),
+        click.option("--admin", is_flag=True, help="Allow everything: all keys, members, backups, tokens."),
+        click.option(
+            "--write",
+            metavar="PREFIX",
+            multiple=True,
+            help="Allow writing and reading keys with this prefix; repeatable.",
+        ),
+        click.option(
+            "--read", metavar="PREFIX", multiple=True, help="Allow reading keys with this prefix; '': all keys."
+        ),
         click.argument("name"),
     ):
         command = option(command)

@@ -40,7 +40,7 @@ def parse_condition(text: str) -> dict[str, Any]:
             return {"key": key, "op": op, target: int(number)}
         case [key, "=" | "!=" | "<" | ">" as op, value]:
             return {"key": key, "op": op, "value": value}
-    raise click.UsageError(f"{text!r} is no condition; it is one of: {CONDITIONS}")
+    raise click.UsageError(f"{text!r} is not a condition; write one of: {CONDITIONS}")
 
 
 def parse_action(text: str) -> dict[str, Any]:
@@ -54,7 +54,7 @@ def parse_action(text: str) -> dict[str, Any]:
             return Get(key)
         case ["delete", key]:
             return Delete(key)
-    raise click.UsageError(f"{text!r} is no command; it is one of: {ACTIONS}")
+    raise click.UsageError(f"{text!r} is not a command; write one of: {ACTIONS}")
 
 
 def _words(text: str) -> list[str]:
@@ -90,7 +90,9 @@ def _json_at_start(text: str) -> str:
 @client_command("txn", answers_no=True)
 @click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"Repeatable; all must hold. {CONDITIONS}")
 @click.option("--then", "then", multiple=True, metavar="COMMAND", help=f"Repeatable. {ACTIONS}")
-@click.option("--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if one does not.")
+@click.option(
+    "--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if a condition fails."
+)
 def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> None:
     """Compare keys, then change others: all of it at one moment, or nothing.
 

@@ -176,7 +176,7 @@ class AutopilotRunner:
             await self._carry_out(evaluation.change)
         except DkvError as error:
             autopilot.failed(evaluation.change)
-            log.info("%s of %s in vain: %s", evaluation.change.kind, evaluation.change.member, error)
+            log.info("%s of %s failed: %s", evaluation.change.kind, evaluation.change.member, error)
 
     async def _advance(self) -> None:
         try:

@@ -79,7 +79,7 @@ def parse_host(text: str) -> str:
     """Validate a name or an IP address, and normalize it as ``host_in`` does. Raises ``ValueError``."""
     host = text.strip("[]").lower().removesuffix(".")
     if is_name(host) and not _HOST_NAME.fullmatch(host):
-        raise ValueError(f"{text!r} is no name of a host: write dkv.example, without a scheme, a port or a wildcard")
+        raise ValueError(f"{text!r} is not a host name: write dkv.example, without a scheme, a port or a wildcard")
     return host
 
 
@@ -93,6 +93,6 @@ def parse_origin(text: str) -> str:
         return text
     match = _ORIGIN.fullmatch(text.lower())
     if match is None:
-        raise ValueError(f"{text!r} is no origin: write https://app.example or http://localhost:3000, or * for all")
+        raise ValueError(f"{text!r} is not an origin: write https://app.example or http://localhost:3000, or * for all")
     scheme, host, port = match.groups(default="")
     return f"{scheme}://{host}{'' if port == _USUAL_PORTS.get(scheme) else port}"

@@ -140,7 +140,7 @@ class Reader:
         if written != digest.digest():
             raise BadBackup("it is damaged: its checksum does not match")
         if read(1):
-            raise BadBackup(f"it is damaged: it goes on behind its {total:,} bytes")
+            raise BadBackup(f"it is damaged: it continues after its {total:,} bytes")
 
     def check(self, progress: Callable[[int, int], None] = lambda done, total: None) -> Checked:
         """Read and verify the rest, without keeping it."""

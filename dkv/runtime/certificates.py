@@ -59,7 +59,7 @@ def explain(error: BaseException) -> str:
             return f"the certificate is not valid yet {clock}: set the clock, here or where it was made"
         if error.verify_code in _UNKNOWN_ISSUER:
             advice = "see --tls-ca, and that intermediates follow the certificate in its file"
-            return f"the certificate was signed by no authority that is believed here: {advice}"
+            return f"the certificate was signed by no authority that is trusted here: {advice}"
         return f"the certificate is refused: {_FLAWS.get(error.verify_code) or error.verify_message.rstrip('.')}"
     if isinstance(error, ssl.SSLError):
         reason = getattr(error, "reason", None) or ""

@@ -231,7 +231,7 @@ class Feed:
         if self.merge.reaches(cursor):
             return cursor
         error = Compacted(
-            "What came behind this token is not kept any more, so changes were missed. Read the keys again, and watch "
+            "The changes after this token are no longer kept, so changes were missed. Read the keys again, and watch "
             "from the token of that read; oldest is the first token that is still good."
         )
         error.details["oldest"] = self.token(self.merge.first_kept(cursor))
@@ -239,4 +239,4 @@ class Feed:
 
 
 def _no_place() -> BadRequest:
-    return BadRequest("The token tells no place in this cluster's changes; begin again without one.")
+    return BadRequest("The token is not a position in this cluster's changes; begin again without one.")

@@ -86,9 +86,9 @@ class HistoryServer:
             after = revision if after is None else after
             until = max(after, revision)
         elif until > revision:
-            raise NoLeader(f"This replica of group {pull.group} has not come to revision {until} yet.")
+            raise NoLeader(f"This replica of group {pull.group} has not reached revision {until} yet.")
         if history.oldest > (until - 1 if after is None else after):
-            raise Compacted(f"This history of group {pull.group} begins behind revision {history.oldest}.")
+            raise Compacted(f"This history of group {pull.group} begins after revision {history.oldest}.")
         excerpt = history.excerpt(history.segment_start(until) if after is None else after, until)
         return Pulled(_portion(excerpt, pull.skip), revision, track.cleared, local.replica.leader)
 
@@ -217,7 +217,7 @@ class Mirror:
             rest = replace(pull, after=excerpt.after, until=excerpt.until, skip=len(excerpt.keys))
             more = (await self._ask(node, rest)).excerpt
             if more.until != excerpt.until:
-                raise NoLeader(f"A replica of group {self.group} was loaded anew while its history was copied.")
+                raise NoLeader(f"A replica of group {self.group} was reloaded while its history was copied.")
             excerpt.keys.extend(more.keys)
             excerpt.records.extend(more.records)
         return pulled

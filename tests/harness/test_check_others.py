@@ -61,7 +61,7 @@ OVERDRAWN = "{:process 0 :type :ok :f :read :value {0 -1, 1 4}}"
         (STALE + "0,write,k\n", "", 2, "line 4"),
         ("process,type,f,value\n0,invoke,write,1\n0,ok,write,1\n1,invoke,read,\n1,ok,read,1.0\n", "", 0, ""),
         (ENDS + "0,write,k,1\n0,read,k,1\n", "", 0, ""),
-        (ENDS + "0,write,k,1\n1,read,k,\n", "", 2, "only ends"),
+        (ENDS + "0,write,k,1\n1,read,k,\n", "", 2, "no invocations"),
         (ENDS + "0,write,k,1\n1,read,k,\n", "--promise sequential", 0, "sequential holds"),
         (ENDS + "0,write,k,1\n1,read,k,\n1,read,k,\n", "", 1, ""),
         (TWO_KEYS, '--initial-values {"x":1,"y":2}', 0, ""),

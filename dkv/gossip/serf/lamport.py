@@ -36,5 +36,5 @@ class LamportClock:
 
     def witness(self, ltime: int) -> None:
         """Advance the clock beyond ``ltime``."""
-        assert 0 <= ltime < U64_MAX, f"a Lamport time of {ltime} got past the gate"
+        assert 0 <= ltime < U64_MAX, f"a Lamport time of {ltime} was not checked by is_plausible"
         self._time = max(self._time, ltime + 1)

@@ -154,7 +154,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
     """Print where the users for Locust are: locust -f "$(dkv-harness loadtests)".
 
     They load the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
-    a temporary cluster. Of their flags Locust's own --help tells nothing: --dkv-rate, --dkv-require, --dkv-find-limit,
+    a temporary cluster. Locust's own --help does not list their flags: --dkv-rate, --dkv-require, --dkv-find-limit,
     --dkv-step-time, --dkv-workload, --dkv-out, --dkv-nodes, --dkv-run-dir, --dkv-system, --dkv-ramp, --dkv-keys,
     --dkv-zipf, --dkv-value-size, --dkv-level, --dkv-think-time, --dkv-timeout, --dkv-events.
 

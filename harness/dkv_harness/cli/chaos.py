@@ -204,12 +204,12 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="Look for a smaller plan that fails as the run in this directory did.",
 )
 @click.option(
-    "--reruns", type=click.IntRange(1), default=2, show_default=True, help="Runs of each candidate of --shrink."
+    "--reruns", type=click.IntRange(1), default=2, show_default=True, help="How often --shrink runs each smaller plan."
 )
 @click.option(
     "--shrink-time", "shrink_s", type=Number(1.0), default=600.0, show_default=True, help="Seconds for --shrink."
 )
-@click.option("--keep-going", is_flag=True, help="A violation does not end the run.")
+@click.option("--keep-going", is_flag=True, help="Continue the run after a violation.")
 @click.option("--hold", is_flag=True, help="After a violation leave the frozen processes there until Ctrl-C.")
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
 @click.pass_context

@@ -94,12 +94,12 @@ NOTHING_ACKNOWLEDGED = (
     "nothing in it was acknowledged: every operation failed or is of unknown outcome, so there is no answer to judge"
 )
 EQUAL_TIMESTAMPS = (
-    "its rows do not stand in the order of their times, and the times are too coarse to tell it: clients end one "
+    "its rows are not sorted by time, and the times are too coarse to tell it: clients end one "
     "operation and begin the next at the same moment as others do, and whether that can be explained depends on who "
     "was first. Record finer times, or write the rows in the order in which they happen"
 )
 NO_BEGINNINGS = (
-    "only ends of operations are in it. Nothing is wrong if each began as soon as its process was free, but nobody "
+    "it has completions but no invocations. Nothing is wrong if each began as soon as its process was free, but nobody "
     "knows whether it did. Record when operations begin, or judge without real time, as with --promise sequential"
 )
 NO_SESSIONS = "its clients are not named, or do several things at once, so each operation has a process of its own"
@@ -219,7 +219,7 @@ def _read(path: Path) -> files.History:
     try:
         return files.read(path)
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
-        raise HistoryError(f"there is something in it that no event has ({type(error).__name__}: {error})") from error
+        raise HistoryError(f"it has a malformed event ({type(error).__name__}: {error})") from error
 
 
 def page(verdict: FileVerdict) -> str:

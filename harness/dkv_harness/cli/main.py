@@ -474,7 +474,7 @@ def _process_verb(name: str, summary: str, act: Callable[[Cluster, str], list[st
 
 
 _process_verb("stop", "End nodes gracefully (SIGTERM).", Cluster.stop)
-_process_verb("start", "Start nodes that do not run, from their data, and wait until they are ready.", Cluster.start)
+_process_verb("start", "Start stopped nodes from their data, and wait until they are ready.", Cluster.start)
 _process_verb("restart", "Stop nodes, all at once, and start them again.", Cluster.restart)
 _process_verb("roll", "Restart nodes one after the other, each when the last is ready.", Cluster.restart_in_turn)
 _process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.", Cluster.pause)
@@ -610,8 +610,8 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
     help="The byte whose bit flips, whose block is overwritten, or at which the file ends. [default: drawn from the "
     "bytes that hold data]",
 )
-@click.option("--seed", type=int, help="Decides what is drawn. [default: a new one, which is printed]")
-@click.option("--force", is_flag=True, help="Do it although a group would have no healthy majority left.")
+@click.option("--seed", type=int, help="The seed of the random choices. [default: a new one, which is printed]")
+@click.option("--force", is_flag=True, help="Damage the file even if a group loses its healthy majority.")
 def corrupt(
     view: View,
     run_dir: RunDir,

@@ -67,7 +67,7 @@ class Cluster:
         if any(asks_who_leads(selector, survey.names) for selector in selectors):
             groups.append(HOME)
         while any(electing(survey.groups.get(group, survey)) for group in groups) and not deadline.is_over:
-            self.say("nobody leads just now: waiting for the election")
+            self.say("there is no leader just now: waiting for the election")
             time.sleep(POLL_S)
             survey = self.survey()
         return survey

@@ -109,7 +109,7 @@ def _known(survey: Survey, name: str) -> str:
 
 def _leader(survey: Survey) -> Member:
     if survey.leader is None:
-        raise Refused("nobody leads, and only a leader can do that; `dkv-harness status` tells why")
+        raise Refused("there is no leader, and only a leader can do that; `dkv-harness status` tells why")
     return survey.leader
 
 

@@ -54,7 +54,7 @@ def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
 def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
     survey = cluster.survey_for("leader")
     if survey.leader is None:
-        raise Refused("nobody leads group 1, which decides on moves; `dkv-harness status` tells why")
+        raise Refused("there is no leader of group 1, which decides on moves; `dkv-harness status` tells why")
     if survey.table is None or not survey.groups:
         raise Refused("this cluster has one group, so nothing can move: `down` and then `up --groups 6` shard it")
     if group not in survey.groups:
@@ -80,7 +80,7 @@ def command(address: str, method: str, path: str, body: Any, timeout_s: float, c
         reply = exchange(address, method, path, body, timeout_s + ANSWER_S, headers, credentials)
     except Unanswered as error:
         if error.sent:
-            raise Undecided(f"no answer ({error}); it may go on, as `dkv-harness status` shows") from error
+            raise Undecided(f"no answer ({error}); the move may still run, as `dkv-harness status` shows") from error
         raise Refused(f"the leader of group 1 cannot be reached ({error}): nothing was moved") from error
     if reply.status == 200 and (table := shards.table_of(reply.body)) is not None:
         return table

@@ -124,7 +124,7 @@ def heal(cluster: Cluster) -> list[str]:
 def parse_share(text: str) -> float:
     """Parse ``10%`` into 0.1, or raise UsageError. Below 1 %, a timer's error would be most of the share."""
     if not re.fullmatch(r"(100|[1-9][0-9]?)%", text):
-        raise UsageError(f"{text!r} is no share of the time: write 1% to 100%")
+        raise UsageError(f"{text!r} is not a share of the time: write 1% to 100%")
     return int(text[:-1]) / 100
 
 
@@ -132,7 +132,7 @@ def parse_duration(text: str) -> float:
     """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError."""
     match = _DURATION.fullmatch(text)
     if match is None:
-        raise UsageError(f"{text!r} is no duration: write 50ms or 1.5s")
+        raise UsageError(f"{text!r} is not a duration: write 50ms or 1.5s")
     seconds = float(match[1]) * (0.001 if match[2] == "ms" else 1.0)
     if seconds > DELAY_S_MAX:
         raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")

@@ -71,13 +71,13 @@ def _leader_of(group: int, leaders: Mapping[int, str | None]) -> str:
     if group not in leaders:
         raise UsageError(f"there is no group {group}: this cluster has {', '.join(map(str, leaders))}")
     if (leader := leaders[group]) is None:
-        raise Refused(f"nobody leads group {group}; `dkv-harness status` tells why")
+        raise Refused(f"there is no leader of group {group}; `dkv-harness status` tells why")
     return leader
 
 
 def _leader(_: Sequence[str], able: Sequence[str], leader: str | None, __: random.Random) -> list[str]:
     if leader is None:
-        raise Refused("nobody leads; `dkv-harness status` tells why")
+        raise Refused("there is no leader; `dkv-harness status` tells why")
     if leader not in able:
         raise Refused(f"the leader, {leader}, is not in a state that allows this")
     return [leader]

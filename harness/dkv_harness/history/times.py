@@ -136,7 +136,7 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
         return Ordered(events)
     if len(known) < len(when):
         raise HistoryError(
-            f"the rows do not stand in the order of their times, and {len(when) - len(known)} of {len(when)} have "
+            f"the rows are not sorted by time, and {len(when) - len(known)} of {len(when)} have "
             "none, so nobody can tell what happened first"
         )
     places = sorted(range(len(events)), key=when.__getitem__)  # type: ignore[arg-type]  # none is None here

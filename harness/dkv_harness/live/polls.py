@@ -72,7 +72,7 @@ def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
     if not now.members:
         return [FeedEntry(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
     if before is None or not before.survey.members:
-        return [FeedEntry(at_s, f"{'a cluster was started' if before else 'first look'}: {headline(now)}", "watch")]
+        return [FeedEntry(at_s, f"{'a cluster was started' if before else 'first poll'}: {headline(now)}", "watch")]
     was = {member.name: member for member in before.survey.members}
     told = [h for member in now.members for h in _of_member(was.get(member.name), member, at_s)]
     gone = [name for name in before.survey.names if name not in now.names]

@@ -80,7 +80,7 @@ def test_an_export_that_breaks_off_says_so_and_leaves_whole_lines(node: Any, mon
     exported = run("export", "-n", node.address)
     assert exported.exit_code == 1
     assert [json.loads(line)["key"] for line in exported.stdout.splitlines()] == ["a", "é", "ü"]
-    assert "It says COMPACTED. What was written is not all." in exported.stderr
+    assert "It says COMPACTED. The export is incomplete." in exported.stderr
 
 
 def line(key: str, **more: Any) -> str:
@@ -119,7 +119,10 @@ def test_what_is_there_can_be_kept(node: Any) -> None:
 @pytest.mark.parametrize(
     ("third", "says"),
     [
-        ('{"key": "c", "va', "Line 3 is no key of an export: Input data was truncated; it has no end, as if the file"),
+        (
+            '{"key": "c", "va',
+            "Line 3 is not a valid line of an export: Input data was truncated; it has no line break, as if the file",
+        ),
         ('{"key": "c"}\n', "Object missing required field `val`"),
         ('{"key": "c", "val": "v", "cas": 3}\n', "unknown field `cas`"),
         ('{"key": "c", "val": "v", "ttl": -1}\n', "ttl is -1"),
@@ -150,7 +153,7 @@ def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.Monk
     node.script = [stored(node, 1), refusal(node, 503, "LEADERSHIP_LOST", "unknown")]
     imported = run("import", "-n", node.address, input=line("a") + line("b"))
     assert imported.exit_code == 3
-    assert "The lines before 2 are stored, and perhaps some behind them; go on with --from-line 2." in imported.stderr
+    assert "The lines before 2 are stored, and perhaps some after them; go on with --from-line 2." in imported.stderr
 
 
 @pytest.mark.slow
@@ -208,7 +211,7 @@ def test_a_line_that_cannot_be_decoded_is_never_stored_altered(node: Any, data: 
     node.script = [stored(node, 1)]
     result, sent = imported(node, data)
     assert (result.exit_code, [key for key, _ in sent]) == (1, ["a"])
-    assert "Line 2 is no key of an export: its encoding is neither UTF-8 nor UTF-16" in result.stderr
+    assert "Line 2 is not a valid line of an export: its encoding is neither UTF-8 nor UTF-16" in result.stderr
 
 
 def test_a_line_that_is_too_long_names_the_limit_in_force(node: Any) -> None:
@@ -239,12 +242,12 @@ CONSUL = [{"key": "a/b", "flags": 0, "value": "w6k="}, {"key": "c", "flags": 0, 
 def test_another_format_is_named(node: Any, data: bytes, named: str) -> None:
     result, sent = imported(node, data)
     assert (result.exit_code, sent) == (1, [])
-    assert f"Nothing was stored. The file is no export of dkv, but {named}." in result.stderr
+    assert f"Nothing was stored. The file is not an export of dkv, but {named}." in result.stderr
 
 
 def test_a_value_that_holds_another_format_is_not_taken_for_it(node: Any) -> None:
     result, _ = imported(node, line("a", val=json.dumps([ETCD, CONSUL]), ttl=-1).encode())
-    assert "Line 1 is no key of an export" in result.stderr
+    assert "Line 1 is not a valid line of an export" in result.stderr
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")

@@ -72,7 +72,7 @@ def test_the_right_line_of_a_key_wins_also_after_going_on(seed, keep):
     with pytest.raises(DkvError) as raised:
         run(cluster := Cluster(seed, "32"), keys, keep=keep)
     assert raised.value.message.endswith("go on with --from-line 31.")
-    assert "perhaps some behind" in raised.value.message or max(map(int, cluster.state.values())) < 31
+    assert "perhaps some after" in raised.value.message or max(map(int, cluster.state.values())) < 31
     run(cluster, keys, keep=keep, first=31)
     assert cluster.state == wanted
 
@@ -116,5 +116,5 @@ def test_what_may_still_take_effect_is_not_sent_again_under_another_id():
     cluster = Cluster(0, refusal=UnknownOutcome("Who knows."))
     with pytest.raises(UnknownOutcome) as raised:
         run(cluster, "abcd")
-    assert "The lines before 3 are stored, and perhaps some behind" in raised.value.message
+    assert "The lines before 3 are stored, and perhaps some after" in raised.value.message
     assert cluster.paths == ["/", TXN]

@@ -107,7 +107,7 @@ def test_recover_says_first_what_may_be_lost_and_does_nothing_unasked(survivor):
 
 
 def test_what_is_no_whole_data_directory_is_refused(survivor, tmp_path):
-    assert "no data directory" in dkv("recover", "--data-dir", tmp_path / "absent", "--yes", code=1).stderr
+    assert "not a data directory" in dkv("recover", "--data-dir", tmp_path / "absent", "--yes", code=1).stderr
     assert not (tmp_path / "absent").exists()
     for path in (*survivor.glob("checkpoint-*"), survivor / "log.db"):
         data = path.read_bytes()

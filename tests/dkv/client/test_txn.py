@@ -149,7 +149,7 @@ def test_a_transaction_on_the_command_line(node):
 @pytest.mark.parametrize(
     ("args", "says"),
     [
-        (["--if", "a"], "is no condition"),
+        (["--if", "a"], "is not a condition"),
         (["--if", "a = 'b"], "cannot be read"),
         (["--then", 'set a b="c"'], "Put the whole word in single quotes"),
         (["--then", r"set a C:\dir"], "cannot be read"),
@@ -159,8 +159,8 @@ def test_a_transaction_on_the_command_line(node):
         (["--then", 'set a {"b":1}x'], "cannot be read"),
         (["--else", 'delete a"b"'], "cannot be read"),
         (["--if", r"a = \d+", "--then", "get a"], "cannot be read"),
-        (["--then", "sett a b"], "is no command"),
-        (["--then", "set a b soon"], "is no command"),
+        (["--then", "sett a b"], "is not a command"),
+        (["--then", "set a b soon"], "is not a command"),
         (["--if", "a exists"], "nothing to do"),
     ],
 )

@@ -51,7 +51,7 @@ def test_every_changed_bit_is_refused_and_none_is_taken_for_a_newer_format(backu
 
 
 def test_nothing_may_follow(backup):
-    with pytest.raises(BadBackup, match="goes on"):
+    with pytest.raises(BadBackup, match="continues after"):
         check(backup + b"\n")
 
 

@@ -46,7 +46,7 @@ def test_the_leader_is_waited_for(asked: list[Any], verb: str) -> None:
     told = cluster.kill("leader", 9) if verb == "kill" else cluster.pause("leader")
     assert asked == [["n2"]]
     assert "n2 (pid 102, leader)" in told[0]
-    assert cluster.told == ["nobody leads just now: waiting for the election"] * 2
+    assert cluster.told == ["there is no leader just now: waiting for the election"] * 2
 
 
 def test_a_follower_is_not_whom_the_election_makes_the_leader(asked: list[Any]) -> None:
@@ -63,9 +63,9 @@ def test_names_wait_for_nobody(asked: list[Any]) -> None:
 @pytest.mark.parametrize("survey", [LOST, ELECTING], ids=["nobody can", "nobody comes to"])
 def test_refused_where_there_is_no_leader(asked: list[Any], survey: Survey) -> None:
     cluster = Scripted(survey, election_s=60.0 if survey is LOST else 0.1)
-    with pytest.raises(Refused, match="nobody leads"):
+    with pytest.raises(Refused, match="there is no leader"):
         cluster.kill("leader", 9)
-    with pytest.raises(Refused, match="nobody leads"):
+    with pytest.raises(Refused, match="there is no leader"):
         membership.transfer(cluster, None)
     assert asked == []
     assert survey is ELECTING or cluster.told == [], "it waited, though nobody can lead"

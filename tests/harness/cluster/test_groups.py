@@ -83,7 +83,7 @@ def test_the_leader_of_a_group_can_be_selected() -> None:
         return select(selector, NODES, "n1", random.Random(0), None, survey(["n2"]).group_leaders)
 
     assert chosen("leader:4,leader:1") == ["n1", "n4"]
-    with pytest.raises(Refused, match="nobody leads group 2"):
+    with pytest.raises(Refused, match="no leader of group 2"):
         chosen("leader:2")
     with pytest.raises(UsageError, match="there is no group 9"):
         chosen("leader:9")

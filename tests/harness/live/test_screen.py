@@ -53,7 +53,7 @@ def test_the_gap_is_told_and_the_feed_begins_with_the_newest() -> None:
     assert "without a leader: 51.0 s (0 s ago)" in lines
     feed = [line[10:] for line in lines if line[2:3] == ":"]
     assert feed[0] == "cut: n1 ↮ n2, n2 ↮ n3"
-    assert feed[-1].startswith("first look: HEALTHY")
+    assert feed[-1].startswith("first poll: HEALTHY")
 
 
 FULL = Trouble(code="disk_full", message="n2's disk is full: writes are refused", check="disk")

@@ -77,7 +77,7 @@ def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
         poll(14, "n2", 8, ended=KILLED),
     )
     assert [(happening.at_s, happening.kind, happening.text) for happening in dashboard.happenings] == [
-        (10, "watch", "first look: HEALTHY · leader n1 · term 7 · can lose 1 more of 3"),
+        (10, "watch", "first poll: HEALTHY · leader n1 · term 7 · can lose 1 more of 3"),
         (11, "killed", "n1 was killed"),
         (11, "leader", "no leader is known (it was n1)"),
         (12, "leader", "n2 leads now (term 8)"),
