@@ -3,8 +3,8 @@
 A path can come to mean another directory while a node runs: a volume is mounted late, a folder is moved, a link is
 changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files through that descriptor.
 
-Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no commit returns and no file is
-made, renamed or deleted. ``ForeignFiles`` is raised instead, which ends the node.
+Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no file is made, renamed or
+deleted, and after ``NAME_CHECK_INTERVAL_S`` no commit returns. ``ForeignFiles`` is raised instead, which ends the node.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Final
 from dkv.errors import ForeignFiles, StartupError
 from dkv.raft.data_directory import unusable
 from dkv.runtime import linux
-from dkv.runtime.files import Files, Overwritable, Readable, Writable, is_named, make_directory
+from dkv.runtime.files import Files, NameCheckTimer, Overwritable, Readable, Writable, is_named, make_directory
 
 LOCK: Final = "lock"
 
@@ -48,6 +48,7 @@ class DirectoryLock:
         self.directory = directory
         self._path = str(directory)
         self._holders, self._one_at_a_time = 1, threading.Lock()
+        self._name_check = NameCheckTimer()
         try:
             self._directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
@@ -107,6 +108,12 @@ class DirectoryLock:
             ) from None
         except OSError:
             return
+
+    def check_if_due(self) -> None:
+        """Like ``check``, but at most once in ``NAME_CHECK_INTERVAL_S``. For writes to files that are open already."""
+        if self._name_check.is_due():
+            self.check()
+            self._name_check.passed()
 
     def _lock_file_again(self) -> None:
         with self._one_at_a_time:

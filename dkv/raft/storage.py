@@ -223,7 +223,10 @@ class Storage:
         return sum([len(change.entries) for change in changes])
 
     def _write(self, changes: Sequence[Change]) -> None:
-        self._check_own()
+        if self.has_journal:
+            self._lock.check_if_due()
+        else:
+            self._check_own()  # SQLite opens files by their paths.
         self._store.write(changes)
         self._count_repairs()
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -18,6 +19,13 @@ from dkv.runtime.linux import release_pages, sync, sync_data
 
 WRITEBACK_BYTES = 1024 * 1024
 """Writeback to the disk is started after each this many bytes."""
+
+NAME_CHECK_INTERVAL_S = 0.02
+"""A stream of commits checks this often that its open files still have their names.
+
+A check in each commit would cost a tenth of a lone client's sets a second. Commits write through descriptors, so they
+never reach the file that has taken the name. The outcome is the same as if the name had changed this much later.
+"""
 
 
 class Writable(Protocol):
@@ -38,7 +46,7 @@ class Overwritable(Protocol):
     def write_at(self, offset: int, data: bytes) -> None: ...
 
     def holds(self, offset: int, data: bytes) -> bool:
-        """Whether the file still bears the name by which it was opened, and has ``data`` at ``offset``."""
+        """Whether the file has ``data`` at ``offset``, and had its name within ``NAME_CHECK_INTERVAL_S``."""
         ...
 
     def sync(self) -> None:
@@ -144,6 +152,19 @@ def is_named(path: str, status: os.stat_result, directory_fd: int | None = None)
     return found.st_ino == status.st_ino and found.st_dev == status.st_dev
 
 
+class NameCheckTimer:
+    """Says when a stream of commits is to check a name again."""
+
+    def __init__(self) -> None:
+        self._passed_at = float("-inf")
+
+    def is_due(self) -> bool:
+        return time.monotonic() - self._passed_at >= NAME_CHECK_INTERVAL_S
+
+    def passed(self) -> None:
+        self._passed_at = time.monotonic()
+
+
 def drop_cache(path: Path) -> None:
     """Let the next read of ``path`` come from the disk and not from memory, where the system offers that."""
     with suppress(OSError), path.open("rb", buffering=0) as file:
@@ -215,9 +236,14 @@ class _OldFile:
     def __init__(self, path: Path) -> None:
         self._path, self._fd = str(path), os.open(path, os.O_RDWR)
         self._status = os.fstat(self._fd)
+        self._name_check = NameCheckTimer()
 
     def holds(self, offset: int, data: bytes) -> bool:
-        return is_named(self._path, self._status) and os.pread(self._fd, len(data), offset) == data
+        if self._name_check.is_due():
+            if not is_named(self._path, self._status):
+                return False
+            self._name_check.passed()
+        return os.pread(self._fd, len(data), offset) == data
 
     def write_at(self, offset: int, data: bytes) -> None:
         write_all_at(self._fd, offset, data)

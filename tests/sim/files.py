@@ -241,6 +241,8 @@ class _NoLock(DirectoryLock):
     def check(self) -> None:
         pass
 
+    check_if_due = check
+
     def release(self) -> None:
         pass
 

@@ -2,6 +2,7 @@
 
 import fcntl
 import shutil
+import time
 from contextlib import closing, suppress
 from unittest import mock
 
@@ -12,10 +13,17 @@ from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Damaged, Entry
 from dkv.raft.log_files import RECORD_BYTES_MAX
 from dkv.raft.storage import Storage
+from dkv.runtime import files as files_module
 from dkv.runtime.files import OsFiles, replace_file
 from tests.sim.images import contents_of
 
 SQLITE, JOURNAL = 3, 6
+NAME_CHECK_INTERVAL_S = files_module.NAME_CHECK_INTERVAL_S
+
+
+@pytest.fixture(autouse=True)
+def each_commit_checks_the_names(monkeypatch):
+    monkeypatch.setattr(files_module, "NAME_CHECK_INTERVAL_S", 0.0)
 
 
 def opened(directory, level=JOURNAL):
@@ -81,6 +89,24 @@ def test_a_swapped_directory_is_not_changed(tmp_path, how, write, level):
     assert contents_of(path) == before
     with closing(Storage(moved)) as storage:
         assert (storage.identity, len(storage.entries(1))) == (b"ours", 3)
+
+
+def test_commits_between_two_checks_go_to_the_directory_that_was_locked(tmp_path, monkeypatch):
+    other, path, moved = theirs(tmp_path, JOURNAL), tmp_path / "ours", tmp_path / "moved"
+    before = contents_of(other)
+    with opened(path) as storage:
+        append(storage)
+        monkeypatch.setattr(files_module, "NAME_CHECK_INTERVAL_S", 3600.0)
+        path.rename(moved)
+        other.rename(path)
+        append(storage)
+        monkeypatch.setattr(files_module, "NAME_CHECK_INTERVAL_S", NAME_CHECK_INTERVAL_S)
+        time.sleep(NAME_CHECK_INTERVAL_S)
+        with pytest.raises(ForeignFiles, match="swapped"):
+            append(storage)
+    assert contents_of(path) == before
+    with closing(Storage(moved)) as storage:
+        assert len(storage.entries(1)) == 4
 
 
 def test_a_swap_right_behind_the_check_changes_nothing_either(tmp_path):
