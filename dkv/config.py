@@ -166,6 +166,8 @@ class Config:
     on_follower: str = "redirect"
     on_damage: str = "mend"
     """Whether a node with damaged data joins anew by itself, or refuses to run."""
+    on_slow_leader: str = "transfer"
+    """Whether a leader that is much slower than its followers hands over, or stays."""
     value_bytes_max: int | None = None
     """The largest value that clients may set, at all nodes of the cluster. None keeps the cluster's limit."""
     cors_origin: tuple[str, ...] = ()
@@ -333,6 +335,7 @@ class Config:
             "secret": "***" if self.secret else None,
             "on_follower": self.on_follower,
             "on_damage": self.on_damage,
+            "on_slow_leader": self.on_slow_leader,
             "value_bytes_max": self.value_bytes_max,
             "cors_origin": list(self.cors_origin),
             "allowed_hosts": list(self.allowed_hosts),
@@ -672,6 +675,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),
     "on_damage": _one_of("mend", "stop"),
+    "on_slow_leader": _one_of("transfer", "stay"),
     "value_bytes_max": _value_bytes_max,
     "cors_origin": _each(parse_origin),
     "allowed_hosts": _each(parse_host),

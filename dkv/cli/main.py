@@ -96,6 +96,9 @@ def program() -> None:
 @click.option("--gossip-rpc-auth", metavar="FILE", help="What the RPC's clients must show.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
 @click.option("--on-damage", metavar="mend|stop", help="With damaged data: join anew by itself, or exit. [mend]")
+@click.option(
+    "--on-slow-leader", metavar="transfer|stay", help="As a much slower leader: hand over, or not. [transfer]"
+)
 @click.option("--value-bytes-max", metavar="BYTES", help="The largest value, at all nodes. [1048576]")
 @click.option(
     "--cors-origin",

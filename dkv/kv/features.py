@@ -15,7 +15,8 @@ has read the row before it.
 - Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has
   to claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
 - Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
-  (``id_runs``); segments of the log have a new layout.
+  (``id_runs``); segments of the log have a new layout. Nodes that support it tell each other their delays
+  (``dkv.raft.slowness``), also while the cluster is at a lower level.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ REVOCABLE_LOCKS: Final = 5
 GROUPS_PER_NODE: Final = 5
 MARKED_CALLS: Final = 6
 SEGMENT_INDEX: Final = 6
+SLOWNESS_NOTICES: Final = 6
 LATEST: Final = 6
 """This version supports this level and all below it."""
 

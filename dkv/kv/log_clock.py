@@ -3,8 +3,8 @@
 Wall clocks can be set, and no two machines agree. Times to live and the age of idempotency ids need only the time that
 has passed. So a leader continues from where the state's clock stood when this node last applied a batch.
 
-Invariant: time that no node could measure does not count. While no node runs, or its machine sleeps, the state's clock
-stands still. So a key may live longer than its time to live, but never shorter.
+Invariant: time in which no client could have renewed a key does not count. While the group has no leader, no node runs,
+or a machine sleeps, the state's clock stands still. So a key may live longer than its time to live, but never shorter.
 """
 
 from __future__ import annotations
@@ -17,10 +17,31 @@ MARK_STEP_MS: Final = 100
 """
 
 
+class LedTime:
+    """A monotonic clock that runs only while this node knows that its group has a leader with a majority.
+
+    It never runs faster than ``now``, and no election sets it back. So a key expires even if leaders keep changing.
+    """
+
+    __slots__ = ("_lost_s", "_until")
+
+    def __init__(self, now: float) -> None:
+        self._lost_s, self._until = 0.0, now
+
+    def run_until(self, until: float, now: float) -> None:
+        """Let the clock run from ``now`` to ``until``. Time since the previous ``until`` is not made up."""
+        self._lost_s += max(0.0, now - self._until)
+        self._until = max(until, now)
+
+    def at(self, now: float) -> float:
+        return min(now, self._until) - self._lost_s
+
+
 class LogClock:
     """One node's estimate of the log's time.
 
-    In all methods ``state_ms`` is the state's clock, and ``now`` is monotonic time in seconds.
+    In all methods ``state_ms`` is the state's clock, and ``now`` is monotonic time in seconds (for entries, that
+    of ``LedTime``).
     """
 
     __slots__ = ("_ahead_ms", "_index")

@@ -14,6 +14,7 @@ import asyncio
 import socket
 import ssl
 import struct
+from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar, cast
@@ -33,6 +34,9 @@ silence.
 
 RTT_WEIGHT = 0.125
 """The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2)."""
+
+RTT_SAMPLES = 3
+"""How many single round trips are kept. The shortest of three has rarely waited in a queue."""
 
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
@@ -173,6 +177,8 @@ class Outbound(Link):
         self.sent_frames = 0
         self.rtt_s: float | None = None
         """The smoothed round-trip time, including the peer's event loop."""
+        self.round_trips_s = deque([0.0] * RTT_SAMPLES, RTT_SAMPLES)
+        """The latest round trips, the oldest first. Those that a new link has not made yet count as 0."""
         self._clock = clock
         self._hello = handshake.hello()
         self._acked_bytes = 0
@@ -210,13 +216,18 @@ class Outbound(Link):
         if self.ended is not None:
             return
         if self._pinged_at is None:
-            self._pinged_at = self._clock.now()
-            self.ask()
+            self.measure()
             return
         self._silent_pings += 1
         if self._silent_pings >= self._options.silent_pings_max:
             silent_s = self._options.silent_pings_max * self._options.ping_interval_s
             self.abort(f"no sign of life for {silent_s:g} s")
+
+    def measure(self) -> None:
+        """Begin to measure a round trip, unless a ping is unanswered."""
+        if self.ended is None and self._pinged_at is None:
+            self._pinged_at = self._clock.now()
+            self.ask()
 
     def ask(self) -> None:
         """Send a ping."""
@@ -242,6 +253,7 @@ class Outbound(Link):
             self._pinged_at = None
 
     def _sample(self, rtt_s: float) -> None:
+        self.round_trips_s.append(rtt_s)
         self.rtt_s = rtt_s if self.rtt_s is None else self.rtt_s + RTT_WEIGHT * (rtt_s - self.rtt_s)
 
 

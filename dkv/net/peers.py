@@ -328,6 +328,18 @@ class Peers:
         sender = self._senders.get(node)
         return sender is not None and sender.state is LinkState.UP
 
+    def measure(self) -> None:
+        """Measure the round trip to each peer now, without waiting for the next regular ping."""
+        for link in self._links().values():
+            link.measure()
+
+    def round_trips_s(self) -> dict[NodeId, Sequence[float]]:
+        """Return ``Outbound.round_trips_s`` for each peer to which a link is up."""
+        return {node: link.round_trips_s for node, link in self._links().items()}
+
+    def _links(self) -> dict[NodeId, Outbound]:
+        return {node: each.link for node, each in self._senders.items() if each.link and each.state is LinkState.UP}
+
     def status(self) -> dict[NodeId, PeerStatus]:
         """Return the status of every peer in the directory, and of any other node that is connected to this one."""
         return {node: self._status_of(node) for node in sorted({*self._senders, *self._listener.inbound})}

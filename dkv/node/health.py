@@ -10,6 +10,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from dkv.directory import name_in
+from dkv.raft.slowness import Slowness
 from dkv.raft.space import REFUSALS, Room
 from dkv.raft.status import Role
 from dkv.runtime.memory import format_size
@@ -48,6 +50,7 @@ CODES: Final = (
     "certificate_unusable",
     "snapshot",
     "disk_slow",
+    "slow",
     "few_files",
     "log_blocked",
 )
@@ -101,6 +104,7 @@ class Condition:
     has_leader: bool = True
     is_receiving: bool = False
     slow_commit_s: float = 0.0
+    slowness: Slowness | None = None
     files: int = 0
     files_max: int = 0
     loses_log_lines: bool = False
@@ -144,6 +148,8 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("snapshot", f"{node.name} is far behind and takes in a snapshot")
     if node.slow_commit_s >= SLOW_COMMIT_S:
         yield Trouble("disk_slow", f"{node.name}'s disk is slow: a commit took {node.slow_commit_s:.1f} s")
+    if node.slowness is not None:
+        yield Trouble("slow", f"{node.name} is slow: {node.slowness.describe(name_in(node.slowness.peer))}")
     if node.files_max and node.files >= node.files_max * FILES_SHARE:
         text = f"has {node.files} of {node.files_max} file descriptors open: clients may be turned away"
         yield Trouble("few_files", f"{node.name} {text}")

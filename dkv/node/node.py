@@ -3,7 +3,7 @@
 Order of start: the fault port (if configured), storage, HTTP (``/livez`` answers from here on, the rest is refused),
 gossip, identity (from disk, by founding, or by joining), recovery, peer links, client requests.
 
-Order of stop: refuse new requests, finish those in flight, transfer the leadership, then close HTTP, gossip (announcing
+Order of stop: transfer the leadership, refuse new requests, finish those in flight, then close HTTP, gossip (announcing
 a leave if the node will not return), peer links, the Raft host and storage.
 
 Invariant: the cluster recorded in the data directory takes precedence over every flag.
@@ -88,7 +88,7 @@ TRANSFER_S = 2.0
 """The timeout for the leadership transfer when a leader stops. An election takes at most 1.2 s."""
 
 DRAIN_S = 1.0
-"""How long accepted writes may take to commit before the leadership is transferred. Most take milliseconds."""
+"""How long accepted writes may take to commit before the node gives its cluster up. Most take milliseconds."""
 
 DEPART_S = 10.0
 """The timeout for leaving the cluster after an operator has told this node to leave gossip."""
@@ -277,6 +277,7 @@ class Node:
         settled = asyncio.Event()
         self._spawn(joiner.reside(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
+        self._spawn(components.slow_leader.run(self._spawn))
         is_up = components.peers.is_up
         self._spawn(repair_gossip(components.directory, is_up, gossip_agent, self._calls.call, self._clock))
         self._spawn(components.scrubber.run())
@@ -584,9 +585,9 @@ class Node:
             loop.add_signal_handler(number, told, number.name)
 
     async def _end(self) -> None:
-        self._server.drain()
         components = self._components
         if components is not None and self.damage is None:
+            # Requests are still served, since a write that is refused now could only be sent back to this node.
             await self._hand_over(components)
         await self._server.stop()
         if self._gossip_agent is not None:
@@ -610,7 +611,7 @@ class Node:
             await asyncio.sleep(0.005)
 
     async def _hand_over(self, components: Components) -> None:
-        await self._drain(components)
+        components.slow_leader.is_stopping = True
         await components.sharding.reconciler.resign(self._clock.now() + TRANSFER_S)
         if components.replica.is_leader and len(components.replica.voters) > 1:
             try:

@@ -7,6 +7,7 @@ is recovering, or waits to be admitted to a cluster), every operation that needs
 from __future__ import annotations
 
 import logging
+import math
 import os
 import socket
 import time
@@ -25,6 +26,7 @@ from dkv.cluster import set_aside
 from dkv.cluster.discovery import sighting, sightings
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.membership import AutopilotRunner, Membership
+from dkv.cluster.slow_leader import SlowLeader
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
@@ -40,6 +42,7 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
+from dkv.raft.slowness import Cause, majority_trip_s
 from dkv.raft.space import Disk, Room
 from dkv.raft.status import ReplicaStatus
 from dkv.runtime import logs
@@ -80,6 +83,7 @@ class Components:
     disk: Disk
     scrubber: Scrubber
     comparer: Comparer
+    slow_leader: SlowLeader
     certificates: Certificates | None = None
 
 
@@ -193,6 +197,7 @@ class NodeOperations:
             "log_bytes": status.log_bytes,
             **_holdings(components),
             **_resources(components),
+            "speed": _speed(components),
             "integrity": {"log": components.scrubber.log_format, **_integrity(components)},
             "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},
@@ -240,7 +245,8 @@ class NodeOperations:
                 role=status.role,
                 has_leader=components.directory.hint(status.leader) is not None,
                 is_receiving=status.is_receiving or any(group.is_receiving for group in groups),
-                slow_commit_s=components.host.slow_commit_s,
+                slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
+                slowness=components.slow_leader.slowness,
                 files=files,
                 files_max=files_max,
                 loses_log_lines=logs.is_blocked(),
@@ -351,7 +357,7 @@ class NodeOperations:
         groups = _groups(components)
         found = {trouble.code for trouble in self._troubles(components, status, groups)}
         memory, certificates = _memory(components), components.certificates
-        shards = overview.shards(components.sharding.routing)
+        shards, slowness = overview.shards(components.sharding.routing), components.slow_leader.slowness
         return Figures(
             has_leader=status.leader is not None,
             is_leader=status.leader == status.me,
@@ -375,6 +381,8 @@ class NodeOperations:
             certificate_expires_at_s=None if certificates is None else certificates.expires_at_s,
             failed_handshakes=None if certificates is None else certificates.refusals,
             troubles={code: code in found for code in CODES},
+            slow={cause.value: slowness is not None and slowness.cause is cause for cause in Cause},
+            slow_leader_transfers=components.slow_leader.handovers,
             peer_match_index={name_in(node): peer.match_index for node, peer in status.peers.items()},
             gossip=gossip,
             groups=groups,
@@ -412,6 +420,8 @@ class NodeOperations:
         voters = [voter for voter in components.replica.status().voters if name_in(voter) == target]
         if target is not None and not voters:
             raise MembershipRefused(f"{target} is not a voter, so it cannot lead. Nothing was changed.")
+        if voters:
+            components.slow_leader.announce_choice(voters[-1])
         await components.host.transfer(components.replica.group, voters[-1] if voters else None, deadline)
         leader = self.leader()
         if leader is None:
@@ -447,6 +457,20 @@ def _resources(components: Components) -> dict[str, Any]:
         "memory": _memory(components)._asdict(),
         "disk": {"free_bytes": disk.free_bytes(), "reserve_bytes": disk.reserve_bytes},
         "tls": None if tls is None else {"expires_at_s": tls.expires_at_s, "failed_handshakes": tls.refusals},
+    }
+
+
+def _speed(components: Components) -> dict[str, Any]:
+    """Return the part of ``/status`` about the delays by which nodes are compared."""
+    slow_leader, replica = components.slow_leader, components.replica
+    delays, slowness = slow_leader.delays(), slow_leader.slowness
+    trip_s = majority_trip_s(replica.me, replica.voters, delays.round_trips_s)
+    return {
+        "slow": None if slowness is None else slowness.cause,
+        "flush_s": round(delays.flush_s, 6),
+        "majority_round_trip_s": round(trip_s, 6) if math.isfinite(trip_s) else None,
+        "cpu_wait_s": round(delays.cpu_wait_s, 6),
+        "transfers": slow_leader.handovers,
     }
 
 

@@ -19,12 +19,14 @@ from dkv.cluster.damage import check_replicas
 from dkv.cluster.discovery import Gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.membership import AutopilotRunner, Call, Membership, Succession
+from dkv.cluster.slow_leader import SlowLeader
 from dkv.cluster.upgrade import FileFormat
 from dkv.config import Config
-from dkv.directory import Directory, HintsFile
+from dkv.directory import Directory, HintsFile, name_in
 from dkv.errors import NoSpace, die
 from dkv.faults.points import with_apply_points
 from dkv.faults.state import Faults
+from dkv.kv import features
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.net.peers import Peers
@@ -104,19 +106,27 @@ class Wiring:
         )
         sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, store))
         serve_other_nodes(sharding)
-        parts = (
-            host,
-            replica,
-            store,
-            feed_of(sharding, identity.cluster),
-            directory,
-            membership,
-            pilot,
-            peers,
-            sharding,
-        )
+        feed = feed_of(sharding, identity.cluster)
+        parts = (host, replica, store, feed, directory, membership, pilot, peers, sharding)
+        slow = self._slow_leader(host, replica, peers, membership, sharding)
         checks = self._integrity(storage, identity, host, sharding)
-        return Components(identity.cluster, *parts, self._wall_ms, storage, *checks, self.certificates)
+        return Components(identity.cluster, *parts, self._wall_ms, storage, *checks, slow, self.certificates)
+
+    def _slow_leader(
+        self, host: Host, home: Replica[KeyValue], peers: Peers, membership: Membership, sharding: Sharding
+    ) -> SlowLeader:
+        slow_leader = SlowLeader(
+            host,
+            home,
+            peers,
+            lambda node: name_in(node) not in membership.lagging(features.SLOWNESS_NOTICES),
+            hands_over=self.config.on_slow_leader == "transfer",
+            clock=self.clock,
+            rng=self.rng,
+        )
+        sharding.reconciler.is_slow = slow_leader.is_avoided
+        sharding.balancer.announce_choice = slow_leader.announce_choice
+        return slow_leader
 
     def _integrity(
         self, storage: Storage, identity: Identity, host: Host, sharding: Sharding

@@ -102,7 +102,7 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
         return None
     for shift in shifts:
         leader, source, target = picture.groups[shift.group].leader, shift.source or "", shift.target or ""
-        if led[leader] >= led[target] + 2 and held[source] > held[target]:
+        if led[leader] >= led[target] + 2 and held[source] > held[target] and target not in picture.slow:
             return shift._replace(reason="that node leads too few groups")
     return None
 
@@ -115,11 +115,11 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
         report = picture.groups[group]
         heirs = [node for node in report.heirs if node in picture.able and node in table.groups[group].replicas]
         if heirs and report.leader not in picture.able:
-            return Shift(
-                group, report.leader, min(heirs, key=led.__getitem__), "its leader leaves, or is short of disk"
-            )
+            successor = min(heirs, key=lambda node: (node in picture.slow, led[node]))
+            return Shift(group, report.leader, successor, "its leader leaves, or is short of disk")
         if group in table.sharing(picture.size):
-            shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in heirs]
+            quick = [node for node in heirs if node not in picture.slow]
+            shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in quick]
     shifts.sort(key=lambda shift: table.groups[shift.group].version)
     return _shift_to_even_out(picture.able, led.__getitem__, shifts) if table.settings.balance else None
 

@@ -39,13 +39,14 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """A node's report on itself and on the ``groups`` that it leads.
 
     ``is_fit``: whether it has room on its disk and is not stopping. ``load``: the requests a second that it serves, by
-    slot.
+    slot. ``is_slow``: whether it would hand a leadership over again (``dkv.raft.slowness``).
     """
 
     zone: str
     is_fit: bool
     groups: dict[int, GroupReport]
     load: dict[int, float]
+    is_slow: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +64,8 @@ class ClusterReport:
     """The nodes that are fit by a recent report, but did not report in this round."""
     failed: Collection[str] = ()
     leaving: Collection[str] = ()
+    slow: Collection[str] = ()
+    """The nodes that are given no leadership for the sake of even numbers. They keep their replicas."""
     zones: Mapping[str, str] = field(default_factory=dict)
     load: Sequence[float] = (0.0,) * SLOTS
     wall_ms: int = 0
@@ -133,6 +136,7 @@ class ReportTracker:
             groups=newest(reports.values()),
             failed=[node for node, (at, _) in self._heard.items() if now - at >= self._failed_after_s],
             leaving=list(leaving),
+            slow=[node for node, (_, report) in self._heard.items() if report and report.is_slow],
             zones={node: report.zone for node, (_, report) in self._heard.items() if report},
             load=load_of(reports.values()),
             wall_ms=wall_ms,

@@ -44,7 +44,7 @@ class Elections:
     def __init__(self, options: Options, rng: random.Random, now: float) -> None:
         self._options = options
         self._rng = rng
-        self._leader_heard = float("-inf")
+        self.leader_heard_at = float("-inf")
         self._grants: set[NodeId] = set()
         self._quick_tries = 0
         self.pre_vote_term: int | None = None
@@ -61,7 +61,7 @@ class Elections:
 
     def heard_leader(self, now: float) -> None:
         """Note a message from the current term's leader: cancel the pre-vote and restart the timer."""
-        self._leader_heard = now
+        self.leader_heard_at = now
         self.pre_vote_term = None
         self._quick_tries = 0
         self.rearm(now)
@@ -73,17 +73,17 @@ class Elections:
 
     def lost_leader(self, now: float) -> None:
         """Note that the leader's process closed its connection: end the stickiness and cut the timer short."""
-        self._leader_heard = float("-inf")
+        self.leader_heard_at = float("-inf")
         self._quick_tries = QUICK_TRIES
         self.deadline = min(self.deadline, now + self._options.leader_lost_jitter_s * self._rng.random())
 
     def hears_leader(self, now: float) -> bool:
         """Whether the leader was heard within the maximum election timeout, and may still be named as the leader."""
-        return now - self._leader_heard < self._options.election_timeout_max_s
+        return now - self.leader_heard_at < self._options.election_timeout_max_s
 
     def refuses_votes(self, now: float) -> bool:
         """Whether the leader was heard within the minimum election timeout, so that votes are refused."""
-        return now - self._leader_heard < self._options.election_timeout_min_s
+        return now - self.leader_heard_at < self._options.election_timeout_min_s
 
     def begin_pre_vote(self, term: int, me: NodeId, now: float) -> None:
         """Start a pre-vote round for ``term``, and restart the timer for the next try."""

@@ -8,7 +8,11 @@ A turn runs these steps for the groups that have work:
 4. Commit the logs of all groups to disk, once.
 5. Send the other messages, and deliver the tickets' outcomes.
 
-Invariant: no vote, reply to an append or result leaves before the commit has returned.
+Invariant: no vote and no reply to an append leaves before the commit has returned.
+
+On a slow disk step 4 runs in a thread. Meanwhile the node delivers the results of applied entries, which a majority has
+on disk already, and goes on with reads (``Replica.serve_reads``). It sends no heartbeats, so a leader whose disk stands
+still is voted out.
 
 Events (``wake``) and the replicas' timers cause turns. At most one turn is scheduled, so frames and proposals that
 arrive before it share it and its fsync. A full disk *stalls* the node: nothing is sent or answered until the same
@@ -28,7 +32,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
 from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
-from dkv.raft.messages import BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
+from dkv.raft.flush_times import FlushTimes
+from dkv.raft.messages import OF_READS, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
 from dkv.raft.pacing import Pacing
 from dkv.raft.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
@@ -50,9 +55,6 @@ holds the largest frames of several peers; beyond that the node is seconds behin
 
 STALL_RETRY_S = 0.1
 """How often a commit that found the disk full is tried again."""
-
-COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
-"""After a commit that took longer than ``COMMIT_S_MAX``, the disk counts as slow for ``SLOW_FOR_S``."""
 
 BACKGROUND_THREADS: Final = 2
 """One thread to flush a checkpoint and one to verify a snapshot. More would only compete for the disk."""
@@ -90,6 +92,10 @@ class Source(Protocol):
 
     def hand_over(self, replica: Replica[Any]) -> None:
         """Propose and read what was collected since the last turn."""
+        ...
+
+    def hand_over_reads(self, replica: Replica[Any]) -> None:
+        """Pass on only the reads, while a slow commit runs."""
         ...
 
     def refuse(self, error: DkvError) -> None:
@@ -195,7 +201,8 @@ class Host:
         self.space = Space(storage, clock)
         self.pacing = Pacing()
         self.turns = 0
-        self._slow_commit_s, self._slow_until = 0.0, float("-inf")
+        self.flush_times = FlushTimes()
+        self._reads_handle: asyncio.Handle | None = None
         self.waiters = Waiters(clock, self._loop)
         self.refused_frames: dict[str, int] = {}
         """The number of dropped frames, by reason."""
@@ -215,6 +222,10 @@ class Host:
         self._groups[replica.group] = _HostedGroup(replica, source)
         self._inbox += [_Call(replica.group, partial(replica.peer_up, node)) for node in self._up]
         self.wake(replica.group)
+
+    def leaders(self) -> list[Replica[Any]]:
+        """The replicas that lead their groups."""
+        return [hosted.replica for hosted in self._groups.values() if hosted.replica.is_leader]
 
     async def between_turns(self) -> None:
         """Wait until no turn is running. Until the caller's next ``await``, all that the groups recorded is on disk."""
@@ -261,6 +272,10 @@ class Host:
             self._hit("send.before")
             self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
             self._hit("send.after")
+        elif self._is_flushing and isinstance(message, OF_READS) and hosted.replica.is_term_durable:
+            hosted.replica.receive(sender, message)
+            hosted.has_work = True
+            self._schedule()
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
         else:
@@ -385,9 +400,9 @@ class Host:
         return self._phase
 
     @property
-    def slow_commit_s(self) -> float:
-        """The duration of the last slow commit, if it was within ``SLOW_FOR_S``; otherwise 0."""
-        return self._slow_commit_s if self._clock.now() < self._slow_until else 0.0
+    def _is_flushing(self) -> bool:
+        """Whether a commit runs in a thread, other than a new try on a full disk."""
+        return self._phase is Phase.WRITING and not self.space.full
 
     def wake(self, group: GroupId = ALL_GROUPS) -> None:
         """Schedule a turn in which ``group`` takes part."""
@@ -402,6 +417,8 @@ class Host:
     def _schedule(self) -> None:
         if self._phase is not Phase.IDLE:
             self._again = True
+            if self._reads_handle is None and self._is_flushing:
+                self._reads_handle = self._loop.call_soon(self._serve_reads)
         elif self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
 
@@ -435,7 +452,7 @@ class Host:
             return
         try:
             self._gather()
-            self._send_all(early=True)
+            self._send_all(self._active, early=True)
             self._commit()
         except Exception as error:
             self._end_fatally(error)
@@ -456,16 +473,36 @@ class Host:
 
     def _commit(self) -> None:
         # The commit runs on the loop's thread, because a handover to another thread costs 6 to 10 % of the sets a
-        # second. While the disk is slow it does run in a thread, so that requests for the node's status need not wait.
+        # second. While the disk is slow it does run in a thread, so that connections and reads need not wait.
         started = self._clock.now()
         # Checks the free space now and then, on followers too, whose logs must also begin to save space in time.
         self.space.room()
-        if started < self._slow_until:
+        if self.flush_times.is_slow(started):
             self._phase = Phase.WRITING
             future = self._writer.submit(self._storage.commit)
             future.add_done_callback(partial(self._threadsafe, self._written, started))
+            if self._is_flushing:
+                self._hit("answer.before")
+                for hosted in self._active:
+                    hosted.replica.release()
+                self._after_turn()
         else:
             self._end_commit(started, self._storage.commit)
+
+    def _serve_reads(self) -> None:
+        self._reads_handle = None
+        if not self._is_flushing:
+            return  # The next turn takes the reads.
+        try:
+            reading = [hosted for hosted in self._groups.values() if hosted.has_work and hosted.replica.is_term_durable]
+            for hosted in reading:
+                hosted.source.hand_over_reads(hosted.replica)
+                hosted.replica.serve_reads()
+            self._send_all(reading, early=True)
+            for hosted in reading:
+                hosted.replica.release()
+        except Exception as error:
+            self._end_fatally(error)
 
     def _written(self, started: float, future: Future[object]) -> None:
         if self._phase is Phase.WRITING:
@@ -494,29 +531,16 @@ class Host:
                 ended.set_result(None)
         if commit_s is not None:
             self._metrics.fsync_duration.observe(commit_s)
-            if commit_s > COMMIT_S_MAX:
-                self._slow_commit_s, self._slow_until = commit_s, self._clock.now() + SLOW_FOR_S
-        self._send_all(early=False)
+            self.flush_times.record(commit_s, self._clock.now())
+        self._send_all(self._active, early=False)
         self._hit("answer.before")
-        short_of_room, has_applied = self.space.room() is not Room.ALL, False
+        short_of_room = self.space.room() is not Room.ALL
         for hosted in self._active:
             replica = hosted.replica
             replica.settle(short_of_room=short_of_room)
             hosted.lacking_bytes = replica.lacking_bytes
-            if hosted.applied_index != replica.applied_index:
-                hosted.applied_index, has_applied = replica.applied_index, True
-            if hosted.leads != replica.is_leader:
-                hosted.leads, self._after_turn_due = replica.is_leader, -NEVER
         self.space.checkpoint_bytes = sum([hosted.lacking_bytes for hosted in self._groups.values()])
-        now = self._clock.now()
-        if is_due := now >= self._after_turn_due:
-            self._after_turn_due = now + AFTER_TURN_INTERVAL_S
-        if is_due or has_applied:
-            for follow in self.after_turn:
-                follow()
-        if is_due:
-            for follow in self.now_and_then:
-                follow()
+        self._after_turn()
         for hosted in self._active:
             if hosted.has_work or hosted.replica.more_to_do():
                 hosted.has_work = self._again = True
@@ -528,10 +552,28 @@ class Host:
         elif self._turn_handle is None:
             self._arm(self._next_timer())
 
-    def _send_all(self, *, early: bool) -> None:
+    def _after_turn(self) -> None:
+        has_applied = False
+        for hosted in self._active:
+            replica = hosted.replica
+            if hosted.applied_index != replica.applied_index:
+                hosted.applied_index, has_applied = replica.applied_index, True
+            if hosted.leads != replica.is_leader:
+                hosted.leads, self._after_turn_due = replica.is_leader, -NEVER
+        now = self._clock.now()
+        if is_due := now >= self._after_turn_due:
+            self._after_turn_due = now + AFTER_TURN_INTERVAL_S
+        if is_due or has_applied:
+            for follow in self.after_turn:
+                follow()
+        if is_due:
+            for follow in self.now_and_then:
+                follow()
+
+    def _send_all(self, groups: list[_HostedGroup], *, early: bool) -> None:
         # One write per peer: a system call costs more than all the rest of a small message.
         frames: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
-        for hosted in self._active:
+        for hosted in groups:
             replica = hosted.replica
             for node, message in replica.take_early_messages() if early else replica.take_messages():
                 frames.setdefault(node, []).append((replica.group, encode(message)))

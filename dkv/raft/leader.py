@@ -19,12 +19,15 @@ from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
 from dkv.raft.thrifty_quorum import ThriftyQuorum
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 
 EARLY_SHARE: Final = 0.3
 """The share of its period by which a tick may send a heartbeat early, so that one node's groups send theirs
 together.
 """
+
+NEW_LEADER_S: Final = 0.05
+"""When a deposed leader's clients should try again. A leader is mostly deposed by a vote that is about to be won."""
 
 
 class Leader:
@@ -149,6 +152,11 @@ class Leader:
         is_confirmed = reply.success and reply.next_index <= self._library.commit_index + 1
         return is_confirmed and not self._outbox.is_paused(sender) and self._learners.is_empty
 
+    def majority_heard_at(self, me: NodeId, now: float) -> float:
+        """The latest time since which a majority of the voters has replied. This node counts as replying ``now``."""
+        times = [now if node == me else self._replied_at.get(node, -NEVER) for node in self._log.voters]
+        return sorted(times)[(len(times) - 1) // 2]
+
     def progress(self) -> dict[NodeId, PeerProgress]:
         """Return the progress of every peer that this leader replicates to; empty if the replica does not lead."""
         if not self._library.is_leader:
@@ -185,8 +193,9 @@ class Proposals:
     def deposed(self) -> None:
         """Fail all proposals. The next leader may still commit those that the library has, but never the queued."""
         pending, self._pending = self._pending, {}
+        text = "The leader was deposed before the write was confirmed."
         for ticket in pending:
-            self._end(ticket, None, LeadershipLost("The leader was deposed before the write was confirmed."))
+            self._end(ticket, None, LeadershipLost(text, retry_after_s=NEW_LEADER_S))
         waiting, self._waiting = self._waiting, []
         for _, ticket in waiting:
             self._end(ticket, None, _overruled())
@@ -202,7 +211,7 @@ class Proposals:
 
 def _overruled() -> LeadershipLost:
     text = "The leader changed before the write was stored; it was not applied. Try again."
-    return LeadershipLost(text, outcome=Outcome.NOT_APPLIED)
+    return LeadershipLost(text, outcome=Outcome.NOT_APPLIED, retry_after_s=NEW_LEADER_S)
 
 
 @dataclass(slots=True)
@@ -243,8 +252,11 @@ class Handover:
             deadline = now + self._options.election_timeout_max_s
             self._transfer = _Transfer(target, ticket, deadline)
 
-    def step(self, now: float) -> None:
-        """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline."""
+    def step(self, now: float, *, is_committed: bool = True) -> None:
+        """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline.
+
+        ``is_committed``: whether the whole log is. The transfer waits for that, so that no write ends as unknown.
+        """
         transfer = self._transfer
         if transfer is None:
             return
@@ -252,7 +264,7 @@ class Handover:
             self._end(None)
         elif now >= transfer.deadline:
             self._end(DeadlinePassed("No other node took the leadership over in time. Nothing else was changed."))
-        elif not transfer.sent and self._library.is_leader:
+        elif not transfer.sent and is_committed and self._library.is_leader:
             transfer.sent = self._library.transfer(transfer.target)
 
     def _end(self, error: DkvError | None) -> None:

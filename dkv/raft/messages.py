@@ -160,7 +160,10 @@ Message = (
     | SnapshotChunk
 )
 
-EARLY = (AppendEntries, SnapshotNotice, ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
+OF_READS = (ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
+"""The messages of ReadIndex. Handling them changes neither log nor term, so it can go on while a commit is written."""
+
+EARLY = (AppendEntries, SnapshotNotice, TimeoutNow, *OF_READS)
 """The messages that may be sent while the turn's commit is still being written.
 
 They rest on nothing but the sender's term (thesis §10.2.1: a leader sends entries that are not on its own disk yet).

@@ -13,7 +13,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from dkv.errors import NoLeader
 from dkv.raft.contracts import NodeId, Ticket
@@ -24,6 +24,9 @@ from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER
 
 R = TypeVar("R")
+
+NO_LEADER_RETRY_S: Final = 0.2
+"""When a client should ask again at a node without a leader: a third of the shortest election timeout."""
 
 
 class _Round(Generic[R]):
@@ -292,5 +295,5 @@ def no_leader() -> NoLeader:
     return NoLeader(
         "This node knows of no leader at the moment: an election is running, or too few nodes are up. "
         "Nothing was changed; try again shortly.",
-        retry_after_s=0.2,
+        retry_after_s=NO_LEADER_RETRY_S,
     )

@@ -5,7 +5,7 @@ caller's durable commit, messages and completed tickets come out. It has no thre
 simulator runs this very class.
 
 Invariant: nothing that ``tick`` or ``receive`` produced leaves before the commit (``take_messages``, ``settle``),
-except the messages that do not rest on it (``take_early_messages``).
+except the messages and outcomes that do not rest on it (``take_early_messages``, ``release``).
 """
 
 from __future__ import annotations
@@ -114,7 +114,8 @@ class Replica(Generic[M]):
     """This node's member of one Raft group. ``M`` is the type of its state machine.
 
     In each turn the caller passes in messages and requests, and then calls ``tick``, ``take_early_messages``, the
-    storage's commit, ``take_messages`` and ``settle``, in that order.
+    storage's commit, ``take_messages`` and ``settle``, in that order. While a slow commit runs it may call ``release``,
+    and, if ``is_term_durable``, pass in reads and ``messages.OF_READS`` and call ``serve_reads``.
     """
 
     def __init__(
@@ -258,6 +259,11 @@ class Replica(Generic[M]):
         """Whether the probe may be confirmed between two turns: its term is ours and on disk. Changes no state."""
         return probe.term == self._durable_term == self._library.term
 
+    @property
+    def is_term_durable(self) -> bool:
+        """Whether the current term is on disk, so that the replica may speak in it before the turn's commit."""
+        return self._durable_term == self._library.term
+
     def attend(self) -> None:
         """Note that a client reads or watches here, so that the leader keeps this replica up to date."""
         self._following.was_read = True
@@ -331,14 +337,18 @@ class Replica(Generic[M]):
             self._changes.step(now)
             if not self._handover.is_pending:
                 self._proposals.hand_over()
-        self._handover.step(now)
         self._library.tick(applies=not defers)
         if self._library.is_leader:
             self._leading.replicate(now, hurries=self._is_reconfiguring)
+        self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
         self._read_step(now)
         self._state.tick(self._library.term, now)
         self._last_tick_at = now
         self._following.ticked_index = self._log.last_index
+
+    def serve_reads(self) -> None:
+        """Do the part of a tick that concerns reads. It writes nothing and sends no heartbeat."""
+        self._read_step(self._clock.now())
 
     def take_early_messages(self) -> list[tuple[NodeId, m.Message]]:
         """Return the messages that may be sent before the commit: above all appends, so that all disks write at once.
@@ -354,10 +364,19 @@ class Replica(Generic[M]):
     def settle(self, *, short_of_room: bool = False) -> None:
         """Deliver the tickets' outcomes, and write a part of a checkpoint if one is due. Call after the commit."""
         self._durable_term = self._log.term
-        ends, self._ends = self._ends, []
-        for ticket, value, error in ends:
-            ticket.complete(value) if error is None else ticket.fail(error)
+        self.release()
         self._state.settle(self._library.applied_index, short_of_room=short_of_room)
+
+    def release(self) -> None:
+        """Deliver the tickets' outcomes if the term is on disk. May be called while the turn's commit is written.
+
+        An outcome rests only on committed entries, and those are on a majority of the disks: the leader counts its own
+        copy of an entry no earlier than in the turn after the one that wrote it.
+        """
+        if self._ends and self.is_term_durable:
+            ends, self._ends = self._ends, []
+            for ticket, value, error in ends:
+                ticket.complete(value) if error is None else ticket.fail(error)
 
     def want_checkpoint(self, index: int) -> None:
         """Have a checkpoint written that holds ``index``, unless there is one."""
@@ -510,6 +529,12 @@ class Replica(Generic[M]):
             stands_still = now - self._last_tick_at > self._options.check_quorum_s
             return None if stands_still and not self._is_alone else self.me
         return self._library.leader if self.elections.hears_leader(now) else None
+
+    def led_until(self, now: float) -> float:
+        """The time up to which the group counts as having a leader with a majority, unless more is heard."""
+        heard_at = self._leading.majority_heard_at(self.me, now) if self.is_leader else self.elections.leader_heard_at
+        # A majority replies to heartbeats at least twice in ``check_quorum_s``.
+        return heard_at + max(self._options.election_timeout_min_s, self._options.check_quorum_s / 2)
 
     @property
     def applied_index(self) -> int:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 
 from dkv.raft.contracts import GroupId, NodeId
+
+CAUGHT_UP_CONTACT_S: Final = 1.0
+CAUGHT_UP_LAG_ENTRIES: Final = 256
+"""A voter within these limits catches up in a moment, once writes are held for a transfer of leadership."""
 
 
 class Role(StrEnum):
@@ -56,3 +61,14 @@ class ReplicaStatus:
     """How many commands this process has applied, whichever node proposed them."""
     is_receiving: bool = False
     """Whether a snapshot is being received, because the leader's log begins after the end of this one."""
+
+    @property
+    def caught_up(self) -> tuple[NodeId, ...]:
+        """At a leader, the other voters that could take the leadership over at once."""
+        least = max(1, self.commit_index - CAUGHT_UP_LAG_ENTRIES)
+        near = [
+            node
+            for node, peer in self.peers.items()
+            if peer.last_contact_s < CAUGHT_UP_CONTACT_S and peer.match_index >= least
+        ]
+        return tuple(node for node in self.voters if node in near)

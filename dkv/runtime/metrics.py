@@ -95,6 +95,9 @@ class Figures:
     failed_handshakes: int | None = None
     troubles: Mapping[str, bool] = field(default_factory=dict)
     """Whether each trouble is present, by its code."""
+    slow: Mapping[str, bool] = field(default_factory=dict)
+    """Whether the node is much slower than its peers, by cause."""
+    slow_leader_transfers: int | None = None
     groups: Sequence[GroupFigures] = ()
     is_settled: bool | None = None
     moving_slots: int | None = None
@@ -144,6 +147,7 @@ _COUNTERS: Final = (
     ("dkv_server_proposals_committed", "Writes proposed at this node that were committed.", "proposals_committed"),
     ("dkv_server_proposals_applied", "Commands applied at this node, whoever proposed them.", "proposals_applied"),
     ("dkv_server_proposals_failed", "Writes proposed at this node that failed.", "proposals_failed"),
+    ("dkv_server_slow_leader_transfers", "Leaderships that this node gave up as it was slow.", "slow_leader_transfers"),
     ("dkv_tls_handshakes_failed", "TLS handshakes that failed, with clients and nodes.", "failed_handshakes"),
     ("dkv_disk_scrubs", "Times that this node has read all its files again.", "scrubs"),
     ("dkv_disk_repairs", "Files that were found bad and written anew, with nothing lost.", "repairs"),
@@ -297,6 +301,10 @@ class Metrics:
         for code, is_present in figures.troubles.items():
             troubles.add_metric([code], is_present)
         yield troubles
+        slow = GaugeMetricFamily("dkv_server_slow", "1 while this node is much slower than a peer.", labels=["cause"])
+        for cause, is_present in figures.slow.items():
+            slow.add_metric([cause], is_present)
+        yield slow
 
     def _http_families(self) -> Iterator[Metric]:
         requests = CounterMetricFamily(

@@ -60,6 +60,8 @@ class Balancer:
         self._busy_until = self._hand_over_at = float("-inf")
         self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
+        self.announce_choice: Callable[[NodeId], None] = lambda node: None
+        """Called with the node to which an operator moves a leadership. The node sets it."""
 
     def wake(self) -> None:
         self._busy_until = self._clock.now() + BUSY_S
@@ -174,6 +176,7 @@ class Balancer:
             edit = planner.with_handover if order.leader else planner.with_shift
             await self._write(edit(routing.table, shift, report), deadline)
         if order.leader:
+            self.announce_choice(shift.target or "")
             await self._hand_over(shift, deadline)
             return
         await self._until(lambda: shift.target not in routing.table.groups[group].adding, "The replica", deadline)

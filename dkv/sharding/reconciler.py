@@ -111,6 +111,8 @@ class Reconciler:
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
         self._is_stopping = False
+        self.is_slow: Callable[[], bool] = bool
+        """Says whether this node is to be given no leadership. The node sets it."""
         routing.on_table.append(self._bell.ring)
         routing.rpc.serve(Report, self._report)
         routing.rpc.serve(HandOver, self._hand_over)
@@ -201,7 +203,7 @@ class Reconciler:
     async def resign(self, deadline: float) -> None:
         """Transfer all of this node's leaderships except home's, because the node is stopping."""
         self._is_stopping = True
-        led = [local for local in self._routing.local.values() if local.id != HOME and heirs_of(local)]
+        led = [local for local in self._routing.local.values() if local.id != HOME and local.replica.status().caught_up]
         await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
 
     async def _hand_over(self, request: HandOver, deadline: float) -> None:
@@ -213,9 +215,8 @@ class Reconciler:
             for group, local in self._routing.local.items()
             if local.replica.can_serve_reads
         }
-        return NodeReport(
-            self._zone, self._host.space.room() is Room.ALL and not self._is_stopping, led, self._load.rates
-        )
+        is_fit = self._host.space.room() is Room.ALL and not self._is_stopping
+        return NodeReport(self._zone, is_fit, led, self._load.rates, self.is_slow())
 
     def _group_report(self, local: LocalGroup) -> GroupReport:
         replica = local.replica
@@ -224,7 +225,7 @@ class Reconciler:
             term=replica.term,
             voters=replica.voters,
             is_steady=replica.changing is None and (local.id, "voters") not in self._running,
-            heirs=tuple(filter(self._routing.rpc.reaches, heirs_of(local))),
+            heirs=tuple(filter(self._routing.rpc.reaches, local.replica.status().caught_up)),
             version=self._routing.table.version,
             epoch=_ended_epoch(local),
             keys=replica.machine.count,
@@ -238,24 +239,9 @@ def _ended_epoch(local: LocalGroup) -> int:
 
 STEP_S: Final = 5.0
 """The timeout of one step of a duty. After it the duty starts again."""
-HEIR_CONTACT_S: Final = 1.0
-HEIR_LAG_ENTRIES: Final = 256
-"""A voter within these limits catches up in a moment, once writes are held for a transfer of leadership."""
 CATCH_UP_COPIES_MAX: Final = 200
 """After this many copies of changes, which take some seconds, the slots are frozen even if writers are still ahead."""
 _CURSOR: Final = CopyProgress | None
-
-
-def heirs_of(local: LocalGroup) -> tuple[NodeId, ...]:
-    """The voters that could take the leadership over at once."""
-    status = local.replica.status()
-    least = max(1, status.commit_index - HEIR_LAG_ENTRIES)
-    near = [
-        node
-        for node, peer in status.peers.items()
-        if peer.last_contact_s < HEIR_CONTACT_S and peer.match_index >= least
-    ]
-    return tuple(node for node in status.voters if node in near)
 
 
 class LeaderDuties:
@@ -271,7 +257,11 @@ class LeaderDuties:
         """Make one change of voters towards what the table says. New voters are added before old ones are removed."""
         await self._routing.confirm(self._deadline())
         group, replica = local.id, self._routing.led(local.id).replica
-        wanted, voters, heirs = self._routing.table.groups[group].replicas, replica.voters, heirs_of(local)
+        wanted, voters, caught_up = (
+            self._routing.table.groups[group].replicas,
+            replica.voters,
+            local.replica.status().caught_up,
+        )
         missing, spare = (
             [node for node in wanted if node not in voters],
             [node for node in voters if node not in wanted],
@@ -282,9 +272,9 @@ class LeaderDuties:
         elif missing:
             await self._host.add_voter(group, missing[0], self._deadline())
         elif replica.me in spare:
-            if heir := next((node for node in reversed(wanted) if node in heirs), None):
-                await self._host.transfer(group, heir, self._deadline())
-        elif spare and refusal_to_remove(spare[0], voters, {replica.me, *heirs}) is None:
+            if successor := next((node for node in reversed(wanted) if node in caught_up), None):
+                await self._host.transfer(group, successor, self._deadline())
+        elif spare and refusal_to_remove(spare[0], voters, {replica.me, *caught_up}) is None:
             await self._host.remove_voter(group, spare[0], self._deadline())
 
     async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:

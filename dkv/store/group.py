@@ -1,24 +1,22 @@
 """Serves the reads and writes of one Raft group.
 
 The HTTP routes call ``GroupStore``, directly or through the ``ShardedStore``. It collects writes and reads and hands
-them to the replica once a turn, so a turn's writes share one log entry and its reads one quorum round. The small
-classes before it are the tickets (callbacks) that carry a request from one stage to the next.
+them to the replica once a turn, so a turn's writes share one log entry and its reads one quorum round.
 
 Invariants: a request that is refused here was never appended. A request that was handed over ends with the log's
-result, or as ``unknown``. Every ticket ends its request exactly once, with a result or with an error that says what
-became of the request.
+result, or as ``unknown``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from dkv.directory import Directory
-from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Timeout, UpgradePending
+from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout, UpgradePending
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
-from dkv.kv.commands import SYSTEM_PREFIX, Batch, Code, Command, Op, Result, Row, encode_batch
+from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, Row, encode_batch
 from dkv.kv.log_clock import MarkClock
 from dkv.kv.properties import FREEING, LEVEL_OF_ALL, LEVEL_OF_BATCHES, PROPERTIES, URGENT
 from dkv.kv.state_machine import KeyValue
@@ -26,14 +24,27 @@ from dkv.protocol import marks
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
+from dkv.raft.read_index import NO_LEADER_RETRY_S
 from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import Clock
 from dkv.store.batch_delay import BatchDelay
-from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View, elsewhere
+from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
+from dkv.store.tickets import (
+    EntryTicket,
+    LogRead,
+    OrderedRead,
+    OverruledWrite,
+    PostponedWrite,
+    Read,
+    RecheckedWrite,
+    RoundTicket,
+    StateRead,
+    Write,
+)
 from dkv.store.timekeeper import Timekeeper
 
 if TYPE_CHECKING:
@@ -41,210 +52,8 @@ if TYPE_CHECKING:
     from dkv.runtime.counters import Distribution
 
 
-_ELSEWHERE: Final = Code.ELSEWHERE
 _GET: Final = Op.GET
 _NONE: Final = Level.NONE
-
-
-class Write(Waiter):
-    """One write request, waiting to be proposed or to be applied."""
-
-    __slots__ = ("commands", "size_bytes")
-
-    def __init__(self, commands: Sequence[Command], size_bytes: int, deadline: float, ticket: Ticket) -> None:
-        super().__init__("write", deadline, ticket)
-        self.commands = commands
-        self.size_bytes = size_bytes
-
-
-class PostponedWrite:
-    """The ticket of a write that waits for a leader. It retries once a leader is known or the wait times out."""
-
-    __slots__ = ("_commands", "_deadline", "_store", "_ticket")
-
-    def __init__(self, store: GroupStore, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
-        self._store, self._commands, self._deadline, self._ticket = store, commands, deadline, ticket
-
-    def complete(self, value: Any) -> None:
-        try:
-            self._store.take_write(self._commands, self._ticket, self._deadline)
-        except DkvError as error:
-            self._ticket.fail(error)
-
-    def fail(self, error: DkvError) -> None:
-        if isinstance(error, Timeout):
-            self.complete(None)
-        else:
-            self._ticket.fail(error)
-
-
-class RecheckedWrite:
-    """The ticket of a write with an idempotency id that found the store full.
-
-    An earlier attempt may still be in flight, here or in the last leader's log, and then "not applied" would be false.
-    So an entry that changes nothing is committed first, and the write is judged again after it.
-    """
-
-    __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
-
-    def __init__(self, store: GroupStore, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
-        self._store, self._commands, self._ticket = store, commands, ticket
-        self._refusal = store.quota.refusal()
-        self._retry = PostponedWrite(store, commands, deadline, ticket)
-
-    def complete(self, value: Any) -> None:
-        if any(grows(command, self._store.machine) for command in self._commands):
-            self._ticket.fail(self._refusal)
-        else:
-            self._retry.complete(None)
-
-    def fail(self, error: DkvError) -> None:
-        self._ticket.fail(error)
-
-
-class Read:
-    """One read request, waiting for a state that is new enough. It is its own ticket at each stage of the wait."""
-
-    __slots__ = ("_store", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
-
-    def __init__(
-        self,
-        store: GroupStore,
-        keys: Sequence[str],
-        level: Level,
-        ticket: Ticket,
-        deadline: float,
-        min_index: int,
-        freshness_s: float | None,
-    ) -> None:
-        self._store = store
-        self.keys, self.level, self.ticket, self.deadline = keys, level, ticket, deadline
-        self.min_index, self.freshness_s = min_index, freshness_s
-
-    def complete(self, value: Any) -> None:
-        try:
-            self._store.finish_read(self)
-        except DkvError as error:
-            self.ticket.fail(error)
-
-    def fail(self, error: DkvError) -> None:
-        self.ticket.fail(error)
-
-    def answer(self, machine: KeyValue, index: int) -> None:
-        """Read the keys and complete the request. ``machine`` has applied ``index``, and is new enough."""
-        shard = machine.shard
-        if shard is not None and not (shard.owns(self.keys) if self.level is Level.NONE else shard.shows(self.keys)):
-            raise elsewhere()
-        self.ticket.complete(ReadReply([machine.get(key) for key in self.keys], index, self.level))
-
-
-class StateRead(Read):
-    """A read that calls a function on the state instead of reading keys."""
-
-    __slots__ = ("_look",)
-
-    def __init__(
-        self,
-        store: GroupStore,
-        look: Look,
-        level: Level,
-        ticket: Ticket,
-        deadline: float,
-        min_index: int,
-        freshness_s: float | None,
-    ) -> None:
-        super().__init__(store, (), level, ticket, deadline, min_index, freshness_s)
-        self._look = look
-
-    def answer(self, machine: KeyValue, index: int) -> None:
-        self.ticket.complete(Looked(self._look(machine), index, self.level))
-
-
-class LogRead:
-    """The ticket of a ``strong`` read, which goes through the log. It reads the state that its entry has left."""
-
-    __slots__ = ("_keys", "_store", "_ticket")
-
-    def __init__(self, store: GroupStore, keys: Sequence[str], ticket: Ticket) -> None:
-        self._store, self._keys, self._ticket = store, keys, ticket
-
-    def complete(self, value: list[Result]) -> None:
-        shard = self._store.machine.shard
-        if shard is not None and not shard.shows(self._keys):
-            self._ticket.fail(elsewhere())
-            return
-        rows = [self._store.machine.get(key) for key in self._keys]
-        self._ticket.complete(ReadReply(rows, self._store.applied_index, Level.STRONG))
-
-    def fail(self, error: DkvError) -> None:
-        self._ticket.fail(error)
-
-
-class OrderedRead:
-    """The ticket of a get that goes through the log between the writes of a pipeline.
-
-    It returns what the command found, and does not read the state, since later writes may have been applied by now.
-    """
-
-    __slots__ = ("_level", "_store", "_ticket")
-
-    def __init__(self, store: GroupStore, level: Level, ticket: Ticket) -> None:
-        self._store, self._level, self._ticket = store, level, ticket
-
-    def complete(self, value: list[Result]) -> None:
-        result = value[0]
-        row = Row(result.value, result.revision) if result.found else None
-        self._ticket.complete(ReadReply([row], self._store.applied_index, self._level))
-
-    def fail(self, error: DkvError) -> None:
-        self._ticket.fail(error)
-
-
-class EntryTicket:
-    """The ticket of one log entry, which distributes the results among the requests that share the entry."""
-
-    __slots__ = ("_began", "_store", "_writes")
-
-    def __init__(self, store: GroupStore, writes: list[Write], began: float) -> None:
-        self._store = store
-        self._writes = writes
-        self._began = began
-
-    def complete(self, value: list[Result]) -> None:
-        start = 0
-        for write in self._writes:
-            end = start + len(write.commands)
-            if end > start and value[start].code is _ELSEWHERE:
-                write.fail(elsewhere())
-            else:
-                write.complete(value[start:end])
-            start = end
-        assert start == len(value), f"{len(value)} results for {start} commands of one entry"
-        self._store.committed(self._writes, self._began)
-        self._store.entry_ended()
-
-    def fail(self, error: DkvError) -> None:
-        self._store.failed(self._writes, error)
-        self._store.entry_ended()
-
-
-class RoundTicket:
-    """The ticket of one read index, which serves all linearizable reads of a turn."""
-
-    __slots__ = ("_readers", "_store")
-
-    def __init__(self, store: GroupStore, readers: list[Waiter]) -> None:
-        self._store = store
-        self._readers = readers
-
-    def complete(self, value: int) -> None:
-        for reader in self._readers:
-            reader.complete(value)
-
-    def fail(self, error: DkvError) -> None:
-        for reader in self._readers:
-            reader.fail(self._store.explained(error))
-
 
 REQUESTS_MAX = 4096
 """How many writes, and likewise reads, may be in flight: half a second's work. A longer queue only adds latency."""
@@ -258,11 +67,11 @@ WRITE_BYTES_MAX = 64 * 1024 * 1024
 """The limit for all writes in flight. Each is in memory three times: as request, as payload and in the log."""
 
 RETRY_AFTER_S: Final = 1.0
-"""An election takes about this long, and so does draining a full queue."""
+"""Draining a full queue takes about this long."""
 
 LEADER_WAIT_S: Final = 0.3
 """How long a write waits if no leader is known. When a leader's process dies, its successor leads within some 50 ms. A
-client that is told the successor goes there at once, while one that is told to retry loses ``RETRY_AFTER_S``.
+client that is told the successor goes there at once, while one that is told to retry has to pause.
 """
 
 
@@ -354,7 +163,7 @@ class GroupStore:
         leader = self._directory.hint(identity)
         if leader is None or identity == self._replica.me:
             text = "No leader is known at the moment: an election is running, or a majority is out of reach."
-            return NoLeader(f"{text} Nothing was changed; try again shortly.", retry_after_s=RETRY_AFTER_S)
+            return NoLeader(f"{text} Nothing was changed; try again shortly.", retry_after_s=NO_LEADER_RETRY_S)
         text = f"This node is not the leader; {leader.id} at {leader.rest} is. Nothing was changed."
         return NotLeader(text, leader=leader)
 
@@ -447,8 +256,10 @@ class GroupStore:
         """Begin a write of one log entry, waiting briefly for a leader if none is known. A refusal may be raised."""
         if self._replica.is_leader or self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
             return self.take_write(commands, ticket, deadline)
-        wait_until = min(deadline, self._clock.now() + LEADER_WAIT_S)
-        waiter = Waiter("write", wait_until, PostponedWrite(self, commands, deadline, ticket))
+        return self._await_leader(PostponedWrite(self, commands, deadline, ticket), deadline)
+
+    def _await_leader(self, ticket: Ticket, deadline: float) -> Waiter:
+        waiter = Waiter("write", min(deadline, self._clock.now() + LEADER_WAIT_S), ticket)
         self._leaderless.append(waiter)
         self._host.waiters.add(waiter)
         return waiter
@@ -602,12 +413,15 @@ class GroupStore:
             self._release_leaderless()
         if self._writes and not self._held_until(self._clock.now()):
             self._hand_over_writes(replica)
+        self.hand_over_reads(replica)
+        self._timekeeper.propose_if_due(replica)
+
+    def hand_over_reads(self, replica: Replica[KeyValue]) -> None:
         if self._readers:
             readers = [reader for reader in self._readers if not reader.done]
             self._readers = []
             if readers:
                 replica.read(RoundTicket(self, readers))
-        self._timekeeper.propose_if_due(replica)
 
     def _release_leaderless(self) -> None:
         known = self._knows_leader()
@@ -668,8 +482,17 @@ class GroupStore:
 
     def failed(self, writes: list[Write], error: DkvError) -> None:
         """Fail the writes. Each gets its own copy of the error, because raising an error adds a traceback to it."""
+        is_overruled = isinstance(error, LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
         for write in writes:
-            write.fail(self.explained(error))
+            if not is_overruled:
+                write.fail(self.explained(error))
+                continue
+            write.appended = False
+            overruled = OverruledWrite(self, write, self.explained(error))
+            if self._knows_leader():
+                overruled.complete(None)
+            else:
+                self._await_leader(overruled, write.deadline)
         self.failed_count += len(writes)
         self._ended(writes)
 

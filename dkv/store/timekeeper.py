@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dkv.errors import DkvError
 from dkv.kv.commands import Batch, Command, Op, encode_batch
-from dkv.kv.log_clock import LogClock
+from dkv.kv.log_clock import LedTime, LogClock
 from dkv.kv.state_machine import KeyValue
 from dkv.runtime.clock import NEVER, Clock
 
@@ -30,6 +30,9 @@ CLOCK_PERIOD_MS: Final = 60_000
 lost when all nodes restart, and in a quiet store a key would live that much longer with each restart.
 """
 
+CONTACT_CHECK_S: Final = 0.02
+"""How often a busy node asks its replica whether a leader is still heard."""
+
 
 class Timekeeper:
     """One group's source of log time.
@@ -40,18 +43,22 @@ class Timekeeper:
 
     def __init__(self, clock: Clock, wall_ms: Callable[[], int]) -> None:
         self._clock, self._wall_ms = clock, wall_ms
-        self._log_clock = LogClock()
+        self._log_clock, self._led_time = LogClock(), LedTime(clock.now())
+        self._check_contact_at = -NEVER
         self._has_asked = False
         self._paused_until = -NEVER
 
     def follow(self, replica: Replica[KeyValue]) -> None:
         """Synchronize with the state's clock. Called in each turn before anything is proposed."""
-        machine = replica.machine
-        self._log_clock.follow(machine.applied_index, machine.clock_ms, self._clock.now(), leads=replica.is_leader)
+        machine, now = replica.machine, self._clock.now()
+        if now >= self._check_contact_at:
+            self._check_contact_at = now + CONTACT_CHECK_S
+            self._led_time.run_until(replica.led_until(now), now)
+        self._log_clock.follow(machine.applied_index, machine.clock_ms, self._led_time.at(now), leads=replica.is_leader)
 
     def time_ms(self, replica: Replica[KeyValue], now: float) -> int:
         """The time for an entry that is proposed now."""
-        return self._log_clock.time_ms(replica.machine.clock_ms or self._wall_ms(), now)
+        return self._log_clock.time_ms(replica.machine.clock_ms or self._wall_ms(), self._led_time.at(now))
 
     def due(self, replica: Replica[KeyValue]) -> float:
         """When the next ``CLOCK`` entry is due, in monotonic seconds."""

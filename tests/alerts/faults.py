@@ -155,14 +155,18 @@ TRIALS = {
         planned("isolate-follower", "follower"),
     ),
     "slow": Trial(
-        "the leader's links take 150 ms", {"DkvWritesSlow"}, planned("delay", "leader", shape={"delay_s": 0.15})
+        "the followers' links take 150 ms",
+        {"DkvWritesSlow"},
+        planned("delay", "follower", "follower", shape={"delay_s": 0.15}),
     ),
     "transfers": Trial(
         "the leadership is handed on 10 times", {"DkvLeaderChanges"}, planned("transfer", "follower", times=10)
     ),
     "disk-full": Trial("a disk is full", {"DkvDiskFull"}, planned("disk-full", "follower", full=True)),
     "disk-slow": Trial(
-        "each fsync of a node takes 0.2 s", {"DkvDiskSlow"}, planned("slow-fsync", "follower", fsync_delay_s=0.2)
+        "each fsync of a node takes 0.2 s",
+        {"DkvDiskSlow", "DkvNodeSlow"},
+        planned("slow-fsync", "follower", fsync_delay_s=0.2),
     ),
     "group": Trial(
         "a node dies under 4 groups of 2 replicas",

@@ -103,6 +103,16 @@ class MemoryReplica:
     def peer_down(self, node: NodeId, *, reset: bool) -> None: ...
     def receive(self, sender: NodeId, message: Message) -> None: ...
     def tick(self) -> None: ...
+
+    is_term_durable = True
+
+    def serve_reads(self) -> None: ...
+
+    def release(self) -> None: ...
+
+    def led_until(self, now: float) -> float:
+        return now if self.leader is None else float("inf")
+
     def take_early_messages(self) -> list[tuple[NodeId, Message]]:
         return []
 

@@ -33,6 +33,7 @@ from dkv.raft.membership_change import Changes
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.read_index import Readers, ReadRounds
 from dkv.raft.replica import Replica
+from tests.sim import node as simulated
 from tests.sim.disk import Disk, MemoryCheckpoint, MemorySink
 from tests.sim.node import Node
 from tests.sim.world import World
@@ -113,6 +114,11 @@ MUTANTS = (
     Mutant("a transaction compares first", "tcp", ((transactions, "first_failure", lambda compares, get: None),)),
     Mutant("nothing leaves before the commit", "tcp", ((Node, "_leave_early", Node._leave),)),
     Mutant("votes and replies wait for the commit", "tcp", ((outbox, "EARLY", object),)),
+    Mutant(
+        "only reads go on beside the commit",
+        "tcp",
+        ((simulated, "OF_READS", object), (Replica, "serve_reads", Replica.tick)),
+    ),
     Mutant("term and vote are on disk", "tcp", ((Disk, "set_hard_state", lambda self, term, vote: None),)),
     Mutant("a matching tail is not cut", "chaos", ((Guard, "skip_matching", _keep),)),
     Mutant("what is compacted is identical", "chaos", ((Guard, "skip_compacted", _keep),)),

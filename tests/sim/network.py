@@ -53,6 +53,8 @@ class Network:
         self._waiting: dict[Link, list[tuple[int, bytes]]] = defaultdict(list)
         self.stalled: set[Link] = set()
         self.delay_s = 0.001
+        self.extra_s: dict[Link, float] = {}
+        """By how much single links are slower than the others."""
 
     def connect(self, a: NodeId, b: NodeId) -> None:
         """Dial from ``a`` to ``b``, if there is no link yet."""
@@ -83,7 +85,7 @@ class Network:
             return
         arrival = max(state.last_arrival, self._clock.time + self.delay_s * (0.2 + self._rng.expovariate(1.2)))
         state.last_arrival = arrival
-        self._arrive_later(a, b, state.epoch, data, arrival)
+        self._arrive_later(a, b, state.epoch, data, arrival + self.extra_s.get((a, b), 0.0))
 
     def _harmed(self, a: NodeId, b: NodeId, epoch: int, message: Message, data: bytes) -> bool:
         """Chaos: old ones come again beside ``message``; True if it is lost, or comes by another way."""

@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dkv.kv.commands import Batch, Command, encode_batch
-from dkv.kv.log_clock import LogClock, MarkClock
+from dkv.kv.log_clock import LedTime, LogClock, MarkClock
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId, Ticket
-from dkv.raft.messages import Message, decode
+from dkv.raft.flush_times import FlushTimes
+from dkv.raft.messages import OF_READS, Message, decode
 from dkv.raft.options import Options
 from dkv.raft.replica import Replica
 from dkv.store.scans import HeldStates
@@ -43,10 +44,12 @@ class Node:
         self.world, self.me, self.disk = world, me, disk
         self.alive = True
         self._busy = False
-        self._scheduled = False
+        self._scheduled = self._needs_turn = False
         self._inbox: list[tuple[NodeId, bytes]] = []
         self._proposals: list[tuple[Sequence[Command], Ticket]] = []
         self._log_clock, self._mark_clock = LogClock(), MarkClock()
+        self._led_time = LedTime(world.clock.time)
+        self.flush_times = FlushTimes()
         self.slow_disk = False
         self._last_index = 0
         self.held = HeldStates(1)
@@ -71,11 +74,30 @@ class Node:
         if not self._scheduled and not self._busy and self.alive:
             self._scheduled = True
             self.world.clock.after(self.world.rng.random() * 0.001, self._turn)
+        elif self._serves_reads:
+            self._needs_turn = True
+            self.world.clock.after(0.0, self._serve_reads)
 
     def deliver(self, sender: NodeId, data: bytes) -> None:
-        if self.alive:
+        if not self.alive:
+            return
+        if self._serves_reads and isinstance(message := decode(data), OF_READS):
+            self.replica.receive(sender, message)
+        else:
             self._inbox.append((sender, data))
-            self.wake()
+        self.wake()
+
+    @property
+    def _serves_reads(self) -> bool:
+        """Whether a slow commit runs, beside which the host goes on with reads."""
+        is_running = self.alive and self.me not in self.world.paused
+        return self._busy and self.slow_disk and is_running and self.replica.is_term_durable
+
+    def _serve_reads(self) -> None:
+        if self._serves_reads:
+            self.replica.serve_reads()
+            self._leave_early()
+            self.replica.release()
 
     def propose(self, commands: Sequence[Command], ticket: Ticket) -> None:
         self._proposals.append((commands, ticket))
@@ -87,7 +109,8 @@ class Node:
 
     def time_ms(self) -> int:
         """As the store tells it to an entry."""
-        return self._log_clock.time_ms(self.replica.machine.clock_ms or self.wall_ms(), self.world.clock.time)
+        now = self._led_time.at(self.world.clock.time)
+        return self._log_clock.time_ms(self.replica.machine.clock_ms or self.wall_ms(), now)
 
     def mark(self) -> int:
         """As the store tells it to a client."""
@@ -96,21 +119,26 @@ class Node:
         return self._mark_clock.mark(least, machine.ids.floor, self.world.clock.time)
 
     def _turn(self) -> None:
-        self._scheduled = False
+        self._scheduled = self._needs_turn = False
         if not self.alive or self._busy or self.me in self.world.paused:
             return
         inbox, self._inbox = self._inbox, []
         for sender, data in inbox:
             self.replica.receive(sender, decode(data))
-        machine, leads = self.replica.machine, self.replica.is_leader
-        self._log_clock.follow(machine.applied_index, machine.clock_ms, self.world.clock.time, leads=leads)
+        machine, leads, now = self.replica.machine, self.replica.is_leader, self.world.clock.time
+        self._led_time.run_until(self.replica.led_until(now), now)
+        self._log_clock.follow(machine.applied_index, machine.clock_ms, self._led_time.at(now), leads=leads)
         proposals, self._proposals = self._proposals, []
         for commands, ticket in proposals:
             self.replica.propose(encode_batch(Batch(self.time_ms(), list(commands))), ticket)
         self.replica.tick()
         self._leave_early()
         self._busy = True
-        self.world.clock.after(self.world.fsync_s(self.slow_disk), self._commit)
+        flush_s = self.world.fsync_s(self.slow_disk)
+        self.flush_times.record(flush_s, now)
+        self.world.clock.after(flush_s, self._commit)
+        if self.slow_disk:
+            self.replica.release()
 
     def _commit(self) -> None:
         if not self.alive:
@@ -129,7 +157,7 @@ class Node:
             return
         self._busy = False
         self.world.looked_at(self)
-        if self._inbox or self._proposals or self.replica.more_to_do():
+        if self._inbox or self._proposals or self._needs_turn or self.replica.more_to_do():
             self.wake()
 
     def _leave_early(self) -> None:

@@ -54,6 +54,8 @@ class Process:
         line = self.child.stdout.readline()
         assert line, f"{self.name} ended with {self.child.wait()}:\n{self.output()[-3000:]}"
         self.ready = json.loads(line)
+        if self.ready["event"] == "fault_port":
+            return self._wait_event(event)
         assert self.ready["event"] == event, self.ready
         return self
 

@@ -109,6 +109,16 @@ groups:
           summary: "A tenth of the commits of {{ $labels.job }} take {{ $value | humanizeDuration }} or more."
           runbook_url: dkv/docs/operations.md#requests-are-slow
 
+      # For a node that is meant to be at a distant site, add {cause!="network"}.
+      - alert: DkvNodeSlow
+        expr: avg_over_time(dkv_server_slow[2m]) > 0.5
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than another node, because of its {{ $labels.cause }}."
+          runbook_url: dkv/docs/operations.md#a-node-is-slow
+
       - alert: DkvClientsTurnedAway
         expr: rate(dkv_http_connections_refused_total[2m]) > 0
         for: 3m

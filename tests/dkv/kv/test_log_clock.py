@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
-from dkv.kv.log_clock import LogClock
+from dkv.kv.log_clock import LedTime, LogClock
 
 WALL_MS = 1_790_000_000_000
 HOUR_MS = 3_600_000
@@ -88,3 +90,15 @@ def test_who_led_before_and_heard_nothing_new_has_measured_all_the_time() -> Non
     node.writes(10.0)
     node.clock.follow(node.index, node.state_ms, 20.0, leads=False)
     assert node.writes(30.0) == WALL_MS + 20_000
+
+
+def test_led_time_never_runs_backwards_or_faster_than_time() -> None:
+    rng, now, before = random.Random(1), 0.0, 0.0
+    led = LedTime(now)
+    for _ in range(2000):
+        now += (step_s := rng.random())
+        if rng.random() < 0.5:
+            led.run_until(now + rng.uniform(-1.0, 1.0), now)
+        assert -1e-9 <= led.at(now) - before <= step_s + 1e-9
+        before = led.at(now)
+    assert 0 < before < now / 2

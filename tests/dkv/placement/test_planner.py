@@ -24,7 +24,7 @@ class Cluster:
         self.members, self.zones = [f"n{number}" for number in range(1, nodes + 1)], zones
         self.table = replace(tables.unsharded(self.members, "n1"), settings=Settings(groups, replicas), version=1)
         self.leaders, self.failed, self.silent, self.leaving = {}, [], [], []
-        self.load, self.keys = [0.0] * SLOTS, 0
+        self.load, self.keys, self.slow = [0.0] * SLOTS, 0, []
         self.settle()
 
     def picture(self, **instead):
@@ -43,6 +43,7 @@ class Cluster:
             groups=reports,
             failed=self.failed,
             leaving=self.leaving,
+            slow=self.slow,
             zones={node: f"z{int(node[1:]) % self.zones}" for node in self.members if self.zones},
             load=self.load,
         )
@@ -88,6 +89,20 @@ def spread(counts, among):
 )
 def test_a_tag_is_hashed_alone(key, hashed):
     assert slot_of(key) == zlib.crc32(hashed.encode()) % 256
+
+
+def test_a_slow_node_is_given_no_leadership_until_it_has_recovered():
+    cluster = Cluster(5, groups=PER_NODE)
+    cluster.slow = ["n3"]
+    for group, leader in cluster.leaders.items():
+        if leader == "n3":
+            cluster.leaders[group] = cluster.picture().groups[group].heirs[0]
+    cluster.settle()
+    assert "n3" not in cluster.leaders.values()
+    assert cluster.table.settled_for
+    cluster.slow = []
+    cluster.settle()
+    assert "n3" in cluster.leaders.values()
 
 
 def test_a_keys_slot_never_changes():

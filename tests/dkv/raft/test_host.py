@@ -12,11 +12,12 @@ import pytest
 import pytest_asyncio
 
 from dkv.errors import DkvError, FatalError, NoSpace, Outcome, ShuttingDown, Timeout
+from dkv.raft import flush_times
 from dkv.raft import host as host_module
 from dkv.raft import space as disk_space
 from dkv.raft.contracts import DiskFull, NodeId
 from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
-from dkv.raft.messages import HigherTerm, Message, ReadProbe, Vote, encode
+from dkv.raft.messages import HigherTerm, Message, ReadProbe, ReadProbeReply, Vote, encode
 from dkv.raft.space import Room, room_on
 from dkv.raft.waiters import FutureTicket
 from dkv.runtime.clock import MonotonicClock
@@ -80,6 +81,14 @@ class FakeReplica:
     lacking_bytes = applied_index = 0
     is_leader = False
 
+    is_term_durable = True
+
+    def release(self) -> None:
+        pass
+
+    def serve_reads(self) -> None:
+        pass
+
     def make_room(self) -> None:
         self.diary.append("make room")
 
@@ -131,6 +140,9 @@ class FakeSource:
 
     def __init__(self) -> None:
         self.refused: list[DkvError] = []
+
+    def hand_over_reads(self, replica: FakeReplica) -> None:
+        pass
 
     def hand_over(self, replica: FakeReplica) -> None:
         replica.diary.append("hand over")
@@ -287,7 +299,7 @@ async def test_what_waited_for_a_group_goes_with_it(scene: Scene) -> None:
 async def test_groups_come_and_go_while_a_slow_disk_is_always_busy(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host_module, "COMMIT_S_MAX", -1.0)
+    monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote, scene.replica.busy_turns = True, 10**9
     scene.replica.close = lambda error: scene.diary.append("close") or ()
     scene.host.wake()
@@ -354,7 +366,7 @@ async def test_a_full_disk_stalls_and_then_goes_on(scene: Scene, monkeypatch: py
 async def test_the_loop_does_not_wait_for_a_disk_that_is_known_to_be_slow(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host_module, "COMMIT_S_MAX", -1.0)
+    monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote = True
     scene.host.wake()
     await scene.wait(lambda: scene.host.turns == 2)
@@ -373,8 +385,28 @@ async def test_the_loop_does_not_wait_for_a_disk_that_is_known_to_be_slow(
 
 
 @pytest.mark.asyncio
+async def test_reads_go_on_while_a_slow_commit_runs(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
+    scene.storage.wrote = True
+    scene.host.wake()
+    await scene.wait(lambda: scene.host.turns == 2)
+    scene.storage.may_end.clear()
+    scene.diary.clear()
+    scene.host.wake()
+    await scene.wait(lambda: "commit" in scene.diary)
+    scene.diary.clear()
+    scene.replica.serve_reads = lambda: scene.replica.early.append(("n2.bb", ReadProbeReply(1, 7)))
+    scene.host.deliver("n3.cc", GROUP, encode(HigherTerm(term=3)))
+    scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 7)))
+    await scene.wait(lambda: "send n2.bb 1" in scene.diary)
+    assert scene.diary == ["receive n2.bb", "send n2.bb 1"]
+    scene.storage.may_end.set()
+    await scene.wait(lambda: "receive n3.cc" in scene.diary)
+
+
+@pytest.mark.asyncio
 async def test_a_slow_disk_that_fails_ends_the_node_too(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host_module, "COMMIT_S_MAX", -1.0)
+    monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote = True
     scene.host.wake()
     await scene.wait(lambda: scene.host.turns == 2)

@@ -358,7 +358,7 @@ async def test_a_new_leader_goes_on_from_its_predecessors_time(inside: Inside) -
     inside.replica.last_index += 1
     inside.replica.machine.apply(inside.replica.last_index, payload)
     await inside.turn()
-    inside.pass_time(4.0)  # without a leader
+    inside.pass_time(4.0)
     inside.replica.role, inside.replica.leader = Role.LEADER, inside.replica.me
     await write(inside, put("b"))
     assert 4000 <= decode_batch(inside.replica.payloads[-1]).time_ms - theirs_ms < 5000
@@ -366,6 +366,40 @@ async def test_a_new_leader_goes_on_from_its_predecessors_time(inside: Inside) -
     inside.pass_time(1.1)
     await write(inside, put("b"))
     assert (await read(inside, "a")).rows == [None]
+
+
+@pytest.mark.asyncio
+async def test_time_without_a_leader_does_not_count_and_time_between_elections_does(inside: Inside) -> None:
+    await write(inside, put("a", ttl_ms=60_000))
+    for is_kept in (True, True, False):
+        inside.replica.follow(None)
+        inside.pass_time(0.1)
+        await inside.turn()
+        inside.pass_time(3600.0)
+        inside.replica.role, inside.replica.leader = Role.LEADER, inside.replica.me
+        await inside.turn()
+        inside.pass_time(21.0)
+        await write(inside, put("b"))
+        assert ((await read(inside, "a")).rows != [None]) == is_kept
+
+
+@pytest.mark.asyncio
+async def test_a_write_that_meets_a_transfer_is_sent_to_the_successor(inside: Inside, monkeypatch) -> None:
+    monkeypatch.setattr(store_module, "LEADER_WAIT_S", 60.0)
+    inside.replica.hold = True
+    request = asyncio.ensure_future(write(inside, put("a")))
+    while not inside.replica.entries:
+        await inside.turn()
+    inside.replica.follow(None)
+    inside.replica.refusal, inside.replica.hold = LeadershipLost("deposed", outcome=Outcome.NOT_APPLIED), False
+    for _ in range(2):
+        await inside.turn()
+    assert not request.done()
+    inside.replica.follow(N2)
+    await inside.turn()
+    with pytest.raises(NotLeader, match="n2 at"):
+        await request
+    assert inside.store.pending == 0
 
 
 @pytest.mark.asyncio

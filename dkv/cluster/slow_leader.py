@@ -1,0 +1,168 @@
+"""Measures this node's delays, exchanges them with its peers, and hands leaderships over while the node is slow.
+
+``dkv.raft.slowness`` decides. The notices travel on the Raft links, and only to versions that know them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+import msgspec
+
+from dkv.directory import name_in
+from dkv.errors import DkvError
+from dkv.net.frames import LINK_GROUP
+from dkv.net.peers import Peers
+from dkv.raft import slowness
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.host import Host
+from dkv.raft.replica import Replica
+from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Samples, Slowness, SlownessDetector
+from dkv.raft.space import Room
+from dkv.runtime.clock import NEVER, Clock
+
+CHANNEL: Final[GroupId] = LINK_GROUP - 1
+"""The group number of the notices' frames."""
+
+SAMPLE_INTERVAL_S: Final = (0.05, 0.15)
+"""The range of the random time between two samples. A fixed one could keep step with the period of a CPU quota."""
+
+TIMER_SAMPLES: Final = 7
+"""How many timers' lags are kept: about 0.7 s, which outlasts a garbage collection or the start of a checkpoint."""
+
+ASK_INTERVAL_S: Final = 0.15
+"""The least time between two requests for reports. Between distant sites the nodes ask all the time."""
+
+TRANSFER_S: Final = 2.0
+"""The timeout for a transfer, which gives up by itself after an election timeout."""
+
+_decode: Final[Callable[[bytes], Notice]] = msgspec.msgpack.Decoder(Notice).decode
+
+log = logging.getLogger(__name__)
+
+
+class SlowLeader:
+    """Runs one node's ``SlownessDetector``. It is a ``Channel`` of the Raft host.
+
+    ``home`` is the replica whose voters are the cluster's members. ``knows_notices(node)`` says whether that node's
+    version reads the notices. Without ``hands_over`` slowness is only reported.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        home: Replica[Any],
+        peers: Peers,
+        knows_notices: Callable[[NodeId], bool],
+        *,
+        hands_over: bool,
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        self._host, self._home, self._peers, self._knows_notices = host, home, peers, knows_notices
+        self._hands_over, self._clock, self._rng = hands_over, clock, rng
+        self._detector = SlownessDetector(home.me, clock.now())
+        self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
+        self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
+        self._asked_at = -NEVER
+        self.is_stopping = False
+        self.handovers = 0
+        """How many leaderships this process has handed over because it was slow."""
+        host.channels[CHANNEL] = self
+
+    @property
+    def slowness(self) -> Slowness | None:
+        return self._detector.slowness
+
+    def delays(self) -> Delays:
+        return self._samples().typical()
+
+    def is_avoided(self) -> bool:
+        """Whether the balancer must not give this node a leadership."""
+        return self._hands_over and self._detector.is_avoided(self._clock.now())
+
+    def announce_choice(self, node: NodeId) -> None:
+        """Tell ``node`` that an operator wants it to lead, so that it does not hand over again if it is slow."""
+        if node == self._home.me:
+            self._detector.receive(node, Chosen(), self._clock.now())
+        else:
+            self._send(node, Chosen())
+
+    def deliver(self, sender: NodeId, body: bytes) -> None:
+        try:
+            notice = _decode(body)
+        except msgspec.MsgspecError:
+            return  # A later version may know more kinds of notices.
+        self._detector.receive(sender, notice, self._clock.now())
+        if isinstance(notice, Report) and notice.asks:
+            self._peers.measure()
+            self._send(sender, self._report(self._samples(), asks=False))
+
+    def lost(self, node: NodeId) -> None:
+        """Nothing to do: a report expires by itself, and a voter without a link is not caught up."""
+
+    async def run(self, spawn: Callable[[Coroutine[Any, Any, None]], None]) -> None:
+        """Sample and decide until cancelled. ``spawn`` starts a task."""
+        while True:
+            await self._sample_timer()
+            samples, now = self._samples(), self._clock.now()
+            self._observe(samples, now)
+            if self.slowness is None or not self._hands_over:
+                continue
+            for replica in self._host.leaders():
+                if found := self._detector.successor(replica.group, replica.voters, replica.status().caught_up, now):
+                    spawn(self._hand_over(replica.group, found))
+
+    async def _sample_timer(self) -> None:
+        # This uses the machine's clock, because an injected clock fault delays no timer.
+        interval_s, began, ran_s = self._rng.uniform(*SAMPLE_INTERVAL_S), time.monotonic(), time.thread_time()
+        await asyncio.sleep(interval_s)
+        elapsed_s = time.monotonic() - began
+        self._lags_s.append(max(0.0, elapsed_s - interval_s))
+        self._cpu_waits_s.append(slowness.cpu_wait_s(self._lags_s[-1], time.thread_time() - ran_s, elapsed_s))
+
+    def _samples(self) -> Samples:
+        flushes_s = self._host.flush_times.recent_s(self._clock.now())
+        return Samples(flushes_s, self._cpu_waits_s, self._lags_s, self._peers.round_trips_s())
+
+    def _observe(self, samples: Samples, now: float) -> None:
+        voters, before = self._home.voters, self.slowness
+        if now - self._asked_at >= ASK_INTERVAL_S and self._detector.needs_reports(samples, voters):
+            self._asked_at = now
+            self._peers.measure()
+            report = self._report(samples, asks=True)
+            for node in voters:
+                self._send(node, report)
+        self._detector.observe(samples, voters, now)
+        if (found := self.slowness) is not None and before is None:
+            stays = ". It hands nothing over: an operator has chosen it, or the last handover did not help"
+            why = found.describe(name_in(found.peer))
+            log.warning("this node is slow: %s%s", why, stays if self._detector.is_tolerated(now) else "")
+        elif found is None and before is not None:
+            log.info("this node is no longer slow")
+
+    def _report(self, samples: Samples, *, asks: bool) -> Report:
+        return Report(samples.worse(), self._host.space.room() is Room.ALL and not self.is_stopping, asks)
+
+    def _send(self, node: NodeId, notice: Notice) -> None:
+        if self._peers.is_up(node) and self._knows_notices(node):
+            self._peers.send(node, [(CHANNEL, msgspec.msgpack.encode(notice))])
+
+    async def _hand_over(self, group: GroupId, found: Slowness) -> None:
+        if all(replica.group != group for replica in self._host.leaders()):
+            return
+        name = name_in(found.peer)
+        self._send(found.peer, HandsOver(found.cause))
+        try:
+            await self._host.transfer(group, found.peer, self._clock.now() + TRANSFER_S)
+        except DkvError as error:
+            log.warning("this slow node could not hand group %d over to %s: %s", group, name, error)
+        else:
+            self.handovers += 1
+            log.warning("this slow node has handed group %d over to %s: %s", group, name, found.describe(name))

@@ -1,0 +1,258 @@
+"""Decides whether a node is much slower than its peers, and to which of them it hands its leaderships. Pure.
+
+Every node measures the three things that delay a commit whichever role the node has: flushes, round trips, and time
+without a processor. From these it estimates how long a commit would take if it led, and the same for each peer that
+reports its figures. Request latencies are left out on purpose: a leader does more work than its followers, so by
+latency it would always look slower under load.
+
+A node's own figures are typical ones, and its peers report their worse ones. So a change that meets all nodes at once
+makes none of them slow, and two nodes cannot each find the other one quicker.
+
+Safety does not rest on this file: a wrong decision costs a leadership transfer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from enum import StrEnum
+from statistics import median
+from typing import Final, NamedTuple
+
+import msgspec
+
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.runtime.clock import NEVER
+
+SLOWER_FACTOR, SLOWER_BY_S = 3.0, 0.01
+"""A node is slower if a commit would take three times as long as with the best peer, and 10 ms more. Healthy nodes on
+one busy machine differ by a few milliseconds.
+"""
+
+CONFIRM_S: Final = 0.5
+"""A node is slow once it has been slower for this long. Time in which it was not slower is subtracted twice."""
+
+STEP_S_MAX: Final = 0.25
+"""One comparison counts for at most this long, so that a single one after a pause of the process decides nothing."""
+
+REPORT_KEPT_S: Final = 2.0
+"""An older report is ignored. Peers are asked several times a second, and a slow link delays the answer."""
+
+HANDOVER_INTERVAL_S: Final = 10.0
+"""The least time between two attempts of one node to hand over one group. Each attempt holds up the group's writes."""
+
+FOLLOWED_S: Final = 3.0
+"""If a node turns slow this soon after a peer has handed over to it for the same cause, the leader's load is the cause.
+It takes about a second to notice slowness.
+"""
+
+TOLERATED_S: Final = 600.0
+"""For so long a slow leader stays if the last handover did not help, or if an operator has chosen it as it is."""
+
+AVOIDED_S, AVOIDED_S_MAX = 30.0, 600.0
+"""After a handover the balancer gives the node no leadership for ``AVOIDED_S``. That time doubles with each relapse."""
+
+
+class Cause(StrEnum):
+    """What makes a node slow."""
+
+    DISK = "disk"
+    NETWORK = "network"
+    CPU = "cpu"
+
+
+class Delays(msgspec.Struct, frozen=True, array_like=True):
+    """A node's time for a flush, its wait for a processor, and its round trips to the peers that it has a link to."""
+
+    flush_s: float = 0.0
+    cpu_wait_s: float = 0.0
+    round_trips_s: dict[NodeId, float] = {}
+
+
+class Samples(NamedTuple):
+    """A node's latest measurements, the oldest first. ``lags_s`` is how late its timers were, for whatever reason."""
+
+    flushes_s: Sequence[float]
+    cpu_waits_s: Sequence[float]
+    lags_s: Sequence[float]
+    round_trips_s: Mapping[NodeId, Sequence[float]]
+
+    def typical(self) -> Delays:
+        """The figures by which the node judges itself. A ping and its answer each wait for the node's event loop."""
+        queued_s = 2 * max(self.lags_s, default=0.0)
+        trips_s = {node: max(0.0, min(times_s) - queued_s) for node, times_s in self.round_trips_s.items()}
+        return Delays(median(self.flushes_s or [0.0]), median(self.cpu_waits_s or [0.0]), trips_s)
+
+    def worse(self) -> Delays:
+        """The figures that the node reports: the typical or the latest measurement, whichever is worse."""
+        flush_s, cpu_wait_s = (
+            max(median(each), each[-1]) if each else 0.0 for each in (self.flushes_s, self.cpu_waits_s)
+        )
+        return Delays(flush_s, cpu_wait_s, {node: times_s[-1] for node, times_s in self.round_trips_s.items()})
+
+
+def cpu_wait_s(lag_s: float, ran_s: float, elapsed_s: float) -> float:
+    """The part of a timer's lag that is due to the lack of a processor, given the CPU time since the timer was set.
+
+    A node that has had half a core or more was late because of its own work.
+    """
+    return lag_s * max(0.0, 1.0 - 2.0 * ran_s / elapsed_s) if elapsed_s > 0 else 0.0
+
+
+def majority_trip_s(node: NodeId, voters: Collection[NodeId], trips_s: Mapping[NodeId, float]) -> float:
+    """How long ``node`` waits for enough other voters to make a majority. Those without a time never answer."""
+    times_s = sorted(trips_s.get(voter, NEVER) for voter in voters if voter != node)
+    return times_s[len(voters) // 2 - 1] if len(voters) > 1 else 0.0
+
+
+def commit_s(node: NodeId, voters: Collection[NodeId], delays: Mapping[NodeId, Delays]) -> float:
+    """Estimate a commit's duration if ``node`` led. A follower that has not reported adds only its round trip."""
+    own, unknown = delays[node], Delays()
+    replies_s = {
+        peer: trip_s + delays.get(peer, unknown).flush_s + delays.get(peer, unknown).cpu_wait_s
+        for peer, trip_s in own.round_trips_s.items()
+    }
+    return own.cpu_wait_s + max(own.flush_s, majority_trip_s(node, voters, replies_s))
+
+
+class Slowness(NamedTuple):
+    """Why this node is slower than ``peer``: its figure for the ``cause`` beside the peer's."""
+
+    cause: Cause
+    own_s: float
+    peer: NodeId
+    peer_s: float
+
+    def describe(self, peer_name: str) -> str:
+        """A clause for people."""
+        return f"{_FIGURES[self.cause]} {self.own_s * 1000:.0f} ms, and {self.peer_s * 1000:.1f} ms at {peer_name}"
+
+
+_FIGURES: Final = {
+    Cause.DISK: "a flush takes",
+    Cause.NETWORK: "a round trip to a majority takes",
+    Cause.CPU: "the wait for a processor takes",
+}
+
+
+def compare(
+    me: NodeId, voters: Collection[NodeId], candidates: Collection[NodeId], delays: Mapping[NodeId, Delays]
+) -> Slowness | None:
+    """Compare ``me`` with the quickest of the ``candidates`` that have reported. None unless ``me`` is much slower."""
+    reported = [node for node in candidates if node != me and node in delays]
+    if not reported or me not in voters:
+        return None
+    best_s, best = min((commit_s(node, voters, delays), node) for node in reported)
+    if not SLOWER_FACTOR * best_s + SLOWER_BY_S < commit_s(me, voters, delays) < NEVER:
+        return None
+    ours, theirs = delays[me], delays[best]
+    own_trip_s, best_trip_s = (majority_trip_s(node, voters, delays[node].round_trips_s) for node in (me, best))
+    causes = (
+        Slowness(Cause.DISK, ours.flush_s, best, theirs.flush_s),
+        Slowness(Cause.NETWORK, own_trip_s, best, best_trip_s),
+        Slowness(Cause.CPU, ours.cpu_wait_s, best, theirs.cpu_wait_s),
+    )
+    return max(causes, key=lambda each: each.own_s - each.peer_s)
+
+
+class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """A node's ``Samples.worse``. With ``asks`` the receiver answers with a report of its own."""
+
+    delays: Delays
+    can_lead: bool
+    asks: bool
+
+
+class HandsOver(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """Tells the receiver that it is given a leadership because the sender is slow."""
+
+    cause: Cause
+
+
+class Chosen(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """Tells the receiver that it is given a leadership because an operator has named it."""
+
+
+Notice = Report | HandsOver | Chosen
+
+
+class SlownessDetector:
+    """One node's view of whether it is slow, and its rules against handing over too often.
+
+    The caller passes in the peers' notices, calls ``observe`` about ten times a second, and then ``successor`` for each
+    group that the node leads. Times are the clock's seconds.
+    """
+
+    def __init__(self, me: NodeId, now: float) -> None:
+        self._me = me
+        self.slowness: Slowness | None = None
+        """Why this node is slow; None if it is not."""
+        self._latest: Slowness | None = None
+        self._slower_for_s = 0.0
+        self._observed_at = now
+        self._delays: dict[NodeId, Delays] = {}
+        self._reports: dict[NodeId, tuple[float, Report]] = {}
+        self._inherited: tuple[Cause, float] | None = None
+        self._tolerated: tuple[Slowness, float] | None = None
+        self._tried_at: dict[GroupId, float] = {}
+        self._avoided_s, self._avoided_until = 0.0, -NEVER
+
+    def receive(self, sender: NodeId, notice: Notice, now: float) -> None:
+        if isinstance(notice, Report):
+            self._reports[sender] = now, notice
+        elif isinstance(notice, HandsOver):
+            self._inherited = notice.cause, now + FOLLOWED_S
+        elif self._latest is not None:
+            self._tolerated = self._latest, now + TOLERATED_S
+
+    def needs_reports(self, samples: Samples, voters: Collection[NodeId]) -> bool:
+        """Whether this node could be slower than a peer. In a healthy cluster at one site no node asks for reports."""
+        return SLOWER_BY_S < commit_s(self._me, voters, {self._me: samples.worse()}) < NEVER
+
+    def observe(self, samples: Samples, voters: Collection[NodeId], now: float) -> None:
+        """Compare this node with the other ``voters`` of the cluster, and update ``slowness``."""
+        step_s, self._observed_at = min(now - self._observed_at, STEP_S_MAX), now
+        self._reports = {node: each for node, each in self._reports.items() if now - each[0] < REPORT_KEPT_S}
+        self._delays = {node: report.delays for node, (_, report) in self._reports.items()}
+        self._delays[self._me] = samples.typical()
+        found = compare(self._me, voters, voters, self._delays)
+        change_s = -2 * step_s if found is None else step_s
+        self._slower_for_s = min(max(0.0, self._slower_for_s + change_s), 2 * CONFIRM_S)
+        self._latest = (found or self._latest) if self._slower_for_s else None
+        if self.slowness is None and self._slower_for_s < CONFIRM_S:
+            return
+        if self.slowness is None and found is not None and self._came_with_leadership(found.cause, now):
+            self._tolerated = found, now + TOLERATED_S
+        self.slowness = self._latest
+
+    def _came_with_leadership(self, cause: Cause, now: float) -> bool:
+        # Followers write the same entries as the leader, so leading does not make a disk slow.
+        inherited = self._inherited
+        return cause is not Cause.DISK and inherited is not None and inherited[0] is cause and now < inherited[1]
+
+    def is_tolerated(self, now: float) -> bool:
+        """Whether this node keeps its leaderships though it is slow. Another cause, or much worse figures, end that."""
+        if self.slowness is None or self._tolerated is None:
+            return False
+        known, until = self._tolerated
+        return now < until and self.slowness.cause is known.cause and self.slowness.own_s < SLOWER_FACTOR * known.own_s
+
+    def successor(
+        self, group: GroupId, voters: Collection[NodeId], caught_up: Collection[NodeId], now: float
+    ) -> Slowness | None:
+        """If the group is to be handed over now, return why; the result's ``peer`` is the successor."""
+        is_too_soon = now - self._tried_at.get(group, -NEVER) < HANDOVER_INTERVAL_S
+        if self.slowness is None or self.is_tolerated(now) or is_too_soon:
+            return None
+        able = [node for node, (_, report) in self._reports.items() if report.can_lead and node in caught_up]
+        found = compare(self._me, voters, able, self._delays)
+        if found is not None:
+            self._tried_at[group] = now
+            if now >= self._avoided_until:
+                is_relapse = now - self._avoided_until < AVOIDED_S_MAX
+                self._avoided_s = min(2 * self._avoided_s, AVOIDED_S_MAX) if is_relapse else AVOIDED_S
+                self._avoided_until = now + self._avoided_s
+        return found
+
+    def is_avoided(self, now: float) -> bool:
+        """Whether the balancer must not give this node a leadership."""
+        return self.slowness is not None or now < self._avoided_until

@@ -1,0 +1,260 @@
+"""The tickets (callbacks) that carry a request of ``GroupStore`` from one stage to the next.
+
+Invariant: every ticket ends its request exactly once, with a result or with an error that says what became of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, Protocol
+
+from dkv.errors import DkvError, NotLeader, Timeout
+from dkv.kv.commands import Code, Command, Result, Row
+from dkv.kv.state_machine import KeyValue
+from dkv.protocol.levels import Level
+from dkv.raft.contracts import Ticket
+from dkv.raft.waiters import Waiter
+from dkv.store.contract import Look, Looked, ReadReply, elsewhere
+from dkv.store.quota import Quota, grows
+
+_ELSEWHERE: Final = Code.ELSEWHERE
+
+
+class Owner(Protocol):
+    """The part of ``GroupStore`` that its tickets call."""
+
+    quota: Quota
+
+    @property
+    def machine(self) -> KeyValue: ...
+
+    @property
+    def applied_index(self) -> int: ...
+
+    def take_write(self, commands: Sequence[Command], ticket: Ticket, deadline: float) -> Waiter: ...
+    def finish_read(self, read: Read) -> None: ...
+    def not_leader(self) -> DkvError: ...
+    def explained(self, error: DkvError) -> DkvError: ...
+    def committed(self, writes: list[Write], began: float) -> None: ...
+    def failed(self, writes: list[Write], error: DkvError) -> None: ...
+    def entry_ended(self) -> None: ...
+
+
+class Write(Waiter):
+    """One write request, waiting to be proposed or to be applied."""
+
+    __slots__ = ("commands", "size_bytes")
+
+    def __init__(self, commands: Sequence[Command], size_bytes: int, deadline: float, ticket: Ticket) -> None:
+        super().__init__("write", deadline, ticket)
+        self.commands = commands
+        self.size_bytes = size_bytes
+
+
+class PostponedWrite:
+    """The ticket of a write that waits for a leader. It retries once a leader is known or the wait times out."""
+
+    __slots__ = ("_commands", "_deadline", "_store", "_ticket")
+
+    def __init__(self, store: Owner, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
+        self._store, self._commands, self._deadline, self._ticket = store, commands, deadline, ticket
+
+    def complete(self, value: Any) -> None:
+        try:
+            self._store.take_write(self._commands, self._ticket, self._deadline)
+        except DkvError as error:
+            self._ticket.fail(error)
+
+    def fail(self, error: DkvError) -> None:
+        if isinstance(error, Timeout):
+            self.complete(None)
+        else:
+            self._ticket.fail(error)
+
+
+class OverruledWrite:
+    """The ticket of a write that was not applied because its leader was deposed, mostly by a transfer.
+
+    It is refused once the successor is known, with that node's address. It is not tried again here, since later writes
+    of its pipeline may have been taken meanwhile.
+    """
+
+    __slots__ = ("_error", "_store", "_write")
+
+    def __init__(self, store: Owner, write: Write, error: DkvError) -> None:
+        self._store, self._write, self._error = store, write, error
+
+    def complete(self, value: Any) -> None:
+        refusal = self._store.not_leader()
+        self._write.fail(refusal if isinstance(refusal, NotLeader) else self._error)
+
+    def fail(self, error: DkvError) -> None:
+        self._write.fail(self._error)
+
+
+class RecheckedWrite:
+    """The ticket of a write with an idempotency id that found the store full.
+
+    An earlier attempt may still be in flight, here or in the last leader's log, and then "not applied" would be false.
+    So an entry that changes nothing is committed first, and the write is judged again after it.
+    """
+
+    __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
+
+    def __init__(self, store: Owner, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
+        self._store, self._commands, self._ticket = store, commands, ticket
+        self._refusal = store.quota.refusal()
+        self._retry = PostponedWrite(store, commands, deadline, ticket)
+
+    def complete(self, value: Any) -> None:
+        if any(grows(command, self._store.machine) for command in self._commands):
+            self._ticket.fail(self._refusal)
+        else:
+            self._retry.complete(None)
+
+    def fail(self, error: DkvError) -> None:
+        self._ticket.fail(error)
+
+
+class Read:
+    """One read request, waiting for a state that is new enough. It is its own ticket at each stage of the wait."""
+
+    __slots__ = ("_store", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
+
+    def __init__(
+        self,
+        store: Owner,
+        keys: Sequence[str],
+        level: Level,
+        ticket: Ticket,
+        deadline: float,
+        min_index: int,
+        freshness_s: float | None,
+    ) -> None:
+        self._store = store
+        self.keys, self.level, self.ticket, self.deadline = keys, level, ticket, deadline
+        self.min_index, self.freshness_s = min_index, freshness_s
+
+    def complete(self, value: Any) -> None:
+        try:
+            self._store.finish_read(self)
+        except DkvError as error:
+            self.ticket.fail(error)
+
+    def fail(self, error: DkvError) -> None:
+        self.ticket.fail(error)
+
+    def answer(self, machine: KeyValue, index: int) -> None:
+        """Read the keys and complete the request. ``machine`` has applied ``index``, and is new enough."""
+        shard = machine.shard
+        if shard is not None and not (shard.owns(self.keys) if self.level is Level.NONE else shard.shows(self.keys)):
+            raise elsewhere()
+        self.ticket.complete(ReadReply([machine.get(key) for key in self.keys], index, self.level))
+
+
+class StateRead(Read):
+    """A read that calls a function on the state instead of reading keys."""
+
+    __slots__ = ("_look",)
+
+    def __init__(
+        self,
+        store: Owner,
+        look: Look,
+        level: Level,
+        ticket: Ticket,
+        deadline: float,
+        min_index: int,
+        freshness_s: float | None,
+    ) -> None:
+        super().__init__(store, (), level, ticket, deadline, min_index, freshness_s)
+        self._look = look
+
+    def answer(self, machine: KeyValue, index: int) -> None:
+        self.ticket.complete(Looked(self._look(machine), index, self.level))
+
+
+class LogRead:
+    """The ticket of a ``strong`` read, which goes through the log. It reads the state that its entry has left."""
+
+    __slots__ = ("_keys", "_store", "_ticket")
+
+    def __init__(self, store: Owner, keys: Sequence[str], ticket: Ticket) -> None:
+        self._store, self._keys, self._ticket = store, keys, ticket
+
+    def complete(self, value: list[Result]) -> None:
+        shard = self._store.machine.shard
+        if shard is not None and not shard.shows(self._keys):
+            self._ticket.fail(elsewhere())
+            return
+        rows = [self._store.machine.get(key) for key in self._keys]
+        self._ticket.complete(ReadReply(rows, self._store.applied_index, Level.STRONG))
+
+    def fail(self, error: DkvError) -> None:
+        self._ticket.fail(error)
+
+
+class OrderedRead:
+    """The ticket of a get that goes through the log between the writes of a pipeline.
+
+    It returns what the command found, and does not read the state, since later writes may have been applied by now.
+    """
+
+    __slots__ = ("_level", "_store", "_ticket")
+
+    def __init__(self, store: Owner, level: Level, ticket: Ticket) -> None:
+        self._store, self._level, self._ticket = store, level, ticket
+
+    def complete(self, value: list[Result]) -> None:
+        result = value[0]
+        row = Row(result.value, result.revision) if result.found else None
+        self._ticket.complete(ReadReply([row], self._store.applied_index, self._level))
+
+    def fail(self, error: DkvError) -> None:
+        self._ticket.fail(error)
+
+
+class EntryTicket:
+    """The ticket of one log entry, which distributes the results among the requests that share the entry."""
+
+    __slots__ = ("_began", "_store", "_writes")
+
+    def __init__(self, store: Owner, writes: list[Write], began: float) -> None:
+        self._store = store
+        self._writes = writes
+        self._began = began
+
+    def complete(self, value: list[Result]) -> None:
+        start = 0
+        for write in self._writes:
+            end = start + len(write.commands)
+            if end > start and value[start].code is _ELSEWHERE:
+                write.fail(elsewhere())
+            else:
+                write.complete(value[start:end])
+            start = end
+        assert start == len(value), f"{len(value)} results for {start} commands of one entry"
+        self._store.committed(self._writes, self._began)
+        self._store.entry_ended()
+
+    def fail(self, error: DkvError) -> None:
+        self._store.failed(self._writes, error)
+        self._store.entry_ended()
+
+
+class RoundTicket:
+    """The ticket of one read index, which serves all linearizable reads of a turn."""
+
+    __slots__ = ("_readers", "_store")
+
+    def __init__(self, store: Owner, readers: list[Waiter]) -> None:
+        self._store = store
+        self._readers = readers
+
+    def complete(self, value: int) -> None:
+        for reader in self._readers:
+            reader.complete(value)
+
+    def fail(self, error: DkvError) -> None:
+        for reader in self._readers:
+            reader.fail(self._store.explained(error))

@@ -1,0 +1,142 @@
+"""Which node counts as slow, when it hands over, and when it stays."""
+
+import pytest
+
+from dkv.raft.flush_times import KEPT_S, SLOW_FOR_S, FlushTimes
+from dkv.raft.slowness import (
+    AVOIDED_S,
+    HANDOVER_INTERVAL_S,
+    TOLERATED_S,
+    Cause,
+    Chosen,
+    Delays,
+    HandsOver,
+    Report,
+    Samples,
+    SlownessDetector,
+    compare,
+    cpu_wait_s,
+)
+
+VOTERS = ("a", "b", "c")
+
+
+def delays(flush_ms=1, cpu_ms=0, **trips_ms):
+    return Delays(flush_ms / 1000, cpu_ms / 1000, {node: trips_ms.get(node, 0.3) / 1000 for node in VOTERS})
+
+
+QUICK = delays()
+
+
+@pytest.mark.parametrize(
+    ("nodes", "expected"),
+    [
+        ({"a": QUICK, "b": QUICK, "c": QUICK}, None),
+        ({"a": delays(9), "b": delays(0.1), "c": delays(0.1)}, None),
+        ({"a": delays(200), "b": QUICK, "c": delays(1, 2)}, (Cause.DISK, "b")),
+        ({"a": delays(1, 40), "b": QUICK, "c": QUICK}, (Cause.CPU, "b")),
+        ({"a": delays(b=200, c=200), "b": delays(a=200), "c": delays(a=200)}, (Cause.NETWORK, "b")),
+        ({"a": delays(b=200), "b": delays(a=200), "c": QUICK}, None),
+        ({"a": delays(200), "b": delays(180), "c": delays(190)}, None),
+        ({"a": delays(200), "b": delays(200), "c": QUICK}, None),
+        ({"a": delays(200)}, None),
+        ({"a": delays(200), "c": QUICK}, (Cause.DISK, "c")),
+        ({"a": Delays(0.2), "b": QUICK, "c": QUICK}, None),
+    ],
+    ids=[
+        *("healthy", "a few milliseconds", "disk", "processor", "far site", "one slow link", "all disks"),
+        *("no quick majority", "older versions", "one older version", "cut off"),
+    ],
+)
+def test_a_node_is_compared_with_the_best_peer(nodes, expected):
+    found = compare("a", VOTERS, VOTERS, nodes)
+    assert (found and (found.cause, found.peer)) == expected
+
+
+def test_a_busy_event_loop_is_neither_a_slow_network_nor_a_missing_processor():
+    busy = Samples([0.001], [cpu_wait_s(0.05, 0.09, 0.15)], [0.05], {"b": [0.08, 0.06], "c": [0.07, 0.09]})
+    assert compare("a", VOTERS, VOTERS, {"a": busy.typical(), "b": QUICK, "c": QUICK}) is None
+
+
+class Node:
+    """Node a, with quick peers."""
+
+    def __init__(self):
+        self.now, self.detector, self.can_lead = 0.0, SlownessDetector("a", 0.0), True
+
+    def lead(self, seconds, flush_s=0.001, wait_s=0.0, caught_up=("b", "c")):
+        """Return the times at which it tries to hand over."""
+        tries = []
+        for _ in range(round(seconds * 10)):
+            self.follow(flush_s, wait_s)
+            if self.detector.successor(1, VOTERS, caught_up, self.now):
+                tries.append(round(self.now, 1))
+        return tries
+
+    def follow(self, flush_s=0.001, wait_s=0.0):
+        self.now += 0.1
+        for peer in "bc":
+            self.detector.receive(peer, Report(QUICK, self.can_lead, False), self.now)
+        self.detector.observe(Samples([flush_s], [wait_s], [], {"b": [0.0003], "c": [0.0003]}), VOTERS, self.now)
+
+
+def test_short_stalls_cause_nothing_and_attempts_are_spaced():
+    node = Node()
+    for _ in range(20):
+        assert node.lead(0.4, flush_s=0.2) == node.lead(0.3) == []
+    first, second = node.lead(HANDOVER_INTERVAL_S + 2, flush_s=0.2)
+    assert second - first >= HANDOVER_INTERVAL_S
+
+
+def test_a_successor_has_room_and_has_caught_up():
+    node = Node()
+    assert node.lead(2, flush_s=0.2, caught_up=()) == []
+    node.can_lead = False
+    assert node.lead(2, flush_s=0.2) == []
+    assert node.detector.slowness.describe("b") == "a flush takes 200 ms, and 1.0 ms at b"
+
+
+def test_a_handover_that_did_not_help_is_not_repeated_unless_things_get_worse():
+    node = Node()
+    node.detector.receive("b", HandsOver(Cause.CPU), node.now)
+    assert node.lead(60, wait_s=0.04) == node.lead(5) == node.lead(60, wait_s=0.04) == []
+    assert node.lead(1, wait_s=0.2)
+
+
+def test_an_operators_choice_of_a_slow_node_stands_for_a_while():
+    node = Node()
+    for _ in range(10):
+        node.follow(flush_s=0.2)
+    node.detector.receive("b", Chosen(), node.now)
+    assert node.lead(TOLERATED_S - 1, flush_s=0.2) == []
+    assert node.lead(2, flush_s=0.2)
+
+
+def test_a_chosen_node_that_turns_slow_later_hands_over():
+    node = Node()
+    node.detector.receive("b", Chosen(), node.now)
+    assert node.lead(1, flush_s=0.2)
+
+
+def test_the_balancer_avoids_a_node_for_longer_after_each_relapse():
+    node = Node()
+    for avoided_s in (AVOIDED_S, 2 * AVOIDED_S):
+        assert node.lead(1, flush_s=0.2)
+        node.lead(avoided_s - 2)
+        assert node.detector.slowness is None
+        assert node.detector.is_avoided(node.now)
+        node.lead(2)
+        assert not node.detector.is_avoided(node.now)
+
+
+@pytest.mark.parametrize(
+    ("durations_ms", "is_slow"),
+    [([1] * 9, False), ([1, 40, 40], False), ([40, 1, 40, 40], True), ([40] * 9 + [1] * 3, False), ([150, 1], True)],
+)
+def test_a_disk_is_slow_by_its_median_or_by_one_long_commit(durations_ms, is_slow):
+    times = FlushTimes()
+    for duration_ms in durations_ms:
+        times.record(duration_ms / 1000, 0.0)
+    assert times.is_slow(SLOW_FOR_S / 2) == is_slow
+    assert times.recent_s(1.0)[-1] == durations_ms[-1] / 1000
+    assert times.recent_s(KEPT_S + 1) == []
