@@ -256,7 +256,8 @@ class Run:
         if self._pipelines is not None:
             own.append(self._pipelines.check())
         if not experiment.is_stopped:  # A stopped run has a finding already, and was too short to test its faults.
-            own.append(checks.harmed(len(due), sum(not idle for _, idle in due)))
+            reasons = [reason for _, reason in due if reason is not None]
+            own.append(checks.harmed(len(reasons), reasons.count("")))
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
                 self._assumptions += checks.failover(due, leaders)

@@ -368,25 +368,27 @@ FAULTS_SHOWN_MAX = 5
 NOT_BEGUN = "it was not begun"
 
 
-Due = list[tuple[Fault, str]]
-"""Faults, each with the reason why it had no effect, or with "" if it fired."""
+Due = list[tuple[Fault, str | None]]
+"""Faults, each with the reason why it had no effect, with "" if it fired, or with None if it is undecided."""
 
 
 def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
     """Return the faults that were begun or should have ended by ``until_s``, each with the reason if it did not fire.
 
     They are judged by the same bands that a report shows. A fault that was still active when the run stopped was never
-    probed, and is not held against the run.
+    probed, so it is undecided: it does not count as fired, and is not held against the run.
     """
     probed = {record.fault for record in records if record.phase is Phase.PROBE}
-    words = {band.fault: _idleness(band, band.fault in probed) for band in bands(records)}
+    words = {band.fault: _why_not_fired(band, band.fault in probed) for band in bands(records)}
     counted_faults = [fault for fault in faults if fault.number in words or fault.end_s <= until_s]
     return [(fault, words.get(fault.number, NOT_BEGUN)) for fault in counted_faults]
 
 
-def _idleness(band: Band, was_probed: bool) -> str:
-    if band.fired or (band.fired is None and not was_probed):
+def _why_not_fired(band: Band, was_probed: bool) -> str | None:
+    if band.fired:
         return ""
+    if band.fired is None and not was_probed:
+        return None
     return band.refusal or "it was done and had no effect that could be seen"
 
 
@@ -408,11 +410,14 @@ def not_begun(due: Due) -> list[FaultRecord]:
 
 
 def fired(due: Due) -> Assumption:
-    """Return the assumption that every due fault fired."""
+    """Return the assumption that every due fault fired, leaving aside those that are undecided."""
+    undecided = sum(word is None for _, word in due)
     idle = [(fault, word) for fault, word in due if word]
     told = "; ".join(f"{fault.kind} at {fault.start_s:g} s: {word}" for fault, word in idle[:FAULTS_SHOWN_MAX])
     more = f"; and {len(idle) - FAULTS_SHOWN_MAX} more" if len(idle) > FAULTS_SHOWN_MAX else ""
-    sentence = f"{len(due) - len(idle)} of {len(due)} faults fired" + (f" ({told}{more})" if idle else "")
+    sentence = f"{len(due) - len(idle) - undecided} of {len(due)} faults fired" + (f" ({told}{more})" if idle else "")
+    if undecided:
+        sentence += f"; {undecided} undecided, still on when the run stopped"
     return Assumption(name="faults fired", held=not idle, sentence=sentence)
 
 
@@ -422,7 +427,7 @@ def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
     ``leaders`` are all nodes that were seen leading.
     """
     families = (Family.KILL, Family.PAUSE, Family.PARTITION)
-    able = (fault for fault, idle in due if not idle and fault.kind in KINDS and KINDS[fault.kind].family in families)
+    able = (fault for fault, why in due if why == "" and fault.kind in KINDS and KINDS[fault.kind].family in families)
     if not any({"leader", "any"}.intersection(fault.targets) for fault in able):
         return []
     names = sorted(set(leaders))

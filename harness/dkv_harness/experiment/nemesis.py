@@ -150,6 +150,10 @@ class Nemesis:
             # The fault may have been injected in part, or may still take effect.
             await self._heal(kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None
+        except asyncio.CancelledError:
+            # A fault of several steps often causes the violation before its last step, so the report must show it.
+            self._tell(fault, Phase.INJECT, began, nodes=nodes, detail="the run stopped while it was being injected")
+            raise
         self._tell(fault, Phase.INJECT, began, injection=injection)
         return injection
 

@@ -23,7 +23,7 @@ from dkv_harness.report.summary import milliseconds
 from dkv_harness.terminal import clean, shortened, table
 
 COLUMNS = 120
-FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "cannot be seen"}
+FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "undecided"}
 NEVER = "never"
 LAST_FAULTS, LAST_LINES, LAST_MESSAGES = 5, 10, 6
 """How many faults, log lines and messages are shown before a violation. Lines and messages are per node; with five

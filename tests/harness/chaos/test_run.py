@@ -73,7 +73,10 @@ def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str,
     figures = {figure.label: figure for figure in summary.figures(run)}
     said = {assumption.name: assumption.sentence for assumption in verdict.assumptions}
     fired, _, due, *_ = said["faults fired"].split()
-    assert (figures["faults"].value, figures["faults"].note) == (due, f"{fired} fired, {int(due) - int(fired)} did not")
+    undecided = 1 if bugs else 0  # The violation comes while a fault is on.
+    assert ("; 1 undecided" in said["faults fired"]) == bool(undecided)
+    note = f"{fired} fired, {int(due) - int(fired) - undecided} did not" + ", 1 undecided" * undecided
+    assert (figures["faults"].value, figures["faults"].note) == (due, note)
     assert int(due) == len(run.faults) == sum(verdict.statistics["faults"].values())
     assert figures["throughput"].value == f"{said['minimum rate'].split()[0]}/s"
     counts = [f"{verdict.statistics[name]:,}" for name in ("ok", "fail", "info")]

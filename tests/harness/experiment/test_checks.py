@@ -81,7 +81,7 @@ FAULTS = [Fault(number=number, kind="kill", start_s=float(number), duration_s=1.
     [
         ([record(n, p, True if p is Phase.PROBE else None) for n in (1, 2, 3) for p in Phase], 9.0, True, "3 of 3"),
         ([record(1, Phase.INJECT), record(1, Phase.PROBE, None)], 2.5, False, "0 of 1"),
-        ([record(1, Phase.INJECT)], 2.5, True, "1 of 1"),
+        ([record(1, Phase.INJECT)], 2.5, True, "0 of 1 faults fired; 1 undecided"),
         ([record(1, Phase.INJECT), record(1, Phase.PROBE, False)], 2.5, False, "no effect"),
         ([record(1, Phase.INJECT, False, "refused")], 2.5, False, "refused"),
         ([], 3.5, False, "0 of 2 faults fired"),

@@ -102,6 +102,28 @@ def test_a_fault_is_injected_probed_and_healed_at_its_time() -> None:
     assert len({record.nodes for record in records}) == 1
 
 
+def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() -> None:
+    class Stuck(FakeSystem):
+        async def kill(self, names: Sequence[str]) -> None:
+            await asyncio.Event().wait()
+
+    faults, records = [fault(1, "kill", 1.0, 1.0, "any")], list[FaultRecord]()
+
+    async def body() -> None:
+        await (system := Stuck(3, 1)).start()
+        clock, samples = asyncio.get_running_loop().time, await system.observe()
+        world = system.target().world(clock)
+        world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, clock())
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(Nemesis(world, 1, clock, records.append).run(faults), 5.0)
+
+    run(body())
+    assert [(record.phase, len(record.nodes), record.fired) for record in records] == [(Phase.INJECT, 1, None)]
+    assumption = checks.fired(checks.due(faults, records, 5.0))
+    assert assumption.held
+    assert assumption.sentence == "0 of 1 faults fired; 1 undecided, still on when the run stopped"
+
+
 def test_faults_that_a_standing_clock_put_off_do_not_come_all_at_once() -> None:
     faults = [fault(1, "pause", 2.0, 1.0, "leader"), fault(2, "pause", 4.0, 1.0, "leader")]
     records, _ = tormented(faults, still_s=(1.0, 9.0))
