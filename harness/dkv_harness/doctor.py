@@ -29,7 +29,7 @@ from dkv_harness.faults.world import View, World
 from dkv_harness.system import CLIENTS, Link, Shape
 from dkv_harness.systems import faketime
 from dkv_harness.systems.network_kernel import KernelNetwork, inside
-from dkv_harness.workloads.clients import press
+from dkv_harness.workloads.large_writes import press
 
 NODES = 3
 LOOK_S = 0.1

@@ -19,7 +19,7 @@ from typing import Protocol
 from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.nemesis import Nemesis
@@ -34,7 +34,9 @@ from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems.dkv_default_clients import DefaultClients
-from dkv_harness.workloads.clients import Clients, LastWrite, press
+from dkv_harness.workloads.clients import Clients
+from dkv_harness.workloads.large_writes import press
+from dkv_harness.workloads.node_reads import LastWrite
 from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.watchers import Watchers
 
@@ -175,7 +177,7 @@ class Run:
                         found.append(key)
         finally:
             await client.close()
-        self._assumptions.append(checks.empty(found))
+        self._assumptions.append(assumptions.empty(found))
         if self._controller is not None:
             self._nemesis.own_kinds, self._nemesis.prolong = self._controller.kinds, self._controller.prolong
             await self._controller.begin()
@@ -246,11 +248,11 @@ class Run:
 
     def _verdict(self) -> Verdict:
         experiment, punctuality = self._experiment, self._clients.punctuality
-        due = checks.due(self._plan.faults, experiment.faults, experiment.elapsed_s)
+        due = assumptions.due(self._plan.faults, experiment.faults, experiment.elapsed_s)
         if self._plan.is_steady:
             planned, due = len(due), [each for each in due if each[0].number not in self._nemesis.skipped]
-            self._assumptions.append(checks.pace(planned, len(due)))
-        for record in checks.not_begun(due):
+            self._assumptions.append(assumptions.pace(planned, len(due)))
+        for record in assumptions.not_begun(due):
             experiment.record_fault(record)
         own = self._audit.checks() if self._audit else []
         if self._pipelines is not None:
@@ -260,14 +262,14 @@ class Run:
             own.append(checks.harmed(len(reasons), reasons.count("")))
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
-                self._assumptions += checks.failover(due, leaders)
-        rate = checks.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s)
+                self._assumptions += assumptions.failover(due, leaders)
+        rate = assumptions.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s)
         statistics = experiment.figures() | {
             "late": asdict(punctuality) | {"latest_s": round(punctuality.latest_s, 3)},
-            "succeeded_per_s": checks.per_s(punctuality.succeeded, experiment.elapsed_s),
+            "succeeded_per_s": assumptions.per_s(punctuality.succeeded, experiment.elapsed_s),
             "network": self._target.network.name if self._target.network else "",
         }
-        return experiment.verdict(own, [*self._assumptions, checks.fired(due), rate], statistics)
+        return experiment.verdict(own, [*self._assumptions, assumptions.fired(due), rate], statistics)
 
     async def _read_at(self, nodes: Sequence[str]) -> None:
         """Start recorded reads of the most recently used keys at these nodes, without waiting for the answers."""

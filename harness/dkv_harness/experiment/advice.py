@@ -15,7 +15,7 @@ from dkv_harness.checker.promises.ladder import ISOLATIONS
 from dkv_harness.experiment import checks, invariants
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.workloads.recorder import ORDER
+from dkv_harness.workloads.revision_order import ORDER
 
 LINEARIZABILITY = "linearizability"
 

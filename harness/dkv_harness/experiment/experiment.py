@@ -24,7 +24,7 @@ from typing import Any
 
 from dkv_harness.cluster.awake_clock import AwakeClock
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import advice, checks, gossip_checks
+from dkv_harness.experiment import advice, assumptions, checks, figures, gossip_checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.final_phase import FinalPhase
 from dkv_harness.experiment.invariants import DURABLE, Invariants
@@ -37,9 +37,10 @@ from dkv_harness.faults.fault import Family
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.plan import Plan
-from dkv_harness.workloads.clients import NodeReads
+from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import Known, stored_keys
-from dkv_harness.workloads.recorder import ORDER, Order, Recorder
+from dkv_harness.workloads.recorder import Recorder
+from dkv_harness.workloads.revision_order import ORDER, Order
 
 READY_S, READY_POLL_S = 30.0, 0.2
 """How long to wait, and how often to poll, for all nodes to be voters under one leader before the workload begins."""
@@ -51,7 +52,7 @@ CRASHES_EVERY = 4
 """The number of polls between two searches for crashes, about a second. Searching all logs costs some milliseconds per
 minute of logs.
 """
-OPTIONAL = frozenset({gossip_checks.NAME, ORDER, checks.AWAKE})
+OPTIONAL = frozenset({gossip_checks.NAME, ORDER, assumptions.AWAKE})
 """The checks and assumptions that a caller may leave out."""
 
 
@@ -142,7 +143,7 @@ class Experiment:
         await self.target.system.start()
         give_up = self._now() + READY_S
         while True:
-            health = self._health["before"] = checks.healthy("healthy before", await self.target.system.observe())
+            health = self._health["before"] = assumptions.healthy("healthy before", await self.target.system.observe())
             if health.held or self._now() > give_up:
                 break
             await asyncio.sleep(READY_POLL_S)
@@ -226,22 +227,22 @@ class Experiment:
             checks.crashes(self.target.system.crashes()),
             self.work,
             *own_checks,
-            *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != checks.AWAKE),
+            *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != assumptions.AWAKE),
         ]
         if self.target.own_system is not None and any(check.validity is Validity.INVALID for check in found):
             seen = self._circumstances(self.target.own_system.has_files())
             found = [advice.advised(check, seen) for check in found]
-        assumptions = [*self._health.values(), *own_assumptions, checks.sequential(self.events)]
+        assumed = [*self._health.values(), *own_assumptions, assumptions.sequential(self.events)]
         if self.target.disks is not None:
-            assumptions.append(checks.disk_model(self.target.disks.writeback_s))
-        if checks.AWAKE not in self._left_out:
-            assumptions.append(checks.awake(self._now.lost_s))
+            assumed.append(assumptions.disk_model(self.target.disks.writeback_s))
+        if assumptions.AWAKE not in self._left_out:
+            assumed.append(assumptions.awake(self._now.lost_s))
         statistics = dict(statistics or self.figures())
         if self._violated_at_s is not None:
             statistics["violation_seen_s"] = round(self._violated_at_s, 3)
             if times := [check.time_s for check in found if check.validity is Validity.INVALID and check.time_s]:
                 statistics["verdict_delay_s"] = round(self._violated_at_s - min(times), 3)
-        verdict = checks.verdict(found, assumptions, statistics)
+        verdict = checks.verdict(found, assumed, statistics)
         self._logs.look()
         self.files.verdict(verdict)
         return verdict
@@ -259,7 +260,7 @@ class Experiment:
     def figures(self) -> dict[str, Any]:
         """Return the statistics: counts and latencies of the operations, the faults, and the leaders seen."""
         recorder, terms = self.recorder, [term for term, _ in self.observer.invariants.leaders]
-        return checks.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
+        return figures.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
 
     def violations(self) -> list[Check]:
         """Return the violations found so far by the online checker, the caller, the invariants and ``Order``."""

@@ -21,7 +21,7 @@ from dataclasses import replace
 
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import checks, gossip_checks, shard_checks
+from dkv_harness.experiment import assumptions, checks, exactly_once, gossip_checks, shard_checks
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen
@@ -32,7 +32,7 @@ from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.systems import registry
 from dkv_harness.workloads import list_append
-from dkv_harness.workloads.clients import NodeReads
+from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import perform
 
 BOUND_S = 20.0
@@ -82,7 +82,7 @@ class FinalPhase:
         self._world, self._clock = observer.world, observer.clock
         self._bound_s = target.recovery_s or BOUND_S
         self._healing_s = 0.0
-        self.health = checks.healthy("healthy after", ())
+        self.health = assumptions.healthy("healthy after", ())
         self.has_read_all = False
 
     async def recover(self, keys: Collection[str], events: Sequence[Event]) -> list[Check]:
@@ -111,10 +111,10 @@ class FinalPhase:
             events, model = [*list_append.by_list(events)], "append"
         elif self._target.promise != Promise.LINEARIZABLE:
             return checks.not_applicable(
-                checks.NAME, f"under {self._target.promise} only list-append shows lost writes"
+                exactly_once.NAME, f"under {self._target.promise} only list-append shows lost writes"
             )
         finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
-        return checks.presence(events, finals, model, self._observer.invariants.leaders.values())
+        return exactly_once.presence(events, finals, model, self._observer.invariants.leaders.values())
 
     async def compare(self) -> list[Check]:
         """Wait until the cluster is at rest, then check the placement and the digests (steps 5 and 6)."""
@@ -190,7 +190,7 @@ class FinalPhase:
     async def _wait_healthy(self) -> None:
         give_up = self._give_up()
         while True:
-            self.health = checks.healthy(self.health.name, await self._observer.look(digests=False))
+            self.health = assumptions.healthy(self.health.name, await self._observer.look(digests=False))
             if self.health.held or self._clock() > give_up:
                 return
             await self._forget_gone()

@@ -21,12 +21,12 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from dkv_harness.cluster.links import around
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import assumptions
 from dkv_harness.faults.power import INSTALL
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
 from dkv_harness.sweep.findings import KILL, LEADER, TORN, Crash, End, Finding, keys_of
-from dkv_harness.workloads.clients import NodeReads
+from dkv_harness.workloads.node_reads import NodeReads
 
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
 """The nodes' settings: a checkpoint about every second, and a log that reaches back no further than that."""
@@ -99,7 +99,7 @@ class CrashInjector:
         """Wait until all nodes vote and follow one leader, as every crash requires. Return False after HEALTHY_S."""
 
         async def healthy() -> bool:
-            return checks.healthy("", await self.look()).held
+            return assumptions.healthy("", await self.look()).held
 
         return await self._until(healthy, HEALTHY_S)
 

@@ -15,7 +15,8 @@ from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.dkv_txn import PARTS, TxnClient
 from dkv_harness.workloads import bank, list_append, transactions
-from dkv_harness.workloads.recorder import Actor, Order
+from dkv_harness.workloads.recorder import Actor
+from dkv_harness.workloads.revision_order import Order
 
 ATTEMPTS_MAX = 20
 """The most attempts of a read–cas loop. After losing this many races it ends as CONTENTION, certainly not applied."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import exactly_once
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.drawing import draw
 
@@ -42,7 +42,7 @@ def test_lost_writes_are_counted_and_the_failover_is_named() -> None:
 
     events = [done("add", value, time_s, "n1") for time_s, value in enumerate("abcd")]
     finals = [done("read", ["a"], 9, "n2"), done("read", ["a", "b"], 9, "n3")]
-    assert checks.presence(events, finals, "set", [("n1", 0), ("n3", 2.5)]).sentence.startswith(
+    assert exactly_once.presence(events, finals, "set", [("n1", 0), ("n3", 2.5)]).sentence.startswith(
         "2 of 4 acknowledged writes were lost, acknowledged by n1 from 2.0 s to 3.0 s; n3 took over from n1 at 2.5 s; "
     )
 

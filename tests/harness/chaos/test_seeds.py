@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 from dkv_harness.chaos import seeds
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import checks, figures
 from dkv_harness.history.records import Check, Validity, Verdict
 
 KNOWN = '[[known]]\nname = "bug 7"\nchecks = ["crashes"]\nsentence = "signal 11"\n'
@@ -43,7 +43,7 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
             raise Refused("no ports")
         run.mkdir()
         (run / "report.txt").write_text(f"seed\n<{seed}>\n")
-        return checks.verdict(RUNS[names[seed]], [], checks.figures({}, {}, 5.0, [], []))
+        return checks.verdict(RUNS[names[seed]], [], figures.figures({}, {}, 5.0, [], []))
 
     (known := tmp_path / "known.toml").write_text(KNOWN)
     assert seeds.run_all(range(len(names)), known, tmp_path, verdict_of, as_json=False) == code

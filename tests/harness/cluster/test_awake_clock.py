@@ -8,7 +8,7 @@ import socket
 
 import pytest
 from dkv_harness.cluster.awake_clock import BEAT_S, GAP_S, AwakeClock, is_heard
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import assumptions
 
 from tests.harness.virtual_time import run
 
@@ -71,6 +71,6 @@ def test_words_and_an_end_are_heard() -> None:
 
 
 def test_it_is_told() -> None:
-    assert checks.awake(0.0).held
-    assert not checks.awake(23.0).held
-    assert "23.0 s" in checks.awake(23.0).sentence
+    assert assumptions.awake(0.0).held
+    assert not assumptions.awake(23.0).held
+    assert "23.0 s" in assumptions.awake(23.0).sentence

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.experiment import checks
-from dkv_harness.experiment.checks import presence
+from dkv_harness.experiment import assumptions, checks
+from dkv_harness.experiment.exactly_once import presence
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity
@@ -89,14 +89,14 @@ FAULTS = [Fault(number=number, kind="kill", start_s=float(number), duration_s=1.
     ],
 )
 def test_each_fault_that_was_due_has_fired(records: list[FaultRecord], until_s: float, held: bool, word: str) -> None:
-    assumption = checks.fired(checks.due(FAULTS, records, until_s))
+    assumption = assumptions.fired(assumptions.due(FAULTS, records, until_s))
     assert assumption.held is held
     assert word in assumption.sentence
 
 
 @pytest.mark.parametrize(("done", "held"), [(0, False), (100, False), (200, True), (900, True)])
 def test_the_minimum_rate(done: int, held: bool) -> None:
-    assert checks.rate(100.0, done, 10.0).held is held
+    assert assumptions.rate(100.0, done, 10.0).held is held
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_the_minimum_rate(done: int, held: bool) -> None:
     ],
 )
 def test_clients_do_one_thing_at_a_time(events: list[Event], held: bool) -> None:
-    assert checks.sequential(events).held is held
+    assert assumptions.sequential(events).held is held
 
 
 def node(name: str, role: str, voters: tuple[str, ...] = ("n1", "n2"), **more: Any) -> NodeSample:
@@ -128,14 +128,14 @@ def node(name: str, role: str, voters: tuple[str, ...] = ("n1", "n2"), **more: A
     ],
 )
 def test_health(samples: list[NodeSample], word: str) -> None:
-    assumption = checks.healthy("healthy", samples)
+    assumption = assumptions.healthy("healthy", samples)
     assert assumption.held is (not word)
     assert word in assumption.sentence
 
 
 def test_an_empty_store() -> None:
-    assert checks.empty([]).held
-    assert not checks.empty(["k1"]).held
+    assert assumptions.empty([]).held
+    assert not assumptions.empty(["k1"]).held
 
 
 def check(name: str, validity: Validity, sentence: str = "") -> Check:

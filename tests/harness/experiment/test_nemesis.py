@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import assumptions
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.world import View
@@ -86,7 +86,7 @@ def test_a_fault_may_last_until_another_node_leads(takeover_s: float, role: str,
     [("leader", "ab", [True]), ("leader", "aa", [False]), ("any", "", [False]), ("follower", "a", [])],
 )
 def test_a_run_without_a_failover_says_so(target: str, leaders: str, held: list[bool]) -> None:
-    assert [each.held for each in checks.failover([(fault(1, "pause", 0, 1, target), "")], leaders)] == held
+    assert [each.held for each in assumptions.failover([(fault(1, "pause", 0, 1, target), "")], leaders)] == held
 
 
 def of(records: list[FaultRecord], number: int, phase: Phase) -> FaultRecord:
@@ -119,7 +119,7 @@ def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() ->
 
     run(body())
     assert [(record.phase, len(record.nodes), record.fired) for record in records] == [(Phase.INJECT, 1, None)]
-    assumption = checks.fired(checks.due(faults, records, 5.0))
+    assumption = assumptions.fired(assumptions.due(faults, records, 5.0))
     assert assumption.held
     assert assumption.sentence == "0 of 1 faults fired; 1 undecided, still on when the run stopped"
 

@@ -13,7 +13,7 @@ from dkv_harness.experiment.shard_checks import Epochs, at_rest
 from dkv_harness.faults.catalog import asked
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.system import Ability
-from dkv_harness.workloads.recorder import Order
+from dkv_harness.workloads.revision_order import Order
 from msgspec.structs import replace
 
 from tests.harness.sharded import TABLE, samples

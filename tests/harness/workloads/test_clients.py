@@ -9,7 +9,9 @@ import pytest
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, NotApplied, Unknown, Version
-from dkv_harness.workloads.clients import APART_S, IMPATIENT_S, KEY, PATIENCE_S, Clients, LastWrite, NodeReads, press
+from dkv_harness.workloads.clients import IMPATIENT_S, Clients
+from dkv_harness.workloads.large_writes import APART_S, KEY, PATIENCE_S, press
+from dkv_harness.workloads.node_reads import LastWrite, NodeReads
 from dkv_harness.workloads.operations import Known
 from dkv_harness.workloads.recorder import Recorder
 

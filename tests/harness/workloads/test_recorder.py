@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dkv_harness.history.records import Validity
-from dkv_harness.workloads.recorder import Order
+from dkv_harness.workloads.revision_order import Order
 
 
 def test_writes_one_after_the_other_and_at_once() -> None:

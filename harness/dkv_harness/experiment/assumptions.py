@@ -1,0 +1,173 @@
+"""Pure functions that state a run's assumptions: the conditions under which its verdict is meaningful.
+
+An assumption is reported beside the verdict and does not change it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import Family, Fault
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.records import (
+    DISK_MODEL,
+    Assumption,
+    FaultRecord,
+    NodeSample,
+    Phase,
+)
+from dkv_harness.report.statistics import Band, bands
+from dkv_harness.systems.adapter import Role
+from dkv_harness.terminal import counted
+
+AWAKE, FAILOVER = "testbed awake", "failover seen"
+RATE_SHARE_MIN = 0.2
+"""The share of the planned rate that must succeed. Below it the cluster was down most of the time, or too slow."""
+FAULTS_SHOWN_MAX = 5
+NOT_BEGUN = "it was not begun"
+
+
+Due = list[tuple[Fault, str | None]]
+"""Faults, each with the reason why it had no effect, with "" if it fired, or with None if it is undecided."""
+
+
+def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
+    """Return the faults that were begun or should have ended by ``until_s``, each with the reason if it did not fire.
+
+    They are judged by the same bands that a report shows. A fault that was still active when the run stopped was never
+    probed, so it is undecided: it does not count as fired, and is not held against the run.
+    """
+    probed = {record.fault for record in records if record.phase is Phase.PROBE}
+    words = {band.fault: _why_not_fired(band, band.fault in probed) for band in bands(records)}
+    counted_faults = [fault for fault in faults if fault.number in words or fault.end_s <= until_s]
+    return [(fault, words.get(fault.number, NOT_BEGUN)) for fault in counted_faults]
+
+
+def _why_not_fired(band: Band, was_probed: bool) -> str | None:
+    if band.fired:
+        return ""
+    if band.fired is None and not was_probed:
+        return None
+    return band.refusal or "it was done and had no effect that could be seen"
+
+
+def not_begun(due: Due) -> list[FaultRecord]:
+    """Make a record for each due fault that was never begun, so that the report lists every fault that is counted."""
+    return [
+        FaultRecord(
+            fault=fault.number,
+            kind=fault.kind,
+            phase=Phase.INJECT,
+            began_s=fault.start_s,
+            ended_s=fault.start_s,
+            fired=False,
+            detail=word,
+        )
+        for fault, word in due
+        if word == NOT_BEGUN
+    ]
+
+
+def fired(due: Due) -> Assumption:
+    """Return the assumption that every due fault fired, leaving aside those that are undecided."""
+    undecided = sum(word is None for _, word in due)
+    idle = [(fault, word) for fault, word in due if word]
+    told = "; ".join(f"{fault.kind} at {fault.start_s:g} s: {word}" for fault, word in idle[:FAULTS_SHOWN_MAX])
+    more = f"; and {len(idle) - FAULTS_SHOWN_MAX} more" if len(idle) > FAULTS_SHOWN_MAX else ""
+    sentence = f"{len(due) - len(idle) - undecided} of {len(due)} faults fired" + (f" ({told}{more})" if idle else "")
+    if undecided:
+        sentence += f"; {undecided} undecided, still on when the run stopped"
+    return Assumption(name="faults fired", held=not idle, sentence=sentence)
+
+
+def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
+    """Return the assumption that the leader changed at least once, if a fault that fired could have removed a leader.
+
+    ``leaders`` are all nodes that were seen leading.
+    """
+    families = (Family.KILL, Family.PAUSE, Family.PARTITION)
+    able = (fault for fault, why in due if why == "" and fault.kind in KINDS and KINDS[fault.kind].family in families)
+    if not any({"leader", "any"}.intersection(fault.targets) for fault in able):
+        return []
+    names = sorted(set(leaders))
+    if len(names) > 1:
+        return [Assumption(name=FAILOVER, held=True, sentence=f"{len(names)} nodes have led")]
+    seen = f"no fault made another node than {names[0]} lead" if names else "the system tells no leader"
+    return [Assumption(name=FAILOVER, held=False, sentence=f"{seen}; `--lasting` makes faults outlast a slow one")]
+
+
+def pace(planned: int, begun: int) -> Assumption:
+    """Return the assumption that a steady plan began all its faults. Each waits for the nodes to recover first."""
+    sentence = f"the nodes were back in time for {begun} of {planned} faults"
+    return Assumption(name="pace kept", held=begun == planned, sentence=sentence)
+
+
+def per_s(done: int, elapsed_s: float) -> float:
+    return done / elapsed_s if elapsed_s > 0 else 0.0
+
+
+def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
+    """Return the assumption that the minimum rate was reached. ``done`` counts the plan's successful operations."""
+    reached = per_s(done, elapsed_s)
+    sentence = f"{reached:.0f} operations a second succeeded, of {planned:.0f} planned"
+    return Assumption(name="minimum rate", held=reached >= planned * RATE_SHARE_MIN, sentence=sentence)
+
+
+def awake(lost_s: float) -> Assumption:
+    """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``cluster.awake_clock``."""
+    sentence = (
+        f"the testbed stood still for {lost_s:.1f} s, and its nodes with it"
+        if lost_s
+        else "the testbed never stood still"
+    )
+    return Assumption(name=AWAKE, held=not lost_s, sentence=sentence)
+
+
+def disk_model(writeback_s: float) -> Assumption:
+    """State what the testbed's disks keep through a power loss. This always holds, and helps to read the verdict."""
+    sentence = f"a power loss keeps what was flushed, is {writeback_s:g} s old, or was written before the load"
+    if writeback_s == math.inf:
+        sentence = "a power loss keeps only what was flushed; `--writeback`, or `writeback_s`, lets old writes stay"
+    return Assumption(name=DISK_MODEL, held=True, sentence=sentence)
+
+
+def sequential(events: Iterable[Event]) -> Assumption:
+    """Return the assumption that each process ran one operation at a time, and none after an unknown outcome."""
+    busy: set[int] = set()
+    gone: set[int] = set()
+    for event in events:
+        process = event.process
+        invokes = event.type is EventType.INVOKE
+        if process in gone or invokes == (process in busy):
+            sentence = f"process {process} overlapped two operations, or went on after an info, at {event.time_s:.3f} s"
+            return Assumption(name="clients sequential", held=False, sentence=sentence)
+        (busy.add if invokes else busy.discard)(process)
+        if event.type is EventType.INFO:
+            gone.add(process)
+    return Assumption(name="clients sequential", held=True, sentence="each client did one thing at a time")
+
+
+def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
+    """Return the assumption that all nodes answer and are voters, and one leads. Without roles, answering suffices."""
+    leaders = [sample.node for sample in samples if sample.role == "leader"]
+    silent = [sample.node for sample in samples if not sample.role]
+    everybody = {sample.node for sample in samples}
+    doubters = [sample.node for sample in samples if sample.voters and not everybody <= set(sample.voters)]
+    if samples and all(sample.role == Role.MEMBER for sample in samples):
+        return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, and all answer")
+    if len(leaders) == 1 and not silent and not doubters:
+        return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, {leaders[0]} leads")
+    wrong = [f"leaders: {', '.join(leaders) or 'none'}"] if len(leaders) != 1 else []
+    wrong += [f"no answer from {', '.join(silent)}"] if silent else []
+    wrong += [f"not all nodes are voters according to {', '.join(doubters)}"] if doubters else []
+    return Assumption(name=name, held=False, sentence="; ".join(wrong))
+
+
+def empty(found: Sequence[str]) -> Assumption:
+    """Return the assumption that the store began empty. ``found`` are the keys that existed before any write."""
+    sentence = (
+        f"these keys existed already: {', '.join(found[:FAULTS_SHOWN_MAX])}" if found else "none of the keys was there"
+    )
+    return Assumption(name="store empty at the start", held=not found, sentence=sentence)

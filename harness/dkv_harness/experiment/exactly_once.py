@@ -1,0 +1,121 @@
+"""The check that every acknowledged write appears exactly once in the final reads."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Any
+
+from dkv_harness.experiment.checks import listed
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.records import (
+    Check,
+    Validity,
+)
+
+NAME = "acknowledged exactly once"
+CHANGES = ("append", "add", "increment")
+
+
+@dataclass
+class _Key:
+    """The elements (or amounts) written to one key: ``certain`` if acknowledged, ``perhaps`` if of unknown outcome."""
+
+    certain: list[Any] = field(default_factory=list)
+    perhaps: list[Any] = field(default_factory=list)
+
+
+def presence(
+    events: Sequence[Event], finals: Sequence[Event], workload: str, leaders: Iterable[tuple[str, float]] = ()
+) -> Check:
+    """Check that every acknowledged write appears exactly once in the final reads.
+
+    This applies to lists, sets and counters, whose value shows every change. A register shows only its last value: its
+    final reads are part of the history, and the linearizability check decides whether they are right.
+
+    ``finals`` are completed reads after which nothing was written. ``leaders`` pairs each leader with the time when it
+    was first seen.
+    """
+    if workload in ("register", "store", "bank"):
+        return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
+    keys = _done(events)
+    flaw = _counter if workload == "counter" else _list
+    for final in finals:
+        if final.key is not None and (sentence := flaw(final, keys.get(final.key, _Key()))):
+            if workload != "counter" and (loss := _loss(events, finals, leaders)):
+                sentence = f"{loss}; {sentence}"
+            return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
+    if not finals:
+        return Check(name=NAME, validity=Validity.UNKNOWN, sentence="no key was read after the last write")
+    return Check(name=NAME, validity=Validity.VALID)
+
+
+def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tuple[str, float]]) -> str:
+    """Describe the elements that no final read has: how many, which nodes acknowledged them, and which took over.
+
+    Returns "" if none was lost.
+    """
+    left: dict[str | None, set[Any]] = {}
+    for final in finals:
+        left.setdefault(final.key, set()).update(final.value or ())
+    writes = [event for event in events if event.type is EventType.OK and event.f in CHANGES and event.key in left]
+    lost = [write for write in writes if write.value not in left[write.key]]
+    if not lost:
+        return ""
+    first, nodes = lost[0], sorted({write.node or "a node" for write in lost})
+    sentence = (
+        f"{len(lost)} of {len(writes)} acknowledged writes {'was' if len(lost) == 1 else 'were'} lost, "
+        f"acknowledged by {listed(nodes)} from {first.time_s:.1f} s to {lost[-1].time_s:.1f} s"
+    )
+    for (old, _), (new, since_s) in pairwise(sorted(leaders, key=lambda leader: leader[1])):
+        if old == first.node != new and since_s >= first.time_s:
+            return f"{sentence}; {new} took over from {old} at {since_s:.1f} s"
+    return sentence
+
+
+def _done(events: Iterable[Event]) -> dict[str, _Key]:
+    keys: dict[str, _Key] = {}
+    under_way: dict[int, Event] = {}
+    for event in events:
+        if event.f not in CHANGES or event.key is None:
+            continue
+        key = keys.setdefault(event.key, _Key())
+        if event.type is EventType.INVOKE:
+            under_way[event.process] = event
+            continue
+        under_way.pop(event.process, None)
+        if event.type is EventType.OK:
+            key.certain.append(event.value)
+        elif event.type is EventType.INFO:
+            key.perhaps.append(event.value)
+    for event in under_way.values():
+        if event.key is not None:
+            keys[event.key].perhaps.append(event.value)
+    return keys
+
+
+def _list(final: Event, key: _Key) -> str:
+    seen = Counter(final.value or [])
+    where = f"in the final read of {final.key} at {final.node}"
+    for element in key.certain:
+        if seen[element] == 0:
+            return f"{element} was acknowledged and is missing {where}"
+    possible = set(key.certain) | set(key.perhaps)
+    for element, count in seen.items():
+        if count > 1:
+            return f"{element} is there {count} times {where}"
+        if element not in possible:
+            return f"{element} is there {where}, although it was refused or never written"
+    return ""
+
+
+def _counter(final: Event, key: _Key) -> str:
+    least, most = sum(key.certain), sum(key.certain) + sum(key.perhaps)
+    if least <= (final.value or 0) <= most:
+        return ""
+    return (
+        f"the final read of {final.key} at {final.node} is {final.value}: increments of {least} were acknowledged, "
+        f"and of {most - least} have an unknown outcome"
+    )

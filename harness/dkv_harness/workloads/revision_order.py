@@ -1,0 +1,75 @@
+"""The check that the revisions of acknowledged writes rise with real time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.system import Token
+
+ORDER = "revision order"
+
+
+class Numbered:
+    """An acknowledged write with its revision. ``node`` is the node that acknowledged it."""
+
+    def __init__(self, revision: Token, key: str, node: str, time_s: float) -> None:
+        self.revision, self.key, self.node, self.time_s = revision, key, node, time_s
+
+    def told(self) -> str:
+        return f"{self.key} at revision {self.revision} ({self.node or 'a node'}, {self.time_s:.3f} s)"
+
+
+NOTHING: Final = Numbered(0, "", "", 0.0)
+
+
+class Order:
+    """Checks that a write which begins after another one was acknowledged gets a higher revision. No I/O.
+
+    In a system that numbers its writes (dkv by log position, etcd by revision), this finds what values cannot show: an
+    acknowledged write that was lost, and overwritten before the key was read again. The next acknowledged write then
+    reuses a number.
+
+    ``newest`` is the acknowledged write with the highest revision, ``violation`` the first one found, and ``clock`` the
+    run's clock. ``is_promised`` is false for a system whose tokens have no order. With ``by_key`` only the revisions of
+    one key are compared, as in a sharded cluster.
+    """
+
+    def __init__(
+        self, clock: Callable[[], float] = lambda: 0.0, is_promised: bool = True, by_key: bool = False
+    ) -> None:
+        self.clock, self.is_promised, self.by_key = clock, is_promised, by_key
+        self.newest = NOTHING
+        self.floor = NOTHING
+        """A write that all later writes to any key must exceed: the newest of a cluster that this one replaced."""
+        self.violation: Check | None = None
+        self.writes = 0
+        self._newest_of: dict[str, Numbered] = {}
+
+    def before(self, key: str) -> Numbered:
+        """Return the write whose revision a write of this key must exceed if it begins now."""
+        newest = self._newest_of.get(key, NOTHING) if self.by_key else self.newest
+        return self.floor if self.floor.revision > newest.revision else newest
+
+    def acknowledged(self, before: Numbered, key: str, revision: Token, node: str | None) -> None:
+        """Record and check an acknowledged write. ``before`` is what the method ``before`` returned when it began."""
+        self.writes += 1
+        write = Numbered(revision, key, node or "", self.clock())
+        if self.is_promised and self.violation is None and revision <= before.revision:
+            self.violation = Check(
+                name=ORDER,
+                validity=Validity.INVALID,
+                sentence=f"a write of {write.told()} began after one of {before.told()} had been acknowledged: "
+                "revisions went back, so what was acknowledged is gone",
+                key=key,
+                time_s=write.time_s,
+            )
+        if revision > self.newest.revision:
+            self.newest = write
+        if self.by_key and revision > self.before(key).revision:
+            self._newest_of[key] = write
+
+    def check(self) -> Check:
+        """Return the check for all writes so far."""
+        return self.violation or Check(name=ORDER, validity=Validity.VALID, detail={"writes": self.writes})
