@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.experiment.checker_process import LOOK_S, HistoryChecker
+from dkv_harness.experiment.checker_process import JUDGE_INTERVAL_S, HistoryChecker
 from dkv_harness.experiment.online_checker import CheckerReport
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.records import Check, Validity
@@ -25,7 +25,7 @@ class LocalChecker:
 
     async def run(self, header: Header) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(JUDGE_INTERVAL_S)
             self.report = self._checker.report()
             if self.report.validity is Validity.INVALID:
                 self.violated.set()

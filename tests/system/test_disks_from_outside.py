@@ -93,12 +93,12 @@ async def test_a_fault_has_fired_only_if_the_program_met_it(adapter: type[Adapte
         async with asyncio.timeout(PATIENCE_S):
             while adapter is Appending and fault.kind != "power-loss" and not await world.disks.disk_effects("n1"):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-        await observer.look(digests=False)
+        await observer.poll(digests=False)
 
     await target.system.start()
     try:
         for kind, parameters in PARAMETERS.items():
-            await observer.look(digests=False)
+            await observer.poll(digests=False)
             fault = Fault(number=1, kind=kind, start_s=0.0, duration_s=0.0, targets=("n1",), parameters=parameters)
             await Nemesis(world, 0, clock, records.append, prolong=until_met).run([fault])
         fired = {record.kind: record.fired for record in records if record.phase is Phase.PROBE}

@@ -23,9 +23,9 @@ from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.dkv import DkvSystem
 
 NAME, TABLES = "marker keys", "shards.jsonl"
-LOOK_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5
-PATIENCE_S = 2.0
-MORTAL_EVERY, TTL_S = 3, 3.0
+POLL_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5
+REQUEST_TIMEOUT_S = 2.0
+EXPIRING_EVERY, TTL_S = 3, 3.0
 """Every third marker has a time to live, which is long enough for some of them to move before they expire."""
 REMEMBERED_S = 60.0
 """A write is repeated only within this time. dkv remembers ids for ten minutes of its own clock, but faults can make
@@ -42,11 +42,11 @@ END_S = 20.0
 class Marker:
     """A key that is written once, with its own name as value and as idempotency id.
 
-    ``is_mortal`` means that it has a time to live. ``epoch`` is its slot's epoch when it was written or last checked.
+    ``has_ttl`` means that it has a time to live. ``epoch`` is its slot's epoch when it was written or last checked.
     """
 
     key: str
-    is_mortal: bool
+    has_ttl: bool
     epoch: int = 0
     revision: int = 0
     written_s: float = 0.0
@@ -54,7 +54,7 @@ class Marker:
 
     @property
     def command(self) -> dict[str, Any]:
-        return {**Set(self.key, self.key, ttl=TTL_S if self.is_mortal else None), "id": self.key}
+        return {**Set(self.key, self.key, ttl=TTL_S if self.has_ttl else None), "id": self.key}
 
     @property
     def title(self) -> str:
@@ -64,7 +64,7 @@ class Marker:
         """Check the answer to a get of this key, and note if the key is gone. Returns what is wrong, or ""."""
         if value is None:
             self.is_gone = True
-            return "" if self.is_mortal else f"{self.title} is gone"
+            return "" if self.has_ttl else f"{self.title} is gone"
         if self.is_gone:
             return f"{self.title} had expired and is back"
         if (value, revision) != (self.key, self.revision):
@@ -91,45 +91,45 @@ class ShardAudit:
     end_s: float
     _epochs: Epochs = field(default_factory=Epochs)
     _markers: list[Marker] = field(default_factory=list)
-    _flaw: Check | None = None
+    _violation: Check | None = None
     _repeats: int = 0
 
     @property
     def violations(self) -> list[Check]:
-        return [check for check in (self._epochs.violation, self._flaw) if check]
+        return [check for check in (self._epochs.violation, self._violation) if check]
 
     async def run(self) -> None:
-        async with self.system.session(self.system.nodes, PATIENCE_S) as client, asyncio.TaskGroup() as group:
+        async with self.system.session(self.system.nodes, REQUEST_TIMEOUT_S) as client, asyncio.TaskGroup() as group:
             group.create_task(self._write(client))
             group.create_task(self._revisit(client))
             group.create_task(self._hedge())
             for turn in itertools.count():
                 if self.clock() >= self.end_s:
                     return
-                await self._look(self.system.nodes[turn % len(self.system.nodes)])
-                await asyncio.sleep(LOOK_S)
+                await self._poll(self.system.nodes[turn % len(self.system.nodes)])
+                await asyncio.sleep(POLL_S)
 
     async def finish(self) -> None:
         """Check, once all faults are healed, that each marker is unchanged, or has expired if it had a time to live."""
-        await self._look(self.system.nodes[0])
+        await self._poll(self.system.nodes[0])
         left, give_up = self._markers, self.clock() + END_S
         async with self.system.session(self.system.nodes, END_S) as client:
             while left and self.clock() < give_up:
                 part, left = left[:BATCH], left[BATCH:]
                 is_read = await self._read(client, part)
-                left += [marker for marker in part if not is_read or (marker.is_mortal and not marker.is_gone)]
+                left += [marker for marker in part if not is_read or (marker.has_ttl and not marker.is_gone)]
                 await asyncio.sleep(WRITE_S)
         if left:
             why = f"has outlived its time to live of {TTL_S:g} s" if is_read else "cannot be read"
             self._note(left[-1], f"{left[-1].title} {why} at {self.clock():.2f} s")
 
     def checks(self) -> list[Check]:
-        if not self._markers and self._flaw is None:
+        if not self._markers and self._violation is None:
             return [self._epochs.check()]  # No marker's write was acknowledged, so there is nothing to call valid.
         detail = {"keys": len(self._markers), "repeated_after_a_move": self._repeats}
-        return [self._epochs.check(), self._flaw or Check(name=NAME, validity=Validity.VALID, detail=detail)]
+        return [self._epochs.check(), self._violation or Check(name=NAME, validity=Validity.VALID, detail=detail)]
 
-    async def _look(self, node: str) -> None:
+    async def _poll(self, node: str) -> None:
         if (table := await self.system.table(node)) is None:
             return
         if self._epochs.newest is None or table.version > self._epochs.newest.version:
@@ -146,7 +146,7 @@ class ShardAudit:
             if self.clock() >= self.end_s:
                 return
             key = f"marker/{number}"
-            marker = Marker(key, number % MORTAL_EVERY == 0, self._epoch(key), written_s=self.clock())
+            marker = Marker(key, number % EXPIRING_EVERY == 0, self._epoch(key), written_s=self.clock())
             for answer in await _answers(client, [marker.command]):
                 marker.revision = answer.revision
                 self._markers.append(marker)
@@ -165,12 +165,12 @@ class ShardAudit:
             body = {"id": key, "then": [Set(key, key), Get(f"marker/{'absent' if number % 3 else 'unset'}/{number}")]}
             answers = await self.system.transact_at([nodes[(number + step) % len(nodes)] for step in (0, 1)], body)
             if revisions := sorted(answer["replies"][0]["revision"] for answer in answers):
-                marker = Marker(key, is_mortal=False, revision=revisions[0], written_s=self.clock())
+                marker = Marker(key, has_ttl=False, revision=revisions[0], written_s=self.clock())
                 self._note(marker, marker.repeated(revisions[-1]))
 
     async def _revisit(self, client: AsyncClient) -> None:
         while self.clock() < self.end_s:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             moved = [marker for marker in self._markers if self._epoch(marker.key) != marker.epoch][-BATCH:]
             for marker in moved:
                 if self.clock() >= self.end_s or not await self._read(client, [marker]):
@@ -188,8 +188,8 @@ class ShardAudit:
         return bool(answers)
 
     def _note(self, marker: Marker, sentence: str) -> None:
-        if sentence and self._flaw is None:
-            self._flaw = Check(
+        if sentence and self._violation is None:
+            self._violation = Check(
                 name=NAME, validity=Validity.INVALID, sentence=sentence, key=marker.key, time_s=self.clock()
             )
 

@@ -26,9 +26,9 @@ from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.records import Check, Validity
 
 NAME = "linearizability"
-LOOK_S = 0.3
+JUDGE_INTERVAL_S = 0.3
 """The pause between two reports. A violation should be reported within two seconds."""
-LOOK_STEPS = 100_000
+INTERIM_STEPS_MAX = 100_000
 """The search steps allowed per key and report, which take some tenths of a second. A key that needs more is tried again
 later, and checked in full at the end.
 """
@@ -72,7 +72,7 @@ class HistoryChecker:
     def report(self, *, last: bool = False) -> CheckerReport:
         """Report on everything fed so far. The ``Check`` is included only if it is invalid, or with ``last``."""
         try:
-            judgement = None if self._trouble else self._checker.verdict(None if last else LOOK_STEPS)
+            judgement = None if self._trouble else self._checker.verdict(None if last else INTERIM_STEPS_MAX)
         except HistoryError as error:
             judgement, self._trouble = None, str(error)
         self._judged = self._fed
@@ -94,7 +94,7 @@ class HistoryChecker:
         for key in keys:
             standing = self._standings.get(key)
             if standing is None or (last and standing.validity is Validity.UNKNOWN):
-                history, steps_max = self._checker.history(key), STEPS_MAX if last else LOOK_STEPS
+                history, steps_max = self._checker.history(key), STEPS_MAX if last else INTERIM_STEPS_MAX
                 standing = self._standings[key] = standing_of(self._promise, self._model, history, steps_max)
             if anomaly := standing.anomaly:
                 told = explanation_of(key, anomaly.sentence + anomaly.legend, anomaly.operations)
@@ -142,7 +142,7 @@ def main() -> None:
     checker: HistoryChecker | None = None
     rest, due, events = b"", 0.0, msgspec.json.Decoder(Event)
     while True:
-        ready, _, _ = select.select([sys.stdin], [], [], LOOK_S)
+        ready, _, _ = select.select([sys.stdin], [], [], JUDGE_INTERVAL_S)
         if ready:
             data = os.read(sys.stdin.fileno(), READ_BYTES)
             if not data:
@@ -156,7 +156,7 @@ def main() -> None:
         now = time.monotonic()
         if checker is not None and checker.behind and now >= due:
             tell(checker.report())
-            due = time.monotonic() + LOOK_S
+            due = time.monotonic() + JUDGE_INTERVAL_S
     if checker is not None:
         tell(checker.report(last=True))
 

@@ -20,7 +20,7 @@ CHANGES = ("append", "add", "increment")
 
 
 @dataclass
-class _Key:
+class _KeyWrites:
     """The elements (or amounts) written to one key: ``certain`` if acknowledged, ``perhaps`` if of unknown outcome."""
 
     certain: list[Any] = field(default_factory=list)
@@ -40,10 +40,10 @@ def presence(
     """
     if workload in ("register", "store", "bank"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
-    keys = _done(events)
-    flaw = _counter if workload == "counter" else _list
+    keys = _writes_by_key(events)
+    flaw = _counter_violation if workload == "counter" else _list_violation
     for final in finals:
-        if final.key is not None and (sentence := flaw(final, keys.get(final.key, _Key()))):
+        if final.key is not None and (sentence := flaw(final, keys.get(final.key, _KeyWrites()))):
             if workload != "counter" and (loss := _loss(events, finals, leaders)):
                 sentence = f"{loss}; {sentence}"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
@@ -75,13 +75,13 @@ def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tu
     return sentence
 
 
-def _done(events: Iterable[Event]) -> dict[str, _Key]:
-    keys: dict[str, _Key] = {}
+def _writes_by_key(events: Iterable[Event]) -> dict[str, _KeyWrites]:
+    keys: dict[str, _KeyWrites] = {}
     under_way: dict[int, Event] = {}
     for event in events:
         if event.f not in CHANGES or event.key is None:
             continue
-        key = keys.setdefault(event.key, _Key())
+        key = keys.setdefault(event.key, _KeyWrites())
         if event.type is EventType.INVOKE:
             under_way[event.process] = event
             continue
@@ -96,7 +96,7 @@ def _done(events: Iterable[Event]) -> dict[str, _Key]:
     return keys
 
 
-def _list(final: Event, key: _Key) -> str:
+def _list_violation(final: Event, key: _KeyWrites) -> str:
     seen = Counter(final.value or [])
     where = f"in the final read of {final.key} at {final.node}"
     for element in key.certain:
@@ -111,7 +111,7 @@ def _list(final: Event, key: _Key) -> str:
     return ""
 
 
-def _counter(final: Event, key: _Key) -> str:
+def _counter_violation(final: Event, key: _KeyWrites) -> str:
     least, most = sum(key.certain), sum(key.certain) + sum(key.perhaps)
     if least <= (final.value or 0) <= most:
         return ""

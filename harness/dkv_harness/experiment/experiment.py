@@ -102,8 +102,8 @@ class Experiment:
         self.reads = self.node_reads(READ_S)
         self.world = target.world(self._now)
         invariants = Invariants(target.exact_terms, target.log_indexes)
-        self.observer = Observer(self.world, self.clock, files.sample, self._looked, invariants)
-        self.world.look = partial(self.observer.look, digests=True)
+        self.observer = Observer(self.world, self.clock, files.sample, self._on_poll, invariants)
+        self.world.poll = partial(self.observer.poll, digests=True)
         self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.workload)]
         self._logs = LogFollower(files.cluster / "nodes", self.clock, files.log_sizes)
         self._health: dict[str, Assumption] = {}
@@ -172,7 +172,9 @@ class Experiment:
             self._observing = group.create_task(self.observer.run())
             tasks = [group.create_task(self._now.beat()), group.create_task(self._logs.run())]
             if self._checker is not None:
-                tasks += map(group.create_task, (self._checker.run(self.files.header), self._heed(self._checker)))
+                tasks += map(
+                    group.create_task, (self._checker.run(self.files.header), self._await_violation(self._checker))
+                )
             yield
             self._observing.cancel()
             if self._checker is not None:
@@ -243,7 +245,7 @@ class Experiment:
             if times := [check.time_s for check in found if check.validity is Validity.INVALID and check.time_s]:
                 statistics["verdict_delay_s"] = round(self._violated_at_s - min(times), 3)
         verdict = checks.verdict(found, assumed, statistics)
-        self._logs.look()
+        self._logs.poll()
         self.files.verdict(verdict)
         return verdict
 
@@ -274,14 +276,14 @@ class Experiment:
             self._violated_at_s = self.clock()
         self._violated.set()
 
-    async def _heed(self, checker: OnlineChecker) -> None:
+    async def _await_violation(self, checker: OnlineChecker) -> None:
         await checker.violated.wait()
         self.note_violation()
 
-    def _looked(self) -> None:
+    def _on_poll(self) -> None:
         self.files.flush()
         if self._checker is not None:  # Otherwise nothing is judged before the end.
-            has_crashed = self.observer.looks % CRASHES_EVERY == 0 and self.target.system.crashes()
+            has_crashed = self.observer.polls % CRASHES_EVERY == 0 and self.target.system.crashes()
             # Lost durable state on a damaged disk is a violation, but the run continues to show which data it costs.
             excepted = DURABLE if self.world.damaged.hit else ""
             if has_crashed or any(check.name != excepted for check in self.violations()):

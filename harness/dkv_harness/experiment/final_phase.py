@@ -131,7 +131,7 @@ class FinalPhase:
         self._announce("waiting until gossip converges")
         give_up = max(self._healing_s + GOSSIP_BOUND_S, self._clock() + LEAST_S)
         while True:
-            samples = await self._observer.look(digests=False)
+            samples = await self._observer.poll(digests=False)
             views = await self._target.gossip.views() if samples else {}
             found, now = gossip_checks.differences(samples, views), self._clock()
             if (samples and not found) or now > give_up:
@@ -179,7 +179,7 @@ class FinalPhase:
         damaged, bound_s = self._world.damaged, max(MEND_BOUND_S, self._bound_s)
         give_up = self._healing_s + bound_s
         while damaged.unmended and self._clock() < give_up:
-            await self._observer.look(digests=False)
+            await self._observer.poll(digests=False)
             await self._world.tend_damaged()
             await self._forget_gone()
             await asyncio.sleep(POLL_S)
@@ -190,7 +190,7 @@ class FinalPhase:
     async def _wait_healthy(self) -> None:
         give_up = self._give_up()
         while True:
-            self.health = assumptions.healthy(self.health.name, await self._observer.look(digests=False))
+            self.health = assumptions.healthy(self.health.name, await self._observer.poll(digests=False))
             if self.health.held or self._clock() > give_up:
                 return
             await self._forget_gone()
@@ -226,7 +226,7 @@ class FinalPhase:
         may_drain = not {fault.kind for fault in self._plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
         give_up, version = self._clock() + self._bound_s + may_drain * DRAINED_S, 0
         while system is not None and self._observer.invariants.groups:
-            samples = await self._observer.look(digests=True)
+            samples = await self._observer.poll(digests=True)
             table, now = await system.table(self._world.view.leader), self._clock()
             if table is not None:
                 if 0 < version < table.version:
@@ -246,7 +246,7 @@ class FinalPhase:
         """Poll until all nodes have applied the same index or the deadline passes. Return the samples, with digests."""
         give_up = self._give_up()
         while True:
-            samples = await self._observer.look(digests=True)
+            samples = await self._observer.poll(digests=True)
             same = len({sample.applied for sample in samples}) == 1 and all(sample.role for sample in samples)
             if (samples and same) or self._clock() > give_up:
                 return samples

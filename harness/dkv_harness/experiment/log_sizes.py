@@ -22,21 +22,21 @@ class LogFollower:
     def __init__(self, nodes: Path, clock: Callable[[], float], record: Callable[[LogSizes], None]) -> None:
         self._nodes, self._clock, self._record = nodes, clock, record
         self._sizes: dict[str, int] = {}
-        self._looked_wall_s = time.time()
+        self._polled_wall_s = time.time()
 
     async def run(self) -> None:
         """Poll until cancelled. Returns at once for a system without processes."""
         while self._nodes.is_dir():
-            self.look()
+            self.poll()
             await asyncio.sleep(LOG_LOOK_S)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Record the sizes that have changed, if any has."""
         changed = {name: size for name, size in self._measure().items() if size != self._sizes.get(name, 0)}
-        before_s, self._looked_wall_s = self._looked_wall_s, time.time()
+        before_s, self._polled_wall_s = self._polled_wall_s, time.time()
         if changed:
             self._sizes |= changed
-            now_s, wall_s = round(self._clock(), 6), round(self._looked_wall_s, 6)
+            now_s, wall_s = round(self._clock(), 6), round(self._polled_wall_s, 6)
             self._record(LogSizes(time_s=now_s, wall_s=wall_s, waited_s=round(wall_s - before_s, 3), sizes=changed))
 
     def _measure(self) -> dict[str, int]:

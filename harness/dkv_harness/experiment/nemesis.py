@@ -21,13 +21,13 @@ from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.systems.adapter import Role
 
-WHOLE_S = 12.0
+RECOVERY_TIMEOUT_S = 12.0
 """How long to wait for all nodes to restart and elect a leader after an outage. After that the plan continues."""
-FREE_S = 8.0
+FREE_NODE_TIMEOUT_S = 8.0
 """How long to wait for a node that no other fault uses. Membership changes, and starts on a busy machine, take longer
 than planned.
 """
-TURN_S = 20.0
+TURN_TIMEOUT_S = 20.0
 """How long a fault waits for the repairs of damaged nodes and the membership changes that it must not overlap."""
 BOTH_LEAD_S = 1.0
 """How long a fault lasts after the failover it waited for, so that clients reach the old and the new leader."""
@@ -62,7 +62,7 @@ class Nemesis:
         """Run every fault at its planned time, and return when the last one is healed."""
         async with asyncio.TaskGroup() as group:
             for fault in faults:
-                group.create_task(self._live(fault))
+                group.create_task(self._run_fault(fault))
 
     async def run_steadily(self, faults: Sequence[Fault], end_s: float) -> None:
         """Run the faults one at a time, each once all nodes have recovered from the one before.
@@ -74,17 +74,19 @@ class Nemesis:
         healed_s = -inf
         for fault, over_s in zip(faults, [*(later.start_s for later in faults[1:]), end_s], strict=False):
             await self._until(fault.start_s)
-            while self.clock() < over_s and not self._is_back(healed_s):
+            while self.clock() < over_s and not self._has_recovered(healed_s):
                 await self.world.sleep(POLL_S)
             if self.clock() < over_s:
                 self.skipped.remove(fault.number)
-                await self._live(msgspec.structs.replace(fault, start_s=self.clock()))
+                await self._run_fault(msgspec.structs.replace(fault, start_s=self.clock()))
                 healed_s = self.world.clock()
 
-    def _is_back(self, healed_s: float) -> bool:
-        return (self.world.view.at_s > healed_s and self._is_whole()) or self.world.clock() > healed_s + WHOLE_S
+    def _has_recovered(self, healed_s: float) -> bool:
+        return (
+            self.world.view.at_s > healed_s and self._is_healthy()
+        ) or self.world.clock() > healed_s + RECOVERY_TIMEOUT_S
 
-    async def _live(self, fault: Fault) -> None:
+    async def _run_fault(self, fault: Fault) -> None:
         await self._until(fault.start_s)
         kind = self.own_kinds.get(fault.kind) or KINDS[fault.kind]
         self.active[fault.number] = f"{fault.kind} {','.join(fault.targets)}"
@@ -134,35 +136,37 @@ class Nemesis:
     async def _inject(self, kind: Kind, fault: Fault) -> Injection | None:
         rng = random.Random(f"dkv-fault {self.seed} {fault.number}")
         if obstacle := await self._wait_turn(kind, fault):
-            self._tell(fault, Phase.INJECT, self.clock(), fired=False, detail=obstacle)
+            self._record_phase(fault, Phase.INJECT, self.clock(), fired=False, detail=obstacle)
             return None
         nodes = await self._chosen(kind, fault, rng)
         began = self.clock()
         if fault.targets and not nodes:
-            self._tell(fault, Phase.INJECT, began, fired=False, detail="other faults are using every node")
+            self._record_phase(fault, Phase.INJECT, began, fired=False, detail="other faults are using every node")
             return None
         if kind.claims:
             self.world.claims |= dict.fromkeys(nodes, fault.number)
         try:
             injection = await kind.inject(self.world, fault, nodes, rng)
         except (HarnessError, NotImplementedError) as refusal:
-            self._tell(fault, Phase.INJECT, began, fired=False, nodes=nodes, detail=str(refusal))
+            self._record_phase(fault, Phase.INJECT, began, fired=False, nodes=nodes, detail=str(refusal))
             # The fault may have been injected in part, or may still take effect.
             await self._heal(kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None
         except asyncio.CancelledError:
             # A fault of several steps often causes the violation before its last step, so the report must show it.
-            self._tell(fault, Phase.INJECT, began, nodes=nodes, detail="the run stopped while it was being injected")
+            self._record_phase(
+                fault, Phase.INJECT, began, nodes=nodes, detail="the run stopped while it was being injected"
+            )
             raise
-        self._tell(fault, Phase.INJECT, began, injection=injection)
+        self._record_phase(fault, Phase.INJECT, began, injection=injection)
         return injection
 
     async def _wait_turn(self, kind: Kind, fault: Fault) -> str:
         """Wait until the fault would not overlap with damage or a change of voters that it must avoid.
 
-        Returns what is still in the way after ``TURN_S``, or "".
+        Returns what is still in the way after ``TURN_TIMEOUT_S``, or "".
         """
-        give_up = self.clock() + TURN_S
+        give_up = self.clock() + TURN_TIMEOUT_S
         while (obstacle := self._obstacle(kind, fault)) and self.clock() < give_up:
             await self.world.sleep(POLL_S)
         return obstacle
@@ -178,23 +182,23 @@ class Nemesis:
         return ""
 
     async def _chosen(self, kind: Kind, fault: Fault, rng: random.Random) -> tuple[str, ...]:
-        """Choose the nodes that the fault hits. If other faults use every node, wait up to ``FREE_S`` for one.
+        """Choose the nodes that the fault hits. If other faults use them all, wait ``FREE_NODE_TIMEOUT_S`` at most.
 
         A fault that causes an outage waits until no node is in use and all have recovered: right after another outage
         there would be no new writes to lose.
         """
         cluster = ClusterShape(len(self.world.view.nodes))
         outage = kind.lost(fault, cluster) > cluster.spare
-        give_up = self.clock() + (WHOLE_S if outage else FREE_S)
+        give_up = self.clock() + (RECOVERY_TIMEOUT_S if outage else FREE_NODE_TIMEOUT_S)
         while True:
             taken = tuple(self.world.claims) if kind.claims else ()
             nodes = resolve(fault.targets, self.world.view, taken, rng)
-            is_time = not taken and self._is_whole() if outage else nodes or not fault.targets
+            is_time = not taken and self._is_healthy() if outage else nodes or not fault.targets
             if is_time or self.clock() > give_up:
                 return nodes
             await self.world.sleep(POLL_S)
 
-    def _is_whole(self) -> bool:
+    def _is_healthy(self) -> bool:
         """Whether all nodes have started and, if the system has leaders, one of them leads."""
         roles = {sample.role for sample in self.world.view.samples.values()}
         return roles == {Role.MEMBER} or (Role.LEADER in roles and "" not in roles)
@@ -204,23 +208,23 @@ class Nemesis:
         try:
             fired = await kind.probe(self.world, fault, injection)
         except HarnessError as silence:
-            self._tell(fault, Phase.PROBE, began, injection=replace(injection, detail=str(silence)))
+            self._record_phase(fault, Phase.PROBE, began, injection=replace(injection, detail=str(silence)))
             return
-        self._tell(fault, Phase.PROBE, began, injection=injection, fired=fired)
+        self._record_phase(fault, Phase.PROBE, began, injection=injection, fired=fired)
 
     async def _heal(self, kind: Kind, fault: Fault, injection: Injection) -> None:
         began = self.clock()
         try:
             await kind.heal(self.world, fault, injection)
-            self._tell(fault, Phase.HEAL, began, injection=injection)
+            self._record_phase(fault, Phase.HEAL, began, injection=injection)
         except HarnessError as refusal:
-            self._tell(fault, Phase.HEAL, began, injection=replace(injection, detail=f"not healed: {refusal}"))
+            self._record_phase(fault, Phase.HEAL, began, injection=replace(injection, detail=f"not healed: {refusal}"))
 
     def _release(self, fault: Fault) -> None:
         for name in [name for name, number in self.world.claims.items() if number == fault.number]:
             del self.world.claims[name]
 
-    def _tell(
+    def _record_phase(
         self,
         fault: Fault,
         phase: Phase,

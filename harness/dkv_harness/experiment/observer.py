@@ -16,7 +16,7 @@ from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.faults.world import View, World
 from dkv_harness.history.records import NodeSample
 
-LOOK_S = 0.25
+POLL_S = 0.25
 """The pause between two polls. It is shorter than an election."""
 
 
@@ -24,31 +24,31 @@ LOOK_S = 0.25
 class Observer:
     """Polls the status of all nodes, and passes the samples on.
 
-    ``clock`` is the run's clock. ``record`` receives the lines of nodes.jsonl. ``looked`` is called after each poll.
+    ``clock`` is the run's clock. ``record`` receives the lines of nodes.jsonl. ``on_poll`` is called after each poll.
     """
 
     world: World
     clock: Callable[[], float]
     record: Callable[[NodeSample], None]
-    looked: Callable[[], None]
+    on_poll: Callable[[], None]
     invariants: Invariants = field(default_factory=Invariants)
-    looks: int = 0
+    polls: int = 0
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def run(self) -> None:
         """Poll the nodes and tend the damaged ones, until cancelled."""
         while True:
-            await self.look(digests=True)
+            await self.poll(digests=True)
             await self.world.tend_damaged()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
-    async def look(self, *, digests: bool) -> Sequence[NodeSample]:
+    async def poll(self, *, digests: bool) -> Sequence[NodeSample]:
         """Poll all nodes once. Polls never overlap, so that a node's samples are processed in the order taken."""
         async with self._one_at_a_time:
-            return await self._look(digests=digests)
+            return await self._poll(digests=digests)
 
-    async def _look(self, *, digests: bool) -> Sequence[NodeSample]:
-        self.looks += 1
+    async def _poll(self, *, digests: bool) -> Sequence[NodeSample]:
+        self.polls += 1
         began, lives = self.clock(), self.world.lives.copy()
         at_s = self.world.clock()
         try:
@@ -64,5 +64,5 @@ class Observer:
         if self.world.view.at_s <= at_s:
             self.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
         assert now >= began, "the run's clock went backwards"
-        self.looked()
+        self.on_poll()
         return samples

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import some
+from dkv_harness.faults.process import draw_targets
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
 
@@ -24,7 +24,7 @@ STOPPED_SHARE = 0.25
 """The share of these faults that stop their nodes gracefully, which leaves other files behind than a kill does."""
 UNDECIDED_S = 5.0
 """How long after its fault an unanswered removal may take effect. A node that still votes then is taken to stay."""
-SPARE_S, LOOK_S = UNDECIDED_S + 1.0, 0.2
+SPARE_S, POLL_S = UNDECIDED_S + 1.0, 0.2
 """How long to wait for the groups to have a spare voter while a membership change is under way or undecided, and how
 often to poll meanwhile.
 """
@@ -37,7 +37,7 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
     """
     give_up = world.clock() + SPARE_S
     while True:
-        await world.look()
+        await world.poll()
         samples = world.view.samples
         leaving = world.leaving if world.clock() < world.members_changed_s + UNDECIDED_S else ()
         free = [name for name in others if world.claims.get(name, fault.number) == fault.number]
@@ -49,7 +49,7 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
             counted = ", ".join(sorted(world.damaged.counted))
             beside = f" beside {counted}, which may still be damaged" if counted else ""
             raise Refused(f"some group cannot spare a voter{beside}: nothing was damaged")
-        await world.sleep(LOOK_S)
+        await world.sleep(POLL_S)
 
 
 async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
@@ -79,7 +79,7 @@ class Corruption(Kind):
     nodes_min = 3
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
-        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, cluster), {"stopped": rng.random() < STOPPED_SHARE})
+        return Draft(milli(rng.uniform(*DOWN_S)), draw_targets(rng, cluster), {"stopped": rng.random() < STOPPED_SHARE})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         is_named = set(fault.targets) == set(nodes)

@@ -13,7 +13,7 @@ from dkv_harness.system import Ability
 if TYPE_CHECKING:
     import random
 
-SICK_S = (0.5, 3.0)
+DISK_FAULT_S = (0.5, 3.0)
 
 
 class DiskKind(Kind):
@@ -29,7 +29,7 @@ class DiskKind(Kind):
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         role = rng.choice(("leader", "follower"))
-        return Draft(milli(rng.uniform(*SICK_S)), (role,), self.parameters(rng))
+        return Draft(milli(rng.uniform(*DISK_FAULT_S)), (role,), self.parameters(rng))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         for name in nodes:

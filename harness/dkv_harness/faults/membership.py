@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import look_until, slow_down
+from dkv_harness.faults.process import poll_until, slow_down
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
 
@@ -26,16 +26,16 @@ SLOW_S = (0.08, 0.2)
 """Range of link delays for ``slow-remove``: a change takes several delays, and heartbeats still arrive in time."""
 UNDER_WAY_S = 0.6
 """Time for the slowest link to fill with messages before the removal."""
-PATIENCE_S = 8.0
+RETRY_TIMEOUT_S = 8.0
 """How long a refused change is retried: time for several elections."""
 AGAIN_S = 0.3
 WHOLE_S = 8.0
 """How long to wait for a leader after a partition, before checking which nodes are still members."""
 
 
-async def insist(world: World, change: Callable[[], Awaitable[T]]) -> T:
-    """Retry ``change`` while it is refused, for at most PATIENCE_S. Raises Refused or Undecided."""
-    give_up = world.clock() + PATIENCE_S
+async def retry_refused(world: World, change: Callable[[], Awaitable[T]]) -> T:
+    """Retry ``change`` while it is refused, for at most RETRY_TIMEOUT_S. Raises Refused or Undecided."""
+    give_up = world.clock() + RETRY_TIMEOUT_S
     while True:
         try:
             return await change()
@@ -45,13 +45,13 @@ async def insist(world: World, change: Callable[[], Awaitable[T]]) -> T:
         await world.sleep(AGAIN_S)
 
 
-async def see_off(world: World, name: str, change: Callable[[str], Awaitable[None]]) -> None:
-    """Take ``name`` out of the cluster by ``change``, retrying as ``insist`` does.
+async def take_out_member(world: World, name: str, change: Callable[[str], Awaitable[None]]) -> None:
+    """Take ``name`` out of the cluster by ``change``, retrying as ``retry_refused`` does.
 
     If that raises, the node stays in ``world.leaving``, and the end of the run checks whether it was removed.
     """
     world.leaving.add(name)
-    await insist(world, partial(change, name))
+    await retry_refused(world, partial(change, name))
     world.leaving.discard(name)
 
 
@@ -64,12 +64,12 @@ def agreed_voters(world: World) -> tuple[str, ...]:
 
 async def replace_removed(world: World, names: Iterable[str]) -> None:
     """Settle removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
-    await look_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
+    await poll_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
     voters = agreed_voters(world)
     for name in names:
         if voters and name not in voters and name in world.system.nodes:
-            await see_off(world, name, world.changes.remove)
-            await insist(world, world.changes.add)
+            await take_out_member(world, name, world.changes.remove)
+            await retry_refused(world, world.changes.add)
 
 
 class MembersKind(Kind):
@@ -94,13 +94,13 @@ class Add(MembersKind):
         return Draft(milli(rng.uniform(*CHANGED_S)))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        name = await insist(world, world.changes.add)
+        name = await retry_refused(world, world.changes.add)
         return Injection((name,), at_s=world.clock())
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         for name in injection.nodes:
             if name in world.system.nodes:
-                await see_off(world, name, world.changes.leave)
+                await take_out_member(world, name, world.changes.leave)
 
 
 class Remove(MembersKind):
@@ -114,12 +114,12 @@ class Remove(MembersKind):
         return Injection(nodes, at_s=world.clock())
 
     async def take_out(self, world: World, name: str) -> None:
-        await see_off(world, name, world.changes.remove)
+        await take_out_member(world, name, world.changes.remove)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         for name in injection.nodes:
             if name not in world.system.nodes:
-                await insist(world, world.changes.add)
+                await retry_refused(world, world.changes.add)
             elif await world.dead([name]):
                 await world.launch([name])
 
@@ -130,7 +130,7 @@ class Leave(Remove):
     name = "leave"
 
     async def take_out(self, world: World, name: str) -> None:
-        await see_off(world, name, world.changes.leave)
+        await take_out_member(world, name, world.changes.leave)
 
 
 class Replace(Remove):
@@ -175,7 +175,7 @@ class Transfer(MembersKind):
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        await insist(world, partial(world.changes.transfer, nodes[0]))
+        await retry_refused(world, partial(world.changes.transfer, nodes[0]))
         return Injection(nodes, at_s=world.clock())
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

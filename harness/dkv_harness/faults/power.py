@@ -16,7 +16,7 @@ from dkv_harness.cluster.links import both_ways
 from dkv_harness.disk.operations import Faults, Loss
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import OUTAGE_S, all_dead, slow_down, some, watch_closely
+from dkv_harness.faults.process import OUTAGE_S, all_dead, draw_targets, poll_for, slow_down
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
 from dkv_harness.terminal import counted
@@ -95,7 +95,7 @@ class PowerLoss(Kind):
     torn: ClassVar[bool] = False
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
-        targets = ("all",) if rng.random() < ALL_SHARE else some(rng, cluster)
+        targets = ("all",) if rng.random() < ALL_SHARE else draw_targets(rng, cluster)
         parameters = {"volatile_s": milli(rng.uniform(*VOLATILE_S)), "torn": self.torn}
         if targets == ("all",) and rng.random() < ELECTION_SHARE:
             parameters["voting_s"] = milli(rng.uniform(*VOTING_S))
@@ -118,7 +118,7 @@ class PowerLoss(Kind):
         if Ability.SHAPE in world.system.abilities:
             await slow_down(world, fault, VOTE_DELAY_S, rng)
         await world.system.kill([leader])
-        await watch_closely(world, fault.parameters["voting_s"])
+        await poll_for(world, fault.parameters["voting_s"])
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
         """Whether the nodes lost power. That counts even if nothing was torn; the detail says what was."""

@@ -20,7 +20,7 @@ PAUSE_S = ((0.6, 1.4), (1.4, 3.5))
 """Two ranges of pauses. The first is around the election timeout, so that a paused leader is replaced but may still
 believe that it leads. The second is so long that it must notice when it resumes.
 """
-MAROONED_S = (0.4, 1.8)
+FOLLOWERS_PAUSE_S = (0.4, 1.8)
 """Range of durations of ``pause-followers``: around the time in which a leader must hear from a majority (1.2 s), and
 longer than the short client timeouts.
 """
@@ -29,13 +29,13 @@ WAITING_READS_S = 0.05
 LEADER_SHARE = 0.5
 SKEW = (0.1, 2.0)
 """Range of the factor on each link's delay. Uneven delays let a dying node's message reach one peer and not another."""
-CLOSE_S = 0.05
+ELECTION_POLL_S = 0.05
 """The poll interval while an election is watched. A round of voting over slow links takes some hundred milliseconds."""
 ELECTED_S = 5.0
 """How long to wait for a new leader: an election timeout, votes over slow or reopened links, perhaps a second try."""
 
 
-def some(rng: random.Random, cluster: ClusterShape) -> tuple[str, ...]:
+def draw_targets(rng: random.Random, cluster: ClusterShape) -> tuple[str, ...]:
     """Draw the roles of one or more nodes, as many as the cluster can spare at most. Half the draws name the leader."""
     count = rng.randint(1, max(1, cluster.spare))
     first = "leader" if rng.random() < LEADER_SHARE else "follower"
@@ -58,7 +58,7 @@ class Kill(Kind):
     name, family, needs = "kill", Family.KILL, frozenset({Ability.PROCESS})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
-        return Draft(milli(rng.uniform(*DOWN_S)), some(rng, cluster))
+        return Draft(milli(rng.uniform(*DOWN_S)), draw_targets(rng, cluster))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await world.system.kill(nodes)
@@ -112,7 +112,7 @@ class SlowElection(Kill):
         await slow_down(world, fault, fault.parameters["delay_s"], rng)
         await world.system.kill(nodes)
         at_s = world.clock()
-        await watch_closely(world, fault.duration_s)
+        await poll_for(world, fault.duration_s)
         return Injection(nodes, at_s=at_s)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -137,11 +137,11 @@ class LeaderHunt(SlowElection):
         killed = list[str]()
         at_s, end = world.clock(), world.clock() + fault.duration_s
         while world.clock() < end:
-            await world.look()
+            await world.poll()
             if len(killed) < len(nodes) and (leader := world.view.leader) and leader not in killed:
                 await world.system.kill([leader])
                 killed.append(leader)
-            await world.sleep(CLOSE_S)
+            await world.sleep(ELECTION_POLL_S)
         return Injection(tuple(killed), detail="one after the other", at_s=at_s)
 
 
@@ -152,25 +152,25 @@ async def slow_down(world: World, fault: Fault, delay_s: float, rng: random.Rand
     await world.links.shape(fault.number, slow)
 
 
-async def watch_closely(world: World, seconds: float) -> None:
+async def poll_for(world: World, seconds: float) -> None:
     """Poll the nodes for ``seconds`` to record short-lived votes and leaders. Each new leader is sent reads at once."""
     end, led = world.clock() + seconds, world.view.term
     while world.clock() < end:
-        await world.look()
+        await world.poll()
         if world.view.leader and world.view.term > led:
             led = world.view.term
             await world.read_at([world.view.leader])
-        await world.sleep(CLOSE_S)
+        await world.sleep(ELECTION_POLL_S)
 
 
-async def look_until(world: World, seconds: float, is_so: Callable[[], bool]) -> bool:
-    """Poll the nodes until ``is_so`` holds. Returns False if it does not within ``seconds``."""
+async def poll_until(world: World, seconds: float, condition: Callable[[], bool]) -> bool:
+    """Poll the nodes until ``condition`` holds. Returns False if it does not within ``seconds``."""
     give_up = world.clock() + seconds
     while world.clock() < give_up:
-        await world.look()
-        if is_so():
+        await world.poll()
+        if condition():
             return True
-        await world.sleep(CLOSE_S)
+        await world.sleep(ELECTION_POLL_S)
     return False
 
 
@@ -180,7 +180,7 @@ async def leader_among(world: World, names: Sequence[str], before: int) -> str |
     def leads() -> bool:
         return world.view.leader in names and world.view.term > before
 
-    return world.view.leader if await look_until(world, ELECTED_S, leads) else None
+    return world.view.leader if await poll_until(world, ELECTED_S, leads) else None
 
 
 class Stop(Kill):
@@ -211,7 +211,7 @@ class Pause(Kind):
     name, family, needs = "pause", Family.PAUSE, frozenset({Ability.PROCESS})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
-        return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), some(rng, cluster))
+        return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), draw_targets(rng, cluster))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await world.system.pause(nodes)
@@ -233,7 +233,7 @@ class PauseFollowers(Pause):
     nodes_min = 2
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
-        return Draft(milli(rng.uniform(*MAROONED_S)), ("follower",) * (cluster.nodes - 1))
+        return Draft(milli(rng.uniform(*FOLLOWERS_PAUSE_S)), ("follower",) * (cluster.nodes - 1))
 
 
 class PauseBlink(Pause):

@@ -15,7 +15,7 @@ from dkv_harness.cluster.layout import GROUPS_MAX
 from dkv_harness.cluster.shards import Table, named
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.membership import insist
+from dkv_harness.faults.membership import retry_refused
 from dkv_harness.faults.partitions import IsolateLeader
 from dkv_harness.faults.process import DOWN_S, PAUSE_S, Kill, Pause
 from dkv_harness.faults.world import GROUP_LEADER, World
@@ -36,7 +36,7 @@ an idle machine and of tens on a busy one.
 """
 
 
-class Order(NamedTuple):
+class MoveRequest(NamedTuple):
     """A request for a move: its HTTP body, its description for the records, and the groups that take part."""
 
     body: dict[str, Any]
@@ -59,14 +59,16 @@ async def _sharded_table(world: World) -> Table:
     return table
 
 
-def _slots_order(world: World, table: Table, rng: random.Random) -> Order:
+def _slots_order(world: World, table: Table, rng: random.Random) -> MoveRequest:
     """Draw a move that includes a slot in use. Clients use a handful of the 256, which chance would seldom hit."""
     busy = rng.choice([slot_of(key) for key in world.busy_keys()] or range(len(table.slots)))
     source = table.slots[busy]
     others = [slot for slot, group in enumerate(table.slots) if group == source]
     slots = sorted({busy, *rng.choices(others, k=rng.choice(IDLE_SLOTS))})
     target = rng.choice([group.id for group in table.groups if group.id != source])
-    return Order({"slots": slots, "group": target}, f"{named(slots)} from group {source} to {target}", (source, target))
+    return MoveRequest(
+        {"slots": slots, "group": target}, f"{named(slots)} from group {source} to {target}", (source, target)
+    )
 
 
 class ShardsKind(Kind):
@@ -88,7 +90,7 @@ class Moves(ShardsKind):
     """Base of the faults that make one move after another for their whole duration, and at least one."""
 
     @abstractmethod
-    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         """Draw the next move. Raises Refused if there is nothing to move just now."""
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
@@ -102,7 +104,7 @@ class Moves(ShardsKind):
             return order.words
 
         end = world.clock() + fault.duration_s
-        done = [await insist(world, move)]
+        done = [await retry_refused(world, move)]
         while world.clock() + REST_S < end:
             await world.sleep(REST_S)
             with suppress(Refused):
@@ -115,7 +117,7 @@ class MoveSlots(Moves):
 
     name = "move-slots"
 
-    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         return _slots_order(world, table, rng)
 
 
@@ -124,14 +126,14 @@ class MoveReplica(Moves):
 
     name = "move-replica"
 
-    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice([group for group in table.groups if group.id != HOME])
         free = [name for name in world.view.answering if name not in group.replicas]
         if not free or not group.replicas:
             raise Refused(f"every node that answers has a replica of group {group.id}")
         source, target = rng.choice(group.replicas), rng.choice(free)
         body = {"group": group.id, "from": source, "to": target}
-        return Order(body, f"group {group.id} from {source} to {target}", (group.id,))
+        return MoveRequest(body, f"group {group.id} from {source} to {target}", (group.id,))
 
 
 class MoveLeader(Moves):
@@ -139,13 +141,13 @@ class MoveLeader(Moves):
 
     name, nodes_min = "move-leader", 2
 
-    def order(self, world: World, table: Table, rng: random.Random) -> Order:
+    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice(table.groups)
         able = sorted(set(group.replicas) & set(world.view.answering) - {world.view.group_leaders.get(group.id)})
         if not able:
             raise Refused(f"no follower of group {group.id} answers")
         target = rng.choice(able)
-        return Order({"group": group.id, "leader": target}, f"group {group.id} to {target}", (group.id,))
+        return MoveRequest({"group": group.id, "leader": target}, f"group {group.id} to {target}", (group.id,))
 
 
 class AddGroup(ShardsKind):
@@ -160,7 +162,7 @@ class AddGroup(ShardsKind):
             await world.sharding.set_groups(table.node, groups)
             return groups
 
-        return Injection(detail=f"{await insist(world, add)} groups", at_s=world.clock())
+        return Injection(detail=f"{await retry_refused(world, add)} groups", at_s=world.clock())
 
 
 class KillGroupLeader(Kill):
@@ -200,7 +202,7 @@ class KillInMove(Kill):
         return 1
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        async def choose() -> tuple[str, Order, str]:
+        async def choose() -> tuple[str, MoveRequest, str]:
             table = await _sharded_table(world)
             order = _slots_order(world, table, rng)
             victim = world.view.group_leaders.get(rng.choice((HOME, *order.groups)))
@@ -213,7 +215,7 @@ class KillInMove(Kill):
             with suppress(Refused, Undecided):
                 await world.sharding.move(at, order.body)
 
-        at, order, victim = await insist(world, choose)
+        at, order, victim = await retry_refused(world, choose)
         moving = asyncio.create_task(move())
         try:
             await world.sleep(fault.parameters["after_s"])

@@ -210,11 +210,11 @@ async def _read_nothing(_: Sequence[str]) -> None:
     return None
 
 
-async def _look_away() -> None:
+async def _poll_nothing() -> None:
     return None
 
 
-async def _press_nobody(_: str, __: int, ___: int) -> None:
+async def _press_nothing(_: str, __: int, ___: int) -> None:
     return None
 
 
@@ -222,7 +222,7 @@ async def _press_nobody(_: str, __: int, ___: int) -> None:
 class World:
     """The system under test, the means of injecting faults into it, and the state that its faults share.
 
-    The observer keeps ``view`` up to date, and ``look`` makes it observe at once.
+    The observer keeps ``view`` up to date, and ``poll`` makes it observe at once.
 
     - ``claims``: by node, the number of the fault that has reserved it.
     - ``lives``: by node, how many processes it has had after its first.
@@ -236,8 +236,8 @@ class World:
     clock: Callable[[], float] = field(default=lambda: asyncio.get_running_loop().time())
     view: View = field(default_factory=View)
     read_at: ReadAt = _read_nothing
-    look: Callable[[], Awaitable[object]] = _look_away
-    press: Press = _press_nobody
+    poll: Callable[[], Awaitable[object]] = _poll_nothing
+    press: Press = _press_nothing
     claims: dict[str, int] = field(default_factory=dict)
     lives: Counter[str] = field(default_factory=Counter)
     leaving: set[str] = field(default_factory=set)

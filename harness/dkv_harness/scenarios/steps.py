@@ -133,7 +133,7 @@ class Scenario:
         Revisions are still checked across both clusters: they must not fall, or an old ``cas`` could match a new value.
         """
         observer, order = self._experiment.observer, self._experiment.order
-        await observer.look(digests=False)  # A poll that is under way still belongs to the old cluster.
+        await observer.poll(digests=False)  # A poll that is under way still belongs to the old cluster.
         self.checks += observer.invariants.violations.values()
         observer.invariants = Invariants()
         order.floor = order.newest

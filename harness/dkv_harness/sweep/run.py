@@ -39,7 +39,7 @@ class Sweep:
     ) -> None:
         self._experiment, self._crashes, self._tell = experiment, crashes, tell
         self.findings: list[Finding] = []
-        look = partial(experiment.observer.look, digests=False)
+        look = partial(experiment.observer.poll, digests=False)
         self._injector = CrashInjector(experiment.world, experiment.node_reads(READ_S), look, elect)
 
     async def run(self) -> Verdict:

@@ -31,7 +31,7 @@ class Arm(Protocol):
     def __call__(self, name: str, by: str, /) -> None: ...
 
 
-def _nobody(_: str, __: str) -> None:
+def _arm_nothing(_: str, __: str) -> None:
     return None
 
 
@@ -41,7 +41,7 @@ class FaultPorts:
     ``address`` maps a node's name to ``host:port``. For a node without a fault port it returns "" or raises KeyError.
     """
 
-    def __init__(self, address: Callable[[str], str], within: Within = _here, arm: Arm = _nobody) -> None:
+    def __init__(self, address: Callable[[str], str], within: Within = _here, arm: Arm = _arm_nothing) -> None:
         self._address, self._within, self._arm = address, within, arm
 
     async def state(self, name: str) -> dict[str, Any]:

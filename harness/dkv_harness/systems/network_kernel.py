@@ -212,7 +212,7 @@ def _try(flags: Sequence[str]) -> str | None:
 __all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside"]
 
 HUB = "10.0.0.254"
-LOOKS, LOOK_S = 30, 0.01
+POLLS_MAX, POLL_S = 30, 0.01
 """The number and interval of polls for a datagram. It crosses two veths in microseconds; the rest is for a busy
 machine.
 """
@@ -363,11 +363,11 @@ class KernelNetwork:
         with self._datagrams(source) as voice, self._datagrams(target) as ear:
             voice.sendto(token, ear.getsockname())
             # Count polls: if this process stalls, a deadline could pass with the datagram unread.
-            for _ in range(LOOKS):
+            for _ in range(POLLS_MAX):
                 try:
                     return ear.recv(TOKEN_BYTES) == token
                 except BlockingIOError:
-                    await asyncio.sleep(LOOK_S)
+                    await asyncio.sleep(POLL_S)
         return False
 
     def _datagrams(self, name: str) -> socket.socket:

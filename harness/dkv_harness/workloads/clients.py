@@ -19,7 +19,7 @@ from dkv_harness.workloads.recorder import Recorder
 
 LATE_S = 0.1
 """The delay beyond which an operation counts as late."""
-IMPATIENT_EVERY, IMPATIENT_S = 3, 0.3
+SHORT_TIMEOUT_EVERY, SHORT_TIMEOUT_S = 3, 0.3
 """Every third client has a timeout far shorter than an election, so it finds the new leader while others still wait."""
 
 
@@ -62,8 +62,8 @@ class Clients:
 
     async def _work(self, operations: Sequence[Operation]) -> None:
         number = operations[0].client
-        impatient = number % IMPATIENT_EVERY == IMPATIENT_EVERY - 1
-        timeout_s = min(IMPATIENT_S, self.timeout_s) if impatient else self.timeout_s
+        has_short_timeout = number % SHORT_TIMEOUT_EVERY == SHORT_TIMEOUT_EVERY - 1
+        timeout_s = min(SHORT_TIMEOUT_S, self.timeout_s) if has_short_timeout else self.timeout_s
         client = self.own_client(number) or self.client(timeout_s)
         actor = self.recorder.actor()
         try:

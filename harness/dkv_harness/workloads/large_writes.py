@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dkv_harness.system import Client, NotApplied, Unknown
 
 KEY = "pressure"
-PATIENCE_S = 0.3
+TIMEOUT_S = 0.3
 """The timeout of one such write, which is expected to expire."""
 APART_S = 0.02
 """The interval between two such writes, so that each becomes a log entry of its own."""
@@ -23,7 +23,7 @@ async def press(client: Callable[[float], Client], writes: int, size_bytes: int)
 
     async def write(number: int) -> None:
         await asyncio.sleep(number * APART_S)
-        one = client(PATIENCE_S)
+        one = client(TIMEOUT_S)
         try:
             await one.write(KEY, f"{number}".ljust(size_bytes, "."))
         except (NotApplied, Unknown):

@@ -14,7 +14,7 @@ from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
 
-NODE_READ_EVERY_S, NODE_READ_PATIENCE_S = 0.1, 0.1
+NODE_READ_EVERY_S, NODE_READ_WAIT_S = 0.1, 0.1
 """The two waits between reads at a node: a fixed pause, then at most this long for the next acknowledged write."""
 NODE_READ_KEYS = 3
 """How many recently used keys the reads at a node cycle through. Every second read is of the key just written."""
@@ -96,7 +96,7 @@ class NodeReads:
         try:
             while self.recorder.clock() < end_s and node in nodes():
                 await asyncio.sleep(NODE_READ_EVERY_S)
-                await last_write.wait(NODE_READ_PATIENCE_S)
+                await last_write.wait(NODE_READ_WAIT_S)
                 if recent := keys()[-NODE_READ_KEYS:]:
                     turn += 1
                     key = last_write.key if turn % 2 and last_write.key else recent[turn % len(recent)]

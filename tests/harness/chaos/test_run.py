@@ -62,12 +62,12 @@ def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str,
     """One fault is never begun, as when it waits for its turn until the run is over."""
     plan, operations = planned(2, "all", "append")
     never = Fault(number=99, kind="kill", start_s=0.0, duration_s=0.001, targets=("any",))
-    live = Nemesis._live
+    live = Nemesis._run_fault
 
     async def wait_or_live(nemesis: Nemesis, fault: Fault) -> None:
         await (asyncio.Event().wait() if fault is never else live(nemesis, fault))
 
-    with patch.object(Nemesis, "_live", wait_or_live):
+    with patch.object(Nemesis, "_run_fault", wait_or_live):
         verdict = executed(tmp_path, (msgspec.structs.replace(plan, faults=(*plan.faults, never)), operations), bugs)
     run = recording.parse("run", {name: (tmp_path / name).read_bytes() for name in recording.FILES})
     figures = {figure.label: figure for figure in summary.figures(run)}

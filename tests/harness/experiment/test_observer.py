@@ -45,8 +45,8 @@ def test_a_node_that_a_person_restarted_may_begin_with_less() -> None:
     async def body() -> None:
         world = World(Restarted(3, 1), Links(None))
         observer = Observer(world, world.clock, lambda _: None, lambda: None)
-        await observer.look(digests=False)
-        await observer.look(digests=False)
+        await observer.poll(digests=False)
+        await observer.poll(digests=False)
         assert observer.invariants.samples == 2
         assert not observer.invariants.violations
 
@@ -60,7 +60,7 @@ def test_an_older_word_never_comes_behind_a_newer_one() -> None:
         system, terms = Overtaken(3, 1), list[int]()
         world = World(system, Links(None))
         observer = Observer(world, world.clock, lambda sample: terms.append(sample.term), lambda: None)
-        await asyncio.gather(*(observer.look(digests=False) for _ in range(3)))
+        await asyncio.gather(*(observer.poll(digests=False) for _ in range(3)))
         assert not observer.invariants.violations
         return terms
 

@@ -66,7 +66,7 @@ async def life(
     async def press(node: str, writes: int, size_bytes: int) -> None:
         (pressed if pressed is not None else []).append((node, writes))
 
-    world.press, world.look = press, partial(look, world)
+    world.press, world.poll = press, partial(look, world)
     background = [asyncio.ensure_future(watch(world)), asyncio.ensure_future(write(system))]
     await asyncio.sleep(0.5)
     fault = as_fault(kind, KINDS[kind].draw(rng, ClusterShape(len(system.nodes))))

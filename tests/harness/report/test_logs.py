@@ -76,10 +76,10 @@ def test_the_follower_notes_what_has_grown(tmp_path: Path) -> None:
     for node in ("n1", "n2"):
         (tmp_path / node).mkdir()
         (tmp_path / node / "stderr.log").write_text("a\n")
-    follower.look()
-    follower.look()
+    follower.poll()
+    follower.poll()
     (tmp_path / N2).write_text("a\nbc\n")
-    follower.look()
+    follower.poll()
     assert [(look.time_s, look.sizes) for look in looks] == [(1.0, {N1: 2, N2: 2}), (2.0, {N2: 5})]
 
 

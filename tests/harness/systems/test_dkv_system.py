@@ -16,7 +16,7 @@ from dkv_harness.cluster.roster import Place, new_roster, with_new_node
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import Refused
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.membership import insist
+from dkv_harness.faults.membership import retry_refused
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, Mismatch, Version
@@ -131,12 +131,12 @@ async def _points(system: DkvSystem) -> None:
 
 async def _members(system: DkvSystem) -> None:
     world = World(system, Links(system.network), members=system)
-    assert await insist(world, system.add) == "n4"
+    assert await retry_refused(world, system.add) == "n4"
     assert system.nodes == ("n1", "n2", "n3", "n4")
-    await insist(world, partial(system.transfer, "n4"))
-    await insist(world, partial(system.leave, "n1"))
+    await retry_refused(world, partial(system.transfer, "n4"))
+    await retry_refused(world, partial(system.leave, "n1"))
     await system.kill(["n2"])
-    await insist(world, partial(system.remove, "n2"))
+    await retry_refused(world, partial(system.remove, "n2"))
     assert system.nodes == ("n3", "n4")
 
 

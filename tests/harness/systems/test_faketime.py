@@ -92,7 +92,7 @@ async def under_fault(
     await target.system.start()
     try:
         await until_more()
-        await Observer(world, clock, lambda _: None, lambda: None).look(digests=False)
+        await Observer(world, clock, lambda _: None, lambda: None).poll(digests=False)
         fault = Fault(number=1, kind=kind, start_s=0.0, duration_s=0.0, targets=("n1",), parameters=parameters)
         await Nemesis(world, 0, clock, records.append, prolong=until_more).run([fault])
         await until_more()

@@ -9,8 +9,8 @@ import pytest
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.plan.plan import Operation
 from dkv_harness.system import Client, NotApplied, Unknown, Version
-from dkv_harness.workloads.clients import IMPATIENT_S, Clients
-from dkv_harness.workloads.large_writes import APART_S, KEY, PATIENCE_S, press
+from dkv_harness.workloads.clients import SHORT_TIMEOUT_S, Clients
+from dkv_harness.workloads.large_writes import APART_S, KEY, TIMEOUT_S, press
 from dkv_harness.workloads.node_reads import LastWrite, NodeReads
 from dkv_harness.workloads.operations import Known
 from dkv_harness.workloads.recorder import Recorder
@@ -134,7 +134,7 @@ def test_every_third_client_is_impatient() -> None:
         await Clients(recorder, "register", client, 2.0, 10.0).run([e for c in range(6) for e in every(0.1, 2, c)])
 
     run(body())
-    assert sorted(patience) == [IMPATIENT_S] * 2 + [2.0] * 4
+    assert sorted(patience) == [SHORT_TIMEOUT_S] * 2 + [2.0] * 4
 
 
 def test_every_node_is_read_all_the_time_also_those_that_come_later() -> None:
@@ -195,7 +195,7 @@ def test_so_many_of_so_many_bytes_are_sent_whatever_becomes_of_them(end: Excepti
             closed.append(APART_S)
 
     def client(patience_s: float) -> Client:
-        assert patience_s == PATIENCE_S
+        assert patience_s == TIMEOUT_S
         return OneWrite()  # type: ignore[return-value]
 
     run(press(client, 5, 1000))

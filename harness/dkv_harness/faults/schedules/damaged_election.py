@@ -16,7 +16,7 @@ from dkv_harness.cluster.damage import Aim
 from dkv_harness.errors import Refused
 from dkv_harness.faults.corruption import Corruption, damage, victims
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
-from dkv_harness.faults.process import look_until, watch_closely
+from dkv_harness.faults.process import poll_for, poll_until
 from dkv_harness.faults.world import World
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class DamagedElection(Corruption):
         # With an even number of nodes, a majority needs one more early starter. Unlike the laggards, it is up to date.
         first = [victim, *behind, *others[: 1 - len(nodes) % 2]]
         await world.system.kill(behind)
-        await watch_closely(world, fault.parameters["behind_s"])
+        await poll_for(world, fault.parameters["behind_s"])
         await world.system.kill([victim, *others])
         at_s = world.clock()
         what = await damage(world, [victim], Aim(), rng)
@@ -68,10 +68,10 @@ class DamagedElection(Corruption):
             samples = (world.view.samples[name] for name in injection.facts if name in world.view.samples)
             return all(sample.role or sample.damage or sample.process == "dead" for sample in samples)
 
-        await world.look()
+        await world.poll()
         election_s = LAST_S if have_started() else ELECTION_S
-        await look_until(world, START_S, have_started)
-        if await look_until(world, election_s, lambda: bool(world.view.leader)):
+        await poll_until(world, START_S, have_started)
+        if await poll_until(world, election_s, lambda: bool(world.view.leader)):
             await world.read_at([world.view.leader])
-            await watch_closely(world, SERVING_S)
+            await poll_for(world, SERVING_S)
         return True  # ``damage`` raises unless a file has changed

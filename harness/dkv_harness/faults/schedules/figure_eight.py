@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import leader_among, look_until, watch_closely
+from dkv_harness.faults.process import leader_among, poll_for, poll_until
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
 
@@ -76,7 +76,7 @@ class FigureEight(Kind):
             led = await _brought(world, first)
             await world.system.kill([first])
         await world.links.release(fault.number)
-        await watch_closely(world, AFTER_S)
+        await poll_for(world, AFTER_S)
         detail = f"{first}, then {second}, then {first if led else 'nobody'} led"
         return Injection(nodes, detail=detail, at_s=world.clock())
 
@@ -120,5 +120,5 @@ async def _brought(world: World, first: str) -> bool:
     known = world.view.commit  # Read before it leads, so that what it commits at once counts as new too.
     if await leader_among(world, [first], world.view.term) is None:
         return False
-    await look_until(world, BROUGHT_S, lambda: world.view.commit > known)
+    await poll_until(world, BROUGHT_S, lambda: world.view.commit > known)
     return True

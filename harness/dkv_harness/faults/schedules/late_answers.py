@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import leader_among, watch_closely
+from dkv_harness.faults.process import leader_among, poll_for
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, MessageKind, Shape
 
@@ -27,8 +27,8 @@ WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
 """The writes for the first leader's tail: more than the next leader accepts before it hands the leadership back."""
 HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
 """Holds append replies back for longer than the fault lasts. They are released when the shape changes."""
-UNHEARD = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
-COUNTED_S = 1.5
+APPENDS_DROPPED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
+OBSERVE_S = 1.5
 """Time to observe what the leader commits, and for the others to elect another leader (0.6 to 1.2 s)."""
 
 
@@ -47,9 +47,9 @@ class LateAnswers(Kind):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.view.leader if world.view.leader in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
-        second = await self._replaced(world, fault, first, witness, others)
+        second = await self._force_new_leader(world, fault, first, witness, others)
         # The nodes that get no appends elect another leader after an election timeout.
-        behind = {(first, name): UNHEARD for name in (witness, *others) if name != second}
+        behind = {(first, name): APPENDS_DROPPED for name in (witness, *others) if name != second}
         await world.links.shape(fault.number, {(witness, first): HELD, **behind})
         before = world.view.term
         handing = asyncio.create_task(world.changes.transfer(first))
@@ -57,22 +57,22 @@ class LateAnswers(Kind):
             if await leader_among(world, [first], before) is None:
                 raise Refused(f"{first} did not lead again")
             await world.links.shape(fault.number, behind)
-            await watch_closely(world, COUNTED_S)
+            await poll_for(world, OBSERVE_S)
         finally:
             handing.cancel()
             await asyncio.gather(handing, return_exceptions=True)
         detail = f"{first}, then {second}, then {first} led; {witness} had answered the first time"
         return Injection(nodes, detail=detail, at_s=world.clock())
 
-    async def _replaced(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
+    async def _force_new_leader(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
         """Give ``first`` and ``witness`` a tail, and return the leader that the others elect, or raise Refused."""
         before = world.view.term
         await world.links.shape(fault.number, {(witness, first): HELD})
         await world.links.cut(fault.number, sorted(both_ways([first, witness], others)))
         async with asyncio.TaskGroup() as group:
-            pressing = [group.create_task(world.press(first, WRITES, WRITE_BYTES)) for _ in range(AT_ONCE)]
+            writes = [group.create_task(world.press(first, WRITES, WRITE_BYTES)) for _ in range(AT_ONCE)]
             second = await leader_among(world, others, before)
-            for task in pressing:
+            for task in writes:
                 task.cancel()
         await world.links.cut(fault.number, ())
         if second is None:

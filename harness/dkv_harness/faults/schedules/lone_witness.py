@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import leader_among, watch_closely
+from dkv_harness.faults.process import leader_among, poll_for
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
 
@@ -58,10 +58,10 @@ class LoneWitness(Kind):
         company = [first, second, *rng.sample([name for name in others if name != second], len(nodes) // 2 - 1)]
         away = [name for name in nodes if name not in company]
         await world.links.shape(fault.number, dict.fromkeys(both_ways(away, nodes), SILENCE))
-        await watch_closely(world, TOGETHER_S)
+        await poll_for(world, TOGETHER_S)
         await world.system.kill([second])
         await world.links.release(fault.number)
-        await watch_closely(world, AFTER_S)
+        await poll_for(world, AFTER_S)
         return Injection(nodes, detail=f"{first}, then {second} led", at_s=world.clock())
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: list[str]) -> str:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import leader_among, watch_closely
+from dkv_harness.faults.process import leader_among, poll_for
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Shape
 
@@ -31,7 +31,7 @@ SENT_S = 0.5
 """How long these writes still reach the followers. The rest arrive after the leader is cut off."""
 MORE_WRITES = 72
 """The writes for the new leader: several appends more than the old one accepted while it was cut off."""
-DEAF_S = 30.0
+INBOUND_DELAY_S = 30.0
 """The delay of messages to the old leader: longer than the fault lasts, and over when the fault ends."""
 AFTER_S = 2.0
 """How long the nodes are polled at the end, while the old leader catches up."""
@@ -52,13 +52,13 @@ class Overtaken(Kind):
         second = await self._overtake(world, fault, first, [name for name in world.view.nodes if name != first])
         await world.press(second, MORE_WRITES, WRITE_BYTES)
         await world.links.release(fault.number)
-        await watch_closely(world, AFTER_S)
+        await poll_for(world, AFTER_S)
         return Injection(nodes, detail=f"{second} led instead", at_s=world.clock())
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str:
         """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
         before, inwards = world.view.term, list(product(others, [first]))
-        await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(delay_s=DEAF_S)))
+        await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(delay_s=INBOUND_DELAY_S)))
         async with asyncio.TaskGroup() as group:
             group.create_task(world.press(first, SENT_WRITES, WRITE_BYTES))
             await world.sleep(SENT_S)

@@ -16,7 +16,7 @@ from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.membership import MembersKind, replace_removed
-from dkv_harness.faults.process import watch_closely
+from dkv_harness.faults.process import poll_for
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 HASTE_S = 0.2
 """The interval between removals, so that all are requested before the leader steps down (1.2 s)."""
-PATIENCE_S = 1.5 * HASTE_S
+REQUEST_TIMEOUT_S = 1.5 * HASTE_S
 """The timeout of each removal. It outlasts the interval, so that no other change can come between two removals."""
 APART_S = 2.0
 """Time for the other side to elect a leader, and for writes on both sides."""
@@ -56,9 +56,9 @@ class Purge(MembersKind):
         await world.links.cut(fault.number, sorted(both_ways(company, missed)))
         async with asyncio.TaskGroup() as group:
             for name in removed:
-                group.create_task(world.changes.ask_removal(leader, name, PATIENCE_S))
+                group.create_task(world.changes.ask_removal(leader, name, REQUEST_TIMEOUT_S))
                 await world.sleep(HASTE_S)
-            await watch_closely(world, APART_S)
+            await poll_for(world, APART_S)
         detail = f"{leader} was asked to remove {', '.join(removed)}"
         return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
 

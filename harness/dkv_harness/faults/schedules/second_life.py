@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import CLOSE_S, look_until
+from dkv_harness.faults.process import ELECTION_POLL_S, poll_until
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Link, MessageKind, Shape
 
@@ -57,19 +57,19 @@ class SecondLife(Kind):
 
         await shape(SLOW, {MessageKind.READ_INDEX_REPLY: LOST})
         await world.system.kill([name])
-        await self._live(world, name, leader, 0)
+        await self._restart(world, name, leader, 0)
         await world.sleep(ASKED_S)
         known = world.view.commit
         await shape(HELD, {MessageKind.READ_INDEX_REPLY: LOST})
         await world.system.kill([name])
         await shape(HELD, {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
-        await self._live(world, name, leader, known)
+        await self._restart(world, name, leader, known)
         await shape(Shape(), {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
         await world.sleep(ANSWERED_S)
         await world.links.release(fault.number)
         return Injection(nodes, detail=f"{leader} was asked before and after the restart of {name}", at_s=world.clock())
 
-    async def _live(self, world: World, name: str, leader: str, applied: int) -> None:
+    async def _restart(self, world: World, name: str, leader: str, applied: int) -> None:
         """Start the node, wait until it follows ``leader`` and has applied up to ``applied``, and send it reads.
 
         Raises Refused if that takes longer than FOLLOWS_S.
@@ -80,10 +80,10 @@ class SecondLife(Kind):
             sample = world.view.samples.get(name)
             return sample is not None and sample.leader == leader and bool(sample.role) and sample.applied >= applied
 
-        if not await look_until(world, FOLLOWS_S, follows):
+        if not await poll_until(world, FOLLOWS_S, follows):
             raise Refused(f"{name} did not follow {leader} within {FOLLOWS_S:g} s of its start")
         await world.read_at([name])
-        await world.sleep(CLOSE_S)
+        await world.sleep(ELECTION_POLL_S)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
         return True  # ``inject`` raises unless the node was seen to follow after both restarts.

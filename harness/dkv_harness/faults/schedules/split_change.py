@@ -16,7 +16,7 @@ from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.membership import MembersKind, replace_removed
-from dkv_harness.faults.process import leader_among, watch_closely
+from dkv_harness.faults.process import leader_among, poll_for
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Link, Shape
 
@@ -66,9 +66,9 @@ class SplitChange(MembersKind):
             await self._cut(world, fault, both_ways([old, torn], side) | both_ways([old], [torn]))
             await world.links.shape(fault.number, {})
             group.create_task(world.changes.ask_removal(new, old))
-            await watch_closely(world, WRITES_S)
+            await poll_for(world, WRITES_S)
             await self._cut(world, fault, both_ways([old, torn], side))
-            await watch_closely(world, AGAIN_S)
+            await poll_for(world, AGAIN_S)
         detail = f"{old} was asked to remove {removed}, {new} to remove {old}"
         return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
 

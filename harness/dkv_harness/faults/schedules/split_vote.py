@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import watch_closely
+from dkv_harness.faults.process import poll_for
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, Link, MessageKind, Shape
 
@@ -27,7 +27,7 @@ ASKED_S = 0.3
 """Time for both candidates to ask for pre-votes. A follower that notices its leader's death asks within 50 ms."""
 HELD_S = 30.0
 """A delay that is longer than the fault lasts. The messages are released when the shape changes."""
-COUNTED_S = 1.5
+OBSERVE_S = 1.5
 """Time for the votes, and to observe a wrongly elected leader, which steps down after 1.2 s without a majority."""
 LOST, TWICE, HELD = Shape(loss=1.0), Shape(duplicate=1.0), Shape(delay_s=HELD_S)
 PRE_VOTES = (MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_REPLY)
@@ -54,7 +54,7 @@ class SplitVote(Kind):
         await world.system.kill([leader])
         await world.sleep(ASKED_S)
         await world.links.shape(fault.number, _shapes(halves, candidates, {}))
-        await watch_closely(world, COUNTED_S)
+        await poll_for(world, OBSERVE_S)
         return Injection(nodes, detail=f"{leader} died; {' and '.join(candidates)} stood", at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:

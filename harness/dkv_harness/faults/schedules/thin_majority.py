@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import look_until, watch_closely
+from dkv_harness.faults.process import poll_for, poll_until
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability, MessageKind, Shape
 
@@ -75,12 +75,12 @@ class ThinMajority(Kind):
         await _press(world, first, AT_ONCE, FLOW_S, lambda: _last(world, first) - _commit(world, first) >= UNDER_WAY)
         await _press(world, first, 1, MORE_S, lambda: False)
         await world.links.shape(fault.number, slow | dict.fromkeys(lines, SILENCE))
-        await look_until(world, CONFIRMED_S, lambda: _commit(world, first) >= max(_last(world, name) for name in near))
+        await poll_until(world, CONFIRMED_S, lambda: _commit(world, first) >= max(_last(world, name) for name in near))
         await world.links.shape(fault.number, silent | dict.fromkeys(lines, MENDED))
         shorter = await self._shorter(world, near)
         await world.system.kill([first])
         await world.links.release(fault.number)
-        await watch_closely(world, AFTER_S)
+        await poll_for(world, AFTER_S)
         detail = f"{first} died when the log of {shorter} had become shorter" if shorter else f"{first} died"
         return Injection(nodes, detail=detail, at_s=world.clock())
 
@@ -91,7 +91,7 @@ class ThinMajority(Kind):
         def shorter() -> list[str]:
             return [name for name in names if 0 < _last(world, name) < longest[name]]
 
-        await look_until(world, WATCHED_S, lambda: bool(shorter()))
+        await poll_until(world, WATCHED_S, lambda: bool(shorter()))
         return next(iter(shorter()), None)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
@@ -106,7 +106,7 @@ async def _press(world: World, node: str, at_once: int, seconds: float, is_enoug
     """Send ``node`` ``at_once`` streams of writes, until ``is_enough`` holds or ``seconds`` have passed."""
     async with asyncio.TaskGroup() as group:
         pressing = [group.create_task(world.press(node, WRITES, WRITE_BYTES)) for _ in range(at_once)]
-        await look_until(world, seconds, is_enough)
+        await poll_until(world, seconds, is_enough)
         for task in pressing:
             task.cancel()
 
