@@ -32,7 +32,7 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         try:
             re.compile(self.sentence)
         except re.error as error:
-            raise ValueError(f"`sentence` is no regular expression: {error}") from error
+            raise ValueError(f"`sentence` is not a regular expression: {error}") from error
 
     def covers(self, check: Check) -> bool:
         """Whether this entry matches the check. If the check lists several findings, such as crashes, all must

@@ -118,4 +118,4 @@ def available() -> str | None:
 def require() -> None:
     """Raises Refused unless disks are ``available``."""
     if (reason := available()) is not None:
-        raise Refused(f"disk faults from outside cannot be had here, so nothing was started: {reason}")
+        raise Refused(f"disk faults from outside are not available here, so nothing was started: {reason}")

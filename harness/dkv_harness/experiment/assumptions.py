@@ -50,7 +50,7 @@ def _why_not_fired(band: Band, was_probed: bool) -> str | None:
         return ""
     if band.fired is None and not was_probed:
         return None
-    return band.refusal or "it was done and had no effect that could be seen"
+    return band.refusal or "it was injected, but no effect was seen"
 
 
 def not_begun(due: Due) -> list[FaultRecord]:
@@ -94,8 +94,12 @@ def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
     names = sorted(set(leaders))
     if len(names) > 1:
         return [Assumption(name=FAILOVER, held=True, sentence=f"{len(names)} nodes have led")]
-    seen = f"no fault made another node than {names[0]} lead" if names else "the system tells no leader"
-    return [Assumption(name=FAILOVER, held=False, sentence=f"{seen}; `--lasting` makes faults outlast a slow one")]
+    seen = f"no node but {names[0]} became leader" if names else "the system reports no leader"
+    return [
+        Assumption(
+            name=FAILOVER, held=False, sentence=f"{seen}; `--lasting` makes faults last longer than a slow failover"
+        )
+    ]
 
 
 def pace(planned: int, begun: int) -> Assumption:

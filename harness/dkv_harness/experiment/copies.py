@@ -70,7 +70,7 @@ def check(name: str, copy: Copy, writes: Writes) -> Check:
         begun = [BEGINNING, *(write for write in all_writes if write.began_s <= copy.ended_s)]
         spans = [(write.began_s, _replaced_s(write, begun)) for write in begun if write.value == copy.values.get(key)]
         if not spans:
-            return wrong(key, f"has {held(key)}, which nobody had written by then")
+            return wrong(key, f"has {held(key)}, which no client had written by then")
         until_s[key] = max(end_s for _, end_s in spans)
         if (age_s := copy.began_s - until_s[key]) > 0:
             return wrong(key, f"has {held(key)}, although a later write was acknowledged {age_s:.3f} s before it began")

@@ -143,7 +143,7 @@ def load_plan(path: Path) -> tuple[Plan, list[Operation]]:
         plan = plans.from_json((path / PLAN).read_bytes())
         return plan, plans.from_lines((path / OPERATIONS).read_bytes(), plan.operations)
     except FileNotFoundError as error:
-        raise UsageError(f"{path} is no run's directory: it has no {Path(error.filename).name}") from None
+        raise UsageError(f"{path} is not the directory of a run: it has no {Path(error.filename).name}") from None
 
 
 def load_verdict(path: Path) -> Verdict | None:

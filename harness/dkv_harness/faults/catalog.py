@@ -177,7 +177,7 @@ def _why_not(kinds: Collection[str], able: Mapping[str, set[Ability]], reasons: 
         return f"it takes {min(KINDS[kind].nodes_min for kind in kinds if KINDS[kind].needs <= able[kind])} nodes"
     if all(ability in reasons for ability in missing):
         return "; ".join(dict.fromkeys(reasons[ability] for ability in missing))
-    return f"this system or this machine has no means for it ({', '.join(missing)})"
+    return f"this system or this machine cannot inject it ({', '.join(missing)})"
 
 
 def chosen(words: Iterable[str]) -> tuple[str, ...]:

@@ -86,7 +86,7 @@ class Corruption(Kind):
         again = [] if is_named else [name for name in world.view.nodes if name in world.damaged.counted]
         names = await victims(world, fault, nodes, again)
         if is_named and len(names) < len(nodes):
-            raise Refused(f"{', '.join(nodes)} would be no minority in some group: nothing was damaged")
+            raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")
         aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"))
         await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
         return Injection(tuple(names), detail=await damage(world, names, aim, rng), at_s=world.clock())

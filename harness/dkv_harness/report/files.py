@@ -18,7 +18,7 @@ def write(run_directory: Path) -> Path:
     """Write PAGE, TEXT and JUNIT, and return the page's path. Raises Refused if the directory does not hold a run."""
     files = {name: path.read_bytes() for name in FILES if (path := run_directory / name).is_file()}
     if not files:
-        raise Refused(f"{run_directory} is no chaos run's directory: it has none of {', '.join(FILES)}")
+        raise Refused(f"{run_directory} is not the directory of a chaos run: it has none of {', '.join(FILES)}")
     recording = parse(str(run_directory), files)
     read = partial(_read, run_directory / "cluster" / "nodes")
     recording = replace(recording, logs=logs.excerpt(recording.log_sizes, summary.moment_s(recording), read))

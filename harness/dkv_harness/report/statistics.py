@@ -61,7 +61,7 @@ def _band(records: Sequence[FaultRecord]) -> Band:
         links=first.links,
         fired=False if refused else any(told) if told else None,
         detail="; ".join(dict.fromkeys(record.detail for record in records if record.detail)),
-        refusal=(first.detail or "it was not done") if refused else "",
+        refusal=(first.detail or "it was not injected") if refused else "",
     )
 
 

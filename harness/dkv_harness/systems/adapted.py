@@ -39,7 +39,7 @@ LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """The key of the first write. It has no slash, so that it can be part of a URL or a file's name."""
 UNDER_FAKETIME = (
-    "the nodes ran under libfaketime, which some programs do not bear: try without the family clock, and name the "
+    "the nodes ran under libfaketime, which some programs cannot run with: try without the family clock, and name the "
     "clocks that work in the adapter's `clocks`"
 )
 USUAL_EXIT = "if that is usual for it, give the adapter `usual_exit_codes = (0,)`"
@@ -280,7 +280,7 @@ class AdaptedSystem(Supervised):
                 why = await why_silent(self.adapter, node, self.layout)
                 return f"{node.name} does not answer at {node.address} ({why})"
             if sample.role == Role.CANDIDATE:
-                return f"{node.name} follows nobody at {node.address}"
+                return f"{node.name} knows no leader at {node.address}"
         if (error := await _first_write(self.client(WRITE_S))) is None:
             return ""
         if isinstance(error.__cause__, Unsupported):

@@ -90,7 +90,7 @@ class HttpConnection(TcpConnection):
                 for line in filter(bytes.strip, lines):
                     yield msgspec.json.decode(line)
         except (asyncio.LimitOverrunError, msgspec.DecodeError) as error:
-            raise ConnectionError(f"the reply is no HTTP with lines of JSON: {error}") from error
+            raise ConnectionError(f"the reply is not HTTP with lines of JSON: {error}") from error
 
     async def json(self, method: str, path: str, document: Any = None) -> tuple[int, Any]:
         """Like ``request``, with JSON bodies in both directions. An empty body is None."""
@@ -99,4 +99,4 @@ class HttpConnection(TcpConnection):
         try:
             return status, msgspec.json.decode(reply) if reply else None
         except msgspec.DecodeError as error:
-            raise ConnectionError(f"status {status} with a body that is no JSON: {reply[:100]!r}") from error
+            raise ConnectionError(f"status {status} with a body that is not JSON: {reply[:100]!r}") from error

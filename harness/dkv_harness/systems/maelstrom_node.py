@@ -72,7 +72,7 @@ def parsed(line: bytes) -> Message:
     fields = {"src": str, "dest": str, "body": dict}
     if not isinstance(message, dict) or not all(isinstance(message.get(name), kind) for name, kind in fields.items()):
         raise ProtocolError(
-            f"wrote {line.strip().decode(errors='replace')!r:.200} to its standard output, which is no JSON message "
+            f"wrote {line.strip().decode(errors='replace')!r:.200} to its standard output, which is not a JSON message "
             "with src, dest and body. Logs belong on its standard error"
         )
     return message

@@ -65,7 +65,7 @@ class RedisConnection(TcpConnection):
                 return int(number)
             case "+", text:
                 return text
-        raise ConnectionError(f"the reply is no RESP: {line!r}")
+        raise ConnectionError(f"the reply is not RESP: {line!r}")
 
 
 class Redis(Adapter):

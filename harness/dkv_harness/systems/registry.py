@@ -38,7 +38,7 @@ def find(system: str | type[Adapter]) -> type[Adapter]:
     """Return the adapter class that ``system`` names or is. Raises UsageError unless it is a complete adapter."""
     found, name = _imported(system) if isinstance(system, str) else system, name_of(system)
     if not (isinstance(found, type) and issubclass(found, Adapter)):
-        raise UsageError(f"{name} is no subclass of dkv_harness.systems.Adapter")
+        raise UsageError(f"{name} is not a subclass of dkv_harness.systems.Adapter")
     if inspect.isabstract(found):
         raise UsageError(f"{name} lacks the methods {', '.join(sorted(found.__abstractmethods__))}")
     if not set(Adapter.operations) <= set(found.operations) <= set(OPERATIONS):

@@ -30,8 +30,8 @@ WRITES = {
         (11, 12, "a2 b2", "has a = a2, although"),
         (4.5, 20, "a1 b2", "is not one state: it has a = a1, which was over at 6.000 s, and b = b2"),
         (4.5, 20, "b1", "is not one state"),
-        (4.5, 4.6, "a2 b1", "nobody had written"),
-        (0, 20, "a9", "nobody had written"),
+        (4.5, 4.6, "a2 b1", "no client had written"),
+        (0, 20, "a9", "no client had written"),
     ],
 )
 def test_a_copy_is_the_state_of_one_moment(began_s: float, ended_s: float, values: str, wrong: str) -> None:

@@ -61,7 +61,7 @@ class LateAnswers(Kind):
         finally:
             handing.cancel()
             await asyncio.gather(handing, return_exceptions=True)
-        detail = f"{first}, then {second}, then {first} led; {witness} had answered the first time"
+        detail = f"{first}, then {second}, then {first} led; {witness} had acknowledged in the first term"
         return Injection(nodes, detail=detail, at_s=world.clock())
 
     async def _force_new_leader(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
