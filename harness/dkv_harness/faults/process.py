@@ -99,7 +99,7 @@ class KillAll(Kill):
 
 
 class SlowElection(Kill):
-    """Kills the leader while all links are slow, so that several nodes stand before they hear of each other."""
+    """Kills the leader while all links are slow, so that several nodes become candidates at the same time."""
 
     name = "slow-election"
     needs = frozenset({Ability.PROCESS, Ability.SHAPE})

@@ -27,8 +27,8 @@ PROMISES = {"serializable": "serializable", "repeatable-read": "snapshot-isolati
 USER = "harness"
 """The database user. It needs no password, so it must not be a superuser, which can run programs on the machine."""
 NAMESPACES = ("unshare", "--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child")
-"""PostgreSQL refuses to run as root, which the testbed is in the kernel's network. In these namespaces it runs as user
-65534, and neither its processes nor its shared memory outlive a kill.
+"""PostgreSQL refuses to run as root, and with ``--network kernel`` the testbed is root in its namespace. In these
+namespaces PostgreSQL runs as user 65534, and neither its processes nor its shared memory outlive a kill.
 """
 DEFAULTS = {"unix_socket_directories": "", "dynamic_shared_memory_type": "sysv", "max_connections": 300}
 INSERT = "INSERT INTO kv VALUES ($1, $2) ON CONFLICT (key) DO"

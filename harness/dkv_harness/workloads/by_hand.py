@@ -1,4 +1,4 @@
-"""Recorded clients of a foreign system, for a test that issues its own operations instead of running a workload."""
+"""Clients that record their operations, for a test that calls a store other than dkv itself, without a workload."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class AsyncStoreClient:
             for _ in range(ATTEMPTS_MAX):
                 if (seen := await client.read(key)).value != expected:
                     raise Mismatch
-                # A test may write the same value again, so a changed token does not imply a changed value.
+                # A test may write the same value again, so a new version does not imply a new value.
                 with suppress(Mismatch):
                     await client.cas(key, seen, value)
                     return

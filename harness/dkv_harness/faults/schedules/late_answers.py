@@ -1,7 +1,7 @@
-"""The fault ``late-answers`` delivers append replies from a leader's earlier term, when its log has other entries.
+"""The fault ``late-answers`` delivers append replies of a leader's earlier term, after its log was overwritten.
 
 1. The leader has a log tail that one follower acknowledges, but the network holds those replies back (Raft §2).
-2. Another node becomes leader, and the two discard that tail.
+2. Another node becomes leader, and the first leader and that follower discard the tail.
 3. The first node leads again, and its appends reach only one other node.
 4. The old replies arrive.
 
@@ -24,9 +24,11 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
-"""The writes for the first leader's tail: more than the next leader accepts before it hands the leadership back."""
+"""The first leader's tail: AT_ONCE series of WRITES writes of WRITE_BYTES each. It is longer than what the next leader
+appends before it hands the leadership back, so that the old replies cover the first leader's new entries.
+"""
 HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
-"""Holds append replies back for longer than the fault lasts. They are released when the shape changes."""
+"""Holds append replies back for longer than the fault lasts. They are released when the link's rule changes."""
 APPENDS_DROPPED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
 OBSERVE_S = 1.5
 """Time to observe what the leader commits, and for the others to elect another leader (0.6 to 1.2 s)."""
