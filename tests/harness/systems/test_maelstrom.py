@@ -100,8 +100,8 @@ def test_messages_are_noted_a_line_each_up_to_a_limit(tmp_path: Path, monkeypatc
     ("written", "told"),
     [
         (b"starting up\xff", "Logs belong on its standard error"),
-        (b"[]", "no JSON message"),
-        (line(None), "no JSON message"),
+        (b"[]", "not a JSON message"),
+        (line(None), "not a JSON message"),
         (line("n9"), "neither a node nor a client"),
         (line("n0"), "--setting first_node=0"),
         (line("seq-kv"), "service seq-kv"),
