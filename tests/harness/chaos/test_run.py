@@ -62,18 +62,21 @@ def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str,
     """One fault is never begun, as when it waits for its turn until the run is over."""
     plan, operations = planned(2, "all", "append")
     never = Fault(number=99, kind="kill", start_s=0.0, duration_s=0.001, targets=("any",))
-    live = Nemesis._live
+    live = Nemesis._run_fault
 
     async def wait_or_live(nemesis: Nemesis, fault: Fault) -> None:
         await (asyncio.Event().wait() if fault is never else live(nemesis, fault))
 
-    with patch.object(Nemesis, "_live", wait_or_live):
+    with patch.object(Nemesis, "_run_fault", wait_or_live):
         verdict = executed(tmp_path, (msgspec.structs.replace(plan, faults=(*plan.faults, never)), operations), bugs)
     run = recording.parse("run", {name: (tmp_path / name).read_bytes() for name in recording.FILES})
     figures = {figure.label: figure for figure in summary.figures(run)}
     said = {assumption.name: assumption.sentence for assumption in verdict.assumptions}
     fired, _, due, *_ = said["faults fired"].split()
-    assert (figures["faults"].value, figures["faults"].note) == (due, f"{fired} fired, {int(due) - int(fired)} did not")
+    undecided = 1 if bugs else 0  # The violation comes while a fault is on.
+    assert ("; 1 undecided" in said["faults fired"]) == bool(undecided)
+    note = f"{fired} fired, {int(due) - int(fired) - undecided} did not" + ", 1 undecided" * undecided
+    assert (figures["faults"].value, figures["faults"].note) == (due, note)
     assert int(due) == len(run.faults) == sum(verdict.statistics["faults"].values())
     assert figures["throughput"].value == f"{said['minimum rate'].split()[0]}/s"
     counts = [f"{verdict.statistics[name]:,}" for name in ("ok", "fail", "info")]

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from dkv_harness.experiment import checks
+from dkv_harness.experiment import assumptions
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.world import View
@@ -86,7 +86,7 @@ def test_a_fault_may_last_until_another_node_leads(takeover_s: float, role: str,
     [("leader", "ab", [True]), ("leader", "aa", [False]), ("any", "", [False]), ("follower", "a", [])],
 )
 def test_a_run_without_a_failover_says_so(target: str, leaders: str, held: list[bool]) -> None:
-    assert [each.held for each in checks.failover([(fault(1, "pause", 0, 1, target), "")], leaders)] == held
+    assert [each.held for each in assumptions.failover([(fault(1, "pause", 0, 1, target), "")], leaders)] == held
 
 
 def of(records: list[FaultRecord], number: int, phase: Phase) -> FaultRecord:
@@ -100,6 +100,28 @@ def test_a_fault_is_injected_probed_and_healed_at_its_time() -> None:
     assert round(records[1].began_s, 3) == 3.0
     assert records[1].fired is True
     assert len({record.nodes for record in records}) == 1
+
+
+def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() -> None:
+    class Stuck(FakeSystem):
+        async def kill(self, names: Sequence[str]) -> None:
+            await asyncio.Event().wait()
+
+    faults, records = [fault(1, "kill", 1.0, 1.0, "any")], list[FaultRecord]()
+
+    async def body() -> None:
+        await (system := Stuck(3, 1)).start()
+        clock, samples = asyncio.get_running_loop().time, await system.observe()
+        world = system.target().world(clock)
+        world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, clock())
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(Nemesis(world, 1, clock, records.append).run(faults), 5.0)
+
+    run(body())
+    assert [(record.phase, len(record.nodes), record.fired) for record in records] == [(Phase.INJECT, 1, None)]
+    assumption = assumptions.fired(assumptions.due(faults, records, 5.0))
+    assert assumption.held
+    assert assumption.sentence == "0 of 1 faults fired; 1 undecided, still on when the run stopped"
 
 
 def test_faults_that_a_standing_clock_put_off_do_not_come_all_at_once() -> None:
