@@ -21,7 +21,7 @@ from dataclasses import replace
 
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import checks, gossip_checks, shard_checks
+from dkv_harness.experiment import assumptions, checks, exactly_once, gossip_checks, shard_checks
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen
@@ -32,7 +32,7 @@ from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.plan.plan import Operation, Plan
 from dkv_harness.systems import registry
 from dkv_harness.workloads import list_append
-from dkv_harness.workloads.clients import NodeReads
+from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import perform
 
 BOUND_S = 20.0
@@ -82,7 +82,7 @@ class FinalPhase:
         self._world, self._clock = observer.world, observer.clock
         self._bound_s = target.recovery_s or BOUND_S
         self._healing_s = 0.0
-        self.health = checks.healthy("healthy after", ())
+        self.health = assumptions.healthy("healthy after", ())
         self.has_read_all = False
 
     async def recover(self, keys: Collection[str], events: Sequence[Event]) -> list[Check]:
@@ -111,10 +111,10 @@ class FinalPhase:
             events, model = [*list_append.by_list(events)], "append"
         elif self._target.promise != Promise.LINEARIZABLE:
             return checks.not_applicable(
-                checks.NAME, f"under {self._target.promise} only list-append shows lost writes"
+                exactly_once.NAME, f"under {self._target.promise} only list-append shows lost writes"
             )
         finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
-        return checks.presence(events, finals, model, self._observer.invariants.leaders.values())
+        return exactly_once.presence(events, finals, model, self._observer.invariants.leaders.values())
 
     async def compare(self) -> list[Check]:
         """Wait until the cluster is at rest, then check the placement and the digests (steps 5 and 6)."""
@@ -131,7 +131,7 @@ class FinalPhase:
         self._announce("waiting until gossip converges")
         give_up = max(self._healing_s + GOSSIP_BOUND_S, self._clock() + LEAST_S)
         while True:
-            samples = await self._observer.look(digests=False)
+            samples = await self._observer.poll(digests=False)
             views = await self._target.gossip.views() if samples else {}
             found, now = gossip_checks.differences(samples, views), self._clock()
             if (samples and not found) or now > give_up:
@@ -179,7 +179,7 @@ class FinalPhase:
         damaged, bound_s = self._world.damaged, max(MEND_BOUND_S, self._bound_s)
         give_up = self._healing_s + bound_s
         while damaged.unmended and self._clock() < give_up:
-            await self._observer.look(digests=False)
+            await self._observer.poll(digests=False)
             await self._world.tend_damaged()
             await self._forget_gone()
             await asyncio.sleep(POLL_S)
@@ -190,7 +190,7 @@ class FinalPhase:
     async def _wait_healthy(self) -> None:
         give_up = self._give_up()
         while True:
-            self.health = checks.healthy(self.health.name, await self._observer.look(digests=False))
+            self.health = assumptions.healthy(self.health.name, await self._observer.poll(digests=False))
             if self.health.held or self._clock() > give_up:
                 return
             await self._forget_gone()
@@ -226,7 +226,7 @@ class FinalPhase:
         may_drain = not {fault.kind for fault in self._plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
         give_up, version = self._clock() + self._bound_s + may_drain * DRAINED_S, 0
         while system is not None and self._observer.invariants.groups:
-            samples = await self._observer.look(digests=True)
+            samples = await self._observer.poll(digests=True)
             table, now = await system.table(self._world.view.leader), self._clock()
             if table is not None:
                 if 0 < version < table.version:
@@ -246,7 +246,7 @@ class FinalPhase:
         """Poll until all nodes have applied the same index or the deadline passes. Return the samples, with digests."""
         give_up = self._give_up()
         while True:
-            samples = await self._observer.look(digests=True)
+            samples = await self._observer.poll(digests=True)
             same = len({sample.applied for sample in samples}) == 1 and all(sample.role for sample in samples)
             if (samples and same) or self._clock() > give_up:
                 return samples

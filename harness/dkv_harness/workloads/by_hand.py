@@ -1,4 +1,4 @@
-"""Clients that record a history, for a test that sends its own operations to a system other than dkv."""
+"""Clients that record their operations, for a test that calls a store other than dkv itself, without a workload."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class AsyncStoreClient:
             for _ in range(ATTEMPTS_MAX):
                 if (seen := await client.read(key)).value != expected:
                     raise Mismatch
-                # A test may write the same value again, so a changed version does not imply a changed value.
+                # A test may write the same value again, so a new version does not imply a new value.
                 with suppress(Mismatch):
                     await client.cas(key, seen, value)
                     return
