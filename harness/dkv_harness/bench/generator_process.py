@@ -11,8 +11,8 @@ import os
 import resource
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 import msgspec
@@ -57,6 +57,13 @@ async def run(module: str, job: msgspec.Struct, duration_s: float) -> LoadResult
 
 async def output_of(name: str, command: Sequence[str], stdin: bytes, duration_s: float) -> bytes:
     """Run a program that makes load for about so long. Raises HarnessError unless it ends well."""
+    async with started(command) as process:
+        return await finish(name, process, stdin, duration_s)
+
+
+@asynccontextmanager
+async def started(command: Sequence[str]) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Start a generator with three pipes. It is killed when the block ends, or when this process dies."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=subprocess.PIPE,
@@ -66,14 +73,23 @@ async def output_of(name: str, command: Sequence[str], stdin: bytes, duration_s:
         preexec_fn=die_with_parent(os.getpid()),
     )
     try:
-        async with asyncio.timeout(duration_s + SLACK_S):
-            told, errors = await process.communicate(stdin)
-    except TimeoutError:
-        raise HarnessError(f"{name} did not end within {duration_s + SLACK_S:g} s") from None
+        yield process
     finally:
         with suppress(ProcessLookupError):
             process.kill()
         await process.wait()
+
+
+async def finish(
+    name: str, process: asyncio.subprocess.Process, stdin: bytes | None = None, duration_s: float = 0
+) -> bytes:
+    """Send a generator the rest of its input, and return the rest of its output. Raises HarnessError unless it ends
+    well."""
+    try:
+        async with asyncio.timeout(duration_s + SLACK_S):
+            told, errors = await process.communicate(stdin)
+    except TimeoutError:
+        raise HarnessError(f"{name} did not end within {duration_s + SLACK_S:g} s") from None
     if process.returncode:
         said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
         raise HarnessError(f"{name} ended with {process.returncode} and left no report; it said: {said}")

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
-import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from enum import StrEnum
 from functools import partial
 
@@ -25,11 +23,11 @@ import uvloop
 from dkv.client import AsyncClient, Client, DkvError
 from dkv_harness.bench import dialects
 from dkv_harness.bench.events.policy import CommonPolicy
-from dkv_harness.bench.generator_process import SLACK_S
+from dkv_harness.bench.generator_process import SLACK_S, finish, started
 from dkv_harness.bench.matrix import KEYS
 from dkv_harness.bench.openloop import PeriodicTimer
 from dkv_harness.bench.traffic import key
-from dkv_harness.cluster.process import die_with_parent, module_command, without_settings
+from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import HarnessError
 from dkv_harness.measures.event_costs import Request, RequestLog
 from dkv_harness.system import NotApplied, Unknown, Version
@@ -37,6 +35,7 @@ from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Connection, Node
 from dkv_harness.systems.connections import HttpConnection
 
+NAME = "the load generator"
 RATE_PER_S = 300
 """Of sets, and of gets: so little that no system is busy, and enough for a request every few milliseconds."""
 VALUE = "v" * 16
@@ -66,37 +65,20 @@ class Job(msgspec.Struct, frozen=True):
 @asynccontextmanager
 async def running(job: Job) -> AsyncIterator[list[Request]]:
     """Make the load during the block. The list that is yielded is filled when the block ends. Raises HarnessError."""
-    process = await asyncio.create_subprocess_exec(
-        *module_command(__name__),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=without_settings(os.environ),
-        preexec_fn=die_with_parent(os.getpid()),
-    )
-    assert process.stdin is not None, "the pipe was asked for"
-    assert process.stdout is not None, "the pipe was asked for"
-
-    async def result() -> list[Request]:
-        told, errors = await asyncio.wait_for(process.communicate(), SLACK_S)
-        if process.returncode:
-            said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
-            raise HarnessError(f"the load generator ended with {process.returncode}; it said: {said}")
-        return msgspec.json.decode(told, type=list[Request])
-
-    try:
+    async with started(module_command(__name__)) as process:
+        assert process.stdin is not None, "the pipe was asked for"
+        assert process.stdout is not None, "the pipe was asked for"
         process.stdin.write(msgspec.json.encode(job) + b"\n")
-        is_warm = await asyncio.wait_for(process.stdout.readline(), job.warm_s + SLACK_S)
-        requests = [] if is_warm else await result()
+        try:
+            is_warm = await asyncio.wait_for(process.stdout.readline(), job.warm_s + SLACK_S)
+        except TimeoutError:
+            raise HarnessError(f"{NAME} was not warm within {job.warm_s + SLACK_S:g} s") from None
+        if not is_warm:
+            await finish(NAME, process)  # It has died, and this raises with its last words.
+        requests: list[Request] = []
         yield requests
         process.stdin.close()
-        requests += await result()
-    except TimeoutError:
-        raise HarnessError(f"the load generator did not answer within {SLACK_S:g} s") from None
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
+        requests += msgspec.json.decode(await finish(NAME, process), type=list[Request])
 
 
 class DkvConnection(HttpConnection):
