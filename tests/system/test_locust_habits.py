@@ -285,8 +285,8 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Pat
         testbed.down()
     assert (code, "requirement MISSED: 1.write-stall<300ms (was " in out) == (1, True), out
     assert "recorded clients: linearizable, and none of " in out, out
-    (stall,) = recording.read(tmp_path / "out").figures
-    assert (stall.name, stall.value >= 300) == ("stall of slow-disk leader 300ms (1)", True), out
+    _, slowed = (row.cost for row in recording.read(tmp_path / "out").events)
+    assert (slowed["command"], slowed["stall_ms"] >= 300) == ("slow-disk leader 300ms", True), out
     assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused
 
 
@@ -340,7 +340,7 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
         counted = served() - before
     finally:
         testbed.down()
-    rows = [json.loads(line) for line in (tmp_path / "out" / "events.jsonl").read_text().splitlines()]
+    rows = [row.cost for row in recording.read(tmp_path / "out").events]
     assert [row["command"].partition(" n1")[0] for row in rows[:2]] == ["quiet", "pause"], out
     assert 1_900 <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
     assert int(re.search(r"^kv:set +(\d+)", out, re.M)[1]) == counted == 350, out

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -18,10 +19,11 @@ import msgspec
 
 from dkv.errors import CompareExit
 from dkv_harness.bench import machine, whole_runs
-from dkv_harness.bench.events.tables import tables_of
+from dkv_harness.bench.events.tables import EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
+from dkv_harness.bench.whole_runs import Failures
 from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
+from dkv_harness.measures.measurements import HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
@@ -29,11 +31,18 @@ from dkv_harness.terminal import table
 
 MATTERS = 0.05
 """A smaller difference is not reported, however certain it is: two runs of one program differ by as much."""
-EVENTS = ("failover", EVENT_STALL)
-"""How the names of the figures begin that tell what an event costs."""
-STALL_FACTOR, STALL_MS = 2.0, 250.0
-"""An event happens once in a load test. Its stall differs if it is so many times the other and so much longer: the
-timeouts of elections are drawn between one length and twice that, and a busy machine adds a tenth of a second."""
+FAILOVER, EVENT = "failover", "event "
+"""How the name of the failover's figures begins, and how that of an event's rows does."""
+EVENT_FACTOR = 2.0
+EVENT_FIGURES = {
+    "stall_ms": ("ms stall", 250.0),
+    "slow_per_cent": ("% slow", 10.0),
+    "recovery_ms": ("ms to recover", 2_000.0),
+}
+"""The figures of an event → their unit and margin. An event happens once in a round, so there is no interval. A figure
+differs if it is ``EVENT_FACTOR`` times the other and greater by the margin. The timeouts of elections are drawn between
+one length and twice that. A busy machine adds a tenth of a second to a stall, and makes a few per cent slow; one such
+hiccup anywhere in a window also ends its recovery, so that margin is half of a usual window."""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
@@ -107,10 +116,10 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
         rows = [row for row in rows if row.system in OUR_SYSTEMS]
     if all(row.verdict is Change.FEW for row in rows):
         return f"nothing that both runs have was measured {ROUNDS_MIN} times or more in each"
-    events = {figure_label(key) for key in statistics.by_figure(a.figures) if key.name.startswith(EVENTS)}
-    events |= {row.what for row in rows if row.what.startswith(EVENT_STALL)}
-    if unjudged := [row.what for row in rows if row.what in events and row.verdict is Change.FEW]:
-        return f"one of the runs has too few measurements of: {'; '.join(unjudged)}"
+    events = {figure_label(key) for key in statistics.by_figure(a.figures) if key.name.startswith(FAILOVER)}
+    events |= {row.what for row in rows if row.what.startswith(EVENT)}
+    if unjudged := {row.what: None for row in rows if row.what in events and row.verdict is Change.FEW}:
+        return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
     return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
 
 
@@ -126,7 +135,9 @@ def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[Co
             else:
                 yield _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[cell], rng)
             if any(sample.failed for sample in (*before, *after)):
-                yield _failures(wording.place(cell), system, before, after)
+                failures = whole_runs.failures_of(before), whole_runs.failures_of(after)
+                are_few = min(len(before), len(after)) < ROUNDS_MIN
+                yield _failures(wording.place(cell), system, *failures, Change.FEW if are_few else Change.SAME)
 
 
 def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
@@ -145,12 +156,9 @@ def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample],
         yield ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
 
 
-def _failures(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample]) -> ComparedRow:
-    verdict = Change.FEW if min(len(a), len(b)) < ROUNDS_MIN else Change.SAME
-    if whole_runs.fails_more(b, a) or whole_runs.fails_more(a, b):
-        verdict = Change.SLOWER if whole_runs.fails_more(b, a) else Change.FASTER
-    before, after = 100 * whole_runs.failed_share(a), 100 * whole_runs.failed_share(b)
-    return ComparedRow(what, system, "% failed", before, after, NO_INTERVAL, "", None, None, verdict)
+def _failures(what: str, system: str, a: Failures, b: Failures, otherwise: Change = Change.SAME) -> ComparedRow:
+    verdict = Change.SLOWER if b.exceed(a) else Change.FASTER if a.exceed(b) else otherwise
+    return ComparedRow(what, system, "% failed", 100 * a.share, 100 * b.share, NO_INTERVAL, "", None, None, verdict)
 
 
 def _limit(run: Recording) -> Figure | None:
@@ -197,39 +205,43 @@ def _figures(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
     of_a, of_b = statistics.by_figure(a.figures), statistics.by_figure(b.figures)
     for key in [key for key in of_a if key in of_b and key.name != HIGHEST_RATE]:
         for system in sorted(of_a[key].keys() & of_b[key].keys(), key=wording.order):
-            if key.name.startswith(EVENT_STALL):
-                yield _stall(key, of_a[key][system][0], of_b[key][system][0], _loads(a.samples) == _loads(b.samples))
-            else:
-                yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
-
-
-def _loads(samples: Sequence[Sample]) -> set[Cell]:
-    return {sample.cell for sample in samples}
-
-
-def _stall(key: FigureKey, a: Figure, b: Figure, has_one_load: bool) -> ComparedRow:
-    verdict = Change.FEW if a.note or b.note or not has_one_load else _stall_verdict(a.value, b.value)
-    return ComparedRow(figure_label(key), a.system, key.unit, a.value, b.value, NO_INTERVAL, "", None, None, verdict)
-
-
-def _stall_verdict(a_ms: float, b_ms: float) -> Change:
-    if max(a_ms, b_ms) > max(STALL_FACTOR * min(a_ms, b_ms), min(a_ms, b_ms) + STALL_MS):
-        return Change.SLOWER if b_ms > a_ms else Change.FASTER
-    return Change.SAME
+            yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
 
 
 def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """The median stall of each event, for the lists that both runs have under the same conditions."""
-    later = {each.listed: each for each in tables_of(b.events)}
-    for pair in [(each, later[each.listed]) for each in tables_of(a.events) if each.listed in later]:
-        for system in [system for system in pair[0].systems if system in pair[1].systems]:
-            for number, command in enumerate(pair[0].listed.commands, 1):
-                if any(cost["left_out"] for each in pair for cost in each.costs(number, system)):
-                    continue
-                before, after = (each.median(number, system, "stall_ms") for each in pair)
-                verdict = Change.FEW if before is None or after is None else _stall_verdict(before, after)
-                what = f"{EVENT_STALL}event {number}, {command}"
-                yield ComparedRow(what, system, "ms", before or 0, after or 0, NO_INTERVAL, "", None, None, verdict)
+    """The rows of each event that both runs have. Lists are paired by their commands, unless each run has only one."""
+    pairs = list(product(tables_of(a.events), tables_of(b.events)))
+    if len(pairs) > 1:
+        pairs = [(one, other) for one, other in pairs if one.listed == other.listed]
+    loads = [{sample.cell for sample in run.samples if sample.generator == "locust"} for run in (a, b)]
+    for one, other in pairs:
+        are_alike = loads[0] == loads[1] and one.listed.conditions == other.listed.conditions
+        for system in [system for system in one.systems if system in other.systems]:
+            before, after = one.numbers(system), other.numbers(system)
+            for name in [name for name in before if name in after]:
+                yield from _event(system, (one, before[name]), (other, after[name]), are_alike)
+
+
+Place = tuple[EventTable, int]
+"""A table, and the number of an event in it."""
+
+
+def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[ComparedRow]:
+    """The row of an event's stall, and one for each further figure that is not 0 in both runs."""
+    what = f"{EVENT}{a[1]}, {a[0].commands[a[1]]}"
+    for figure, (unit, margin) in EVENT_FIGURES.items():
+        before, after = (table.median(number, system, figure) for table, number in (a, b))
+        if before is None or after is None or not are_alike:
+            yield ComparedRow(what, system, unit, before or 0, after or 0, NO_INTERVAL, "", None, None, Change.FEW)
+            return
+        less, verdict = min(before, after), Change.SAME
+        if max(before, after) > max(EVENT_FACTOR * less, less + margin):
+            verdict = Change.SLOWER if after > before else Change.FASTER
+        if before or after:
+            yield ComparedRow(what, system, unit, before, after, NO_INTERVAL, "", None, None, verdict)
+    failures = [table.failures(number, system) for table, number in (a, b)]
+    if any(each.failed for each in failures):
+        yield _failures(what, system, *failures)
 
 
 def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate
+from typing import NamedTuple
 
 from dkv_harness.measures import statistics
 from dkv_harness.measures.measurements import Sample
@@ -26,20 +27,30 @@ FAILURES_FACTOR, FAILURES_POINTS, FAILURES_SIGMAS = 2.0, 0.05, 3.0
 that. Failures come in bursts: one kill costs now 15 and now 25."""
 
 
-def failed_share(samples: Sequence[Sample]) -> float:
-    """Of all requests that ended."""
-    return sum(sample.failed for sample in samples) / max(1, _ended(samples))
+class Failures(NamedTuple):
+    """How many requests failed, of all that ended."""
+
+    failed: int
+    ended: int
+
+    @property
+    def share(self) -> float:
+        return self.failed / max(1, self.ended)
+
+    def exceed(self, other: Failures) -> bool:
+        """Whether this share is clearly the greater, by a test of two proportions."""
+        more, less = self.share, other.share
+        together = Failures(self.failed + other.failed, self.ended + other.ended).share
+        sigma = math.sqrt(together * (1 - together) * (1 / max(1, self.ended) + 1 / max(1, other.ended)))
+        return more - less > FAILURES_SIGMAS * sigma and more > min(less * FAILURES_FACTOR, less + FAILURES_POINTS)
+
+
+def failures_of(samples: Sequence[Sample]) -> Failures:
+    return Failures(sum(sample.failed for sample in samples), _ended(samples))
 
 
 def _ended(samples: Sequence[Sample]) -> int:
     return sum(sample.completed + sample.failed for sample in samples)
-
-
-def fails_more(one: Sequence[Sample], other: Sequence[Sample]) -> bool:
-    """Whether ``one`` has clearly the greater share of failures, by a test of two proportions."""
-    more, less, together = failed_share(one), failed_share(other), failed_share([*one, *other])
-    sigma = math.sqrt(together * (1 - together) * (1 / max(1, _ended(one)) + 1 / max(1, _ended(other))))
-    return more - less > FAILURES_SIGMAS * sigma and more > min(less * FAILURES_FACTOR, less + FAILURES_POINTS)
 
 
 class Stretch:

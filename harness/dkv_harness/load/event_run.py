@@ -15,6 +15,7 @@ from dkv_harness.load.restorer import Restorer
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.under_load import UnderLoad
 from dkv_harness.measures.event_costs import Cost, EventWindow, RequestLog, costs
+from dkv_harness.measures.measurements import EventList
 
 WRITES = frozenset(f"kv:{name}" for name in ("set", "delete", "txn", "rmw"))
 READS = frozenset(("kv:get", "kv:scan"))
@@ -78,6 +79,12 @@ class EventRun:
             windows = self._windows(self._ended_s or time.time())
             self._rows = len(self.log), costs(self.log.requests(), windows) if windows else []
         return self._rows[1]
+
+    def listed(self, title: str, cluster: UnderLoad) -> EventList | None:
+        """The events of ``rows``, those by hand included, and the conditions of their windows; None without events."""
+        commands = tuple(row.command for row in self.rows()[1:])
+        has_kernel, has_fuse = cluster.foreign.means if cluster.foreign else (False, False)
+        return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
 
     def rows_so_far(self) -> list[Cost]:
         """The table of a running test. Each row is computed once, since the time for that delays the load."""

@@ -70,6 +70,11 @@ class Foreign:
         """The run directory of the nodes, if they were started here."""
         return self._own.run_dir if self._own is not None and self.nodes == self._own.layout else None
 
+    @property
+    def means(self) -> tuple[bool, bool]:
+        """Whether the nodes are in the kernel's network, and whether their data are on FUSE."""
+        return False, self._own is not None and self._own.fuse
+
     def operator(self) -> SystemOperator:
         """What carries out events on the nodes that were started here."""
         assert self._own is not None, "events are refused for other nodes"

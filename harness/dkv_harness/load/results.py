@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 import os
 from base64 import b64encode
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
@@ -27,13 +26,13 @@ from dkv_harness.load.requirement import Term
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.event_costs import Cost, document
-from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Cell, Figure, Loop, Sample
+from dkv_harness.measures.event_costs import Cost, kept_rows
+from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.workloads import ycsb
 
-PAGE, SUMMARY, SECONDS, EVENTS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "events.jsonl", "plots"
+PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
 ROUNDS_MAX = 10
 """Enough for an interval, and few enough for each to have a p99."""
 STYLE = (
@@ -56,6 +55,8 @@ class Outcome:
     steps: Sequence[Step] = ()
     terms: Sequence[Term] = ()
     costs: Sequence[Cost] = ()
+    listed: EventList | None = None
+    """The events of ``costs`` and their conditions; None if there were none."""
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
@@ -116,12 +117,11 @@ def write(path: Path, outcome: Outcome) -> None:
         files.sample(sample)
     if outcome.steps:
         files.figure(_highest_rate(outcome))
-    for figure in _stalls(outcome):
-        files.figure(figure)
     _write_rows(path / SECONDS, _seconds(outcome.timeline))
-    if outcome.costs:
-        zero_s = min(outcome.timeline.users, default=0)
-        _write_rows(path / EVENTS, (document(number, cost, zero_s) for number, cost in enumerate(outcome.costs)))
+    if outcome.listed:
+        files.events(
+            kept_rows(outcome.listed, outcome.system, 1, outcome.costs, min(outcome.timeline.users, default=0))
+        )
     images = {"timeline": chart.svg(outcome.timeline, outcome.costs)} if outcome.timeline.users else {}
     lacking = ""
     try:
@@ -138,21 +138,6 @@ def write(path: Path, outcome: Outcome) -> None:
 
 def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
     write_atomically(path, b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
-
-
-def _stalls(outcome: Outcome) -> Iterator[Figure]:
-    """The longest stall of each event, by its command and how often that came before. JSON has no infinity, so a stall
-    that never ended counts as long as the test."""
-    seen = Counter[str]()
-    for cost in outcome.costs[1:]:
-        seen[cost.command] += 1
-        if cost.window.left_out:
-            continue
-        yield Figure(
-            system=outcome.system, name=f"{EVENT_STALL}{cost.command} ({seen[cost.command]})", round=1, unit="ms",
-            value=min(cost.stall_ms or 0, outcome.window.seconds * 1e3), nodes=outcome.cell.nodes,
-            keys=outcome.cell.keys, note=cost.error or ("" if cost.requests else "no request ended"),
-        )  # fmt: skip
 
 
 def _highest_rate(outcome: Outcome) -> Figure:

@@ -427,6 +427,7 @@ class Run:
             self.steps,
             self.plan.terms,
             verdict.costs,
+            self._events.listed(options.dkv_events, self.cluster),
         )
         path = results.free_place(self._out or Path("runs", time.strftime("%Y-%m-%d-%H%M%S-limit")))
         try:

@@ -16,6 +16,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from dkv_harness.measures import wording
+from dkv_harness.measures.measurements import EventList, EventRow
 from dkv_harness.terminal import table
 
 SLOW_S = 0.05
@@ -301,7 +302,12 @@ def cells(number: int, row: Cost) -> tuple[str, ...]:
     )
 
 
-def document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
+def kept_rows(listed: EventList, system: str, round_: int, rows: Sequence[Cost], zero_s: float) -> list[EventRow]:
+    """The table of one round of ``bench``, or of a load test, as a run keeps it."""
+    return [EventRow(listed, system, round_, _document(number, row, zero_s)) for number, row in enumerate(rows)]
+
+
+def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
     """A row for programs, with times since ``zero_s``. JSON has no infinity, so such a figure is "never"."""
 
     def plain(figures: dict[str, Any]) -> dict[str, Any]:

@@ -13,8 +13,6 @@ import msgspec
 
 HIGHEST_RATE = "highest-rate"
 """The figure of a load test's search for the limit. With a ``note`` the search did not come to its end."""
-EVENT_STALL = "stall of "
-"""Begins the name of a load test's figure for one event. With a ``note`` the event was not measured."""
 LIMIT_GAP = 1.15
 """A search ends when the rate that failed is at most so many times the one that held: runs differ by as much."""
 
@@ -103,9 +101,14 @@ class EventList(msgspec.Struct, frozen=True):
     has_kernel_network: bool
     has_fuse: bool
 
+    @property
+    def conditions(self) -> tuple[float, bool, bool]:
+        """What must agree for an event's figures to be compared."""
+        return self.window_s, self.has_kernel_network, self.has_fuse
+
 
 class EventRow(msgspec.Struct, frozen=True):
-    """What one event cost one system in one round. ``cost`` is an ``event_costs.document``."""
+    """What one event cost one system in one round. ``cost`` is made by ``event_costs.kept_rows``."""
 
     events: EventList
     system: str

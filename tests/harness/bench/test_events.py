@@ -15,7 +15,7 @@ from dkv_harness.bench import comparison, summary
 from dkv_harness.bench.events import policy, rounds, steady_load, tables
 from dkv_harness.bench.events.policy import CommonPolicy
 from dkv_harness.measures import recording
-from dkv_harness.measures.event_costs import EventWindow, Request, costs
+from dkv_harness.measures.event_costs import EventWindow, Request, costs, kept_rows
 from dkv_harness.measures.measurements import EventList, EventRow
 from dkv_harness.measures.recording import Recording, RunFiles
 from dkv_harness.system import NotApplied, Unknown, Version
@@ -161,7 +161,7 @@ def round_of(system: str, number: int, stall_s: float) -> list[EventRow]:
     requests = [Request(100 + at / 100, stall_s if at == 500 else 0.002, at % 2 == 0, "") for at in range(1200)]
     windows = [EventWindow(name, at, at, at + 4) for name, at in (("quiet", 100), ("kill leader", 104))]
     windows.append(EventWindow("transfer", 108, 108, 112, left_out="" if system == "dkv" else "it has none"))
-    return list(rounds.rows_of(LISTED, system, number, costs(requests, windows)))
+    return kept_rows(LISTED, system, number, costs(requests, windows), 100)
 
 
 def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
 from typing import Any
 
@@ -10,7 +12,8 @@ import pytest
 from dkv_harness.bench import whole_runs
 from dkv_harness.bench.comparison import compare, text
 from dkv_harness.measures import statistics
-from dkv_harness.measures.measurements import EVENT_STALL, HIGHEST_RATE, Figure, Loop, Sample
+from dkv_harness.measures.event_costs import EventWindow, Request, costs, kept_rows
+from dkv_harness.measures.measurements import HIGHEST_RATE, EventList, Figure, Loop, Sample
 from dkv_harness.measures.recording import Recording
 
 from tests.harness.bench import synthetic
@@ -92,10 +95,35 @@ def test_two_definitions_are_not_judged() -> None:
     assert "undecided: the runs define their load differently (workload none → other)" in text(found)
 
 
-@pytest.mark.parametrize(("stall_ms", "note", "code"), [(200, "", 0), (1_000, "", 1), (0, "nobody leads", 2)])
-def test_each_event_of_a_load_test_is_judged(stall_ms: float, note: str, code: int) -> None:
-    def stalled(value: float, note: str = "") -> Recording:
-        figure = Figure(system="dkv", name=f"{EVENT_STALL}kill leader (1)", round=1, value=value, unit="ms", note=note)
-        return run(*[QUIET] * 3, figures=(figure,))
+def killed(
+    hit: Sequence[int] = (), took_s: float = 0.002, code: str = "", window_s: float = 4, **how: Any
+) -> Recording:
+    """A test with one kill, whose window has 400 requests. Those with the numbers ``hit`` take ``took_s``."""
+    requests = [Request(96 + at / 100, 0.002, True, "") for at in range(900)]
+    for at in hit:
+        requests[400 + at] = requests[400 + at]._replace(took_s=took_s, code=code)
+    rows = costs(requests, [EventWindow("quiet", 96, 96, 100), EventWindow("kill leader", 100, 100, 104, **how)])
+    listed = EventList("", ("kill leader",), window_s, False, False)
+    return replace(run(*[QUIET] * 3), events=tuple(kept_rows(listed, "dkv", 1, rows, 96)))
 
-    assert compare(stalled(40), stalled(stall_ms, note), Random(1)).exit_code == code
+
+@pytest.mark.parametrize(
+    ("after", "worse", "code"),
+    [
+        (killed([5], 0.2), [], 0),
+        (killed([5], 1), ["ms stall"], 1),
+        (killed([5], 0.002, "NO_LEADER"), [], 0),
+        (killed(range(0, 60, 2), 0.002, "NO_LEADER"), ["% failed"], 1),
+        (killed(range(100), 0.06), ["% slow"], 1),
+        (killed(range(100), 0.02), [], 0),
+        (killed(range(300), 0.02), ["ms to recover"], 1),
+        (killed(range(400), 0.02), ["ms to recover"], 1),
+        (killed(error="there is no leader"), [], 2),
+        (killed([5], 1, window_s=8), [], 2),
+        (killed(left_out="no signals"), [], 0),
+        (run(*[QUIET] * 3), [], 0),
+    ],
+)
+def test_each_event_of_a_load_test_is_judged(after: Recording, worse: list[str], code: int) -> None:
+    found = compare(killed([5], 0.04), after, Random(1))
+    assert ([row.unit for row in found.rows if row.is_regression], found.exit_code) == (worse, code), text(found)

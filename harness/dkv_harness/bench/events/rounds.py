@@ -11,7 +11,7 @@ import asyncio
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -37,7 +37,7 @@ from dkv_harness.experiment.event_operators import NETWORK_VERBS, SystemOperator
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
 from dkv_harness.measures import event_costs, wording
 from dkv_harness.measures.event_costs import Cost
-from dkv_harness.measures.measurements import EventList, EventRow
+from dkv_harness.measures.measurements import EventList
 from dkv_harness.measures.wording import OURS
 from dkv_harness.systems import network_kernel, registry, relay
 from dkv_harness.systems.adapted import AdaptedSystem
@@ -136,7 +136,7 @@ class EventRounds:
                 runner.progress.begin(what, 60 * minutes(self.events, self.window_s, len(left) - place, 1))
                 async with runner.part(what):
                     costs = await self._round(runner, system, kernel, has_fuse)
-                    runner.files.events(list(rows_of(listed, system, number, costs)))
+                    runner.files.events(event_costs.kept_rows(listed, system, number, costs, costs[0].window.from_s))
                     runner.progress.say("\n".join([what, *event_costs.lines(costs)]))
                     if missed := [cost.error for cost in costs if cost.error]:
                         raise HarnessError(f"{wording.count(len(missed), 'event')} did not happen: {missed[0]}")
@@ -220,9 +220,3 @@ def _job(name: str, target: Target) -> Job:
     addresses = (node.rest.rpartition(":") for node in system.roster.nodes)
     nodes = [Node(number, host, int(port)) for number, (host, _, port) in enumerate(addresses, 1)]
     return Job(registry.DKV, nodes, next((via for via in Via if SYSTEM_OF[via] == name), Via.COMMON), warm_s)
-
-
-def rows_of(listed: EventList, system: str, number: int, costs: Sequence[Cost]) -> Iterator[EventRow]:
-    """The rows that a run keeps of round ``number``, the quiet window's first."""
-    for place, cost in enumerate(costs):
-        yield EventRow(listed, system, number, event_costs.document(place, cost, costs[0].window.from_s))

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Any
 
+from dkv_harness.bench.whole_runs import Failures
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import SLOW_S
 from dkv_harness.measures.measurements import EventList, EventRow
@@ -48,6 +49,20 @@ class EventTable:
     def costs(self, number: int, system: str) -> list[dict[str, Any]]:
         """The event's cost in each round."""
         return [row.cost for row in self.rows if row.system == system and row.cost["number"] == number]
+
+    def numbers(self, system: str) -> dict[tuple[str, int], int]:
+        """The number of each event that was not left out, by its command and how often that came before."""
+        commands = self.listed.commands
+        return {
+            (command, commands[: number - 1].count(command)): number
+            for number, command in enumerate(commands, 1)
+            if not any(cost["left_out"] for cost in self.costs(number, system))
+        }
+
+    def failures(self, number: int, system: str) -> Failures:
+        """Of all rounds together."""
+        costs = self.costs(number, system)
+        return Failures(sum(sum(cost["failures"].values()) for cost in costs), sum(cost["requests"] for cost in costs))
 
     def median(self, number: int, system: str, figure: str, kind: str | None = None) -> float | None:
         """The median over the rounds that have the figure: of one kind of requests, or else of all."""
