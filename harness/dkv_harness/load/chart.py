@@ -75,6 +75,7 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     # The group has the opacity, so that faults which overlap are no darker than one.
     shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
     parts = [f'<g opacity=".08">{shades}</g>', *_ticks(axis, bottom)]
+    parts += _ticks(axis, lanes_top + len(lanes) * LANE - 5)  # The events are a screen above the bottom.
     for number, (title, lines) in enumerate(panels.items()):
         parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * lanes_height, title, lines)
     for number, lane in enumerate(lanes):
