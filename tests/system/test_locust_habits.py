@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,6 +20,7 @@ import pytest
 from dkv_harness.cli.bench import LOADTESTS
 from dkv_harness.cluster import observe, partitions
 from dkv_harness.measures import recording
+from dkv_harness.systems import network_kernel, relay
 
 from dkv.client import Client
 from tests.free_ports import free_pair
@@ -288,6 +290,45 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Pat
     _, slowed = (row.cost for row in recording.read(tmp_path / "out").events)
     assert (slowed["command"], slowed["stall_ms"] >= 300) == ("slow-disk leader 300ms", True), out
     assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused
+
+
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+def test_the_links_of_another_system_are_slowed(tmp_path: Path) -> None:
+    if reason := network_kernel.available() or relay.available():
+        pytest.skip(reason)
+    flags = "--headless --only-summary --dkv-system etcd --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1"
+    more = ("--dkv-out", "out", "--dkv-events", "slow all 100ms; heal; add")
+    code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
+    assert (code, "event 3, add, is left out: the adapter of etcd" in out) == (0, True), out
+    slowed = recording.read(tmp_path / "out").events[1]
+    assert (slowed.events.has_kernel_network, slowed.cost["stall_ms"] >= 200) == (True, True), out
+
+
+FORGETFUL = """
+from dkv.kv.rows import Rows
+from tests.zoo import node
+
+put = Rows.put
+Rows.put = lambda self, key, *rest: put(self, key.replace("load-check-", "lost-"), *rest)
+node.main()
+"""
+"""A node that acknowledges every write, and loses those of the recorded clients."""
+
+
+@pytest.mark.plain
+def test_a_run_that_lost_a_write_is_red_although_no_request_failed(tmp_path: Path) -> None:
+    (tmp_path / "forgetful.py").write_text(FORGETFUL)
+    command = f"{sys.executable} {tmp_path / 'forgetful.py'} serve"
+    testbed = Testbed(tmp_path / "run", command, {"PYTHONPATH": str(Path(__file__).parents[2])})
+    flags = "--headless --only-summary --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1 --dkv-require failures=0"
+    more = ("--dkv-events", "at 2s heal", "--dkv-run-dir", str(testbed.run_dir.path))
+    try:
+        testbed.up(1)
+        code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), *flags.split(), *more)
+    finally:
+        testbed.down()
+    assert (code, "recorded clients MISSED linearizability (invalid)" in out) == (1, True), out
+    assert "requirement held: failures=0" in out, out
 
 
 COUNTED = """

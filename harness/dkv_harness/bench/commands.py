@@ -38,7 +38,9 @@ from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
 from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.cluster.layout import ONE_GROUP
+from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
+from dkv_harness.experiment.event_operators import prepare_network
 from dkv_harness.measures import recording, wording
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import RunFiles
@@ -179,7 +181,8 @@ def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     systems = event_rounds.chosen(options["clients"], present)
     rounds = options["rounds"] if "rounds" in given else event_rounds.ROUNDS
     window_s = options["seconds"] if "seconds" in given else event_rounds.WINDOW_S
-    run = event_rounds.EventRounds(title, events, window_s, programs, event_rounds.prepare_network(events))
+    has_kernel = prepare_network(events, [*module_command("dkv_harness"), *sys.argv[1:]])
+    run = event_rounds.EventRounds(title, events, window_s, programs, has_kernel)
     minutes = event_rounds.minutes(events, window_s, len(systems), rounds)
     groups = {"events": FigureGroup(run.measure, rounds, minutes, f"{title}, {wording.count(rounds, 'round')}")}
     versions = {"dkv": dkv.BUILD, "python": platform.python_version()}

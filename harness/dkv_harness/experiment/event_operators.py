@@ -17,15 +17,32 @@ from dkv_harness.cluster import links, membership, moves, partitions, selectors
 from dkv_harness.cluster.cluster import ELECTION_S, POLL_S, READY_S, Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.survey import Survey, electing
+from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError, Refused, Undecided
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.world import View
 from dkv_harness.system import Ability, Link, Shape
+from dkv_harness.systems import network_kernel, relay
 from dkv_harness.systems.supervised import Supervised
 
 NETWORK_VERBS = ("isolate", "partition", "cut", "slow")
 MEMBER_VERBS = ("add", "leave", "remove", "transfer")
+
+
+def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
+    """Whether nodes will live in the kernel's network for these events. If so, this process is first replaced by
+    ``command``, which must be its own, in a namespace."""
+    if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.available() or relay.available():
+        return False
+    if not network_kernel.is_inside():
+        network_kernel.enter_namespace(command)
+    return True
+
+
+def uses_fuse(events: Sequence[Event]) -> bool:
+    """Whether nodes will keep their data on the testbed's FUSE disks for these events."""
+    return any(event.verb == "slow-disk" for event in events) and mounts.available() is None
 
 
 class Operator(Protocol):

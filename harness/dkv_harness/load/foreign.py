@@ -6,7 +6,7 @@ import random
 import re
 import shutil
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -14,9 +14,9 @@ from weakref import WeakKeyDictionary
 from gevent import sleep
 
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment.event_operators import SystemOperator
+from dkv_harness.experiment.event_list import Event
+from dkv_harness.experiment.event_operators import SystemOperator, uses_fuse
 from dkv_harness.experiment.target import adapted_target
 from dkv_harness.load.asyncio_loop import wait
 from dkv_harness.load.health import CHECK_S
@@ -27,6 +27,7 @@ from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapted_client import AdaptedClient, status_of
 from dkv_harness.systems.adapter import Node, Role, Status
+from dkv_harness.systems.network_kernel import KernelNetwork
 
 
 def nodes_of(host: str) -> tuple[Node, ...]:
@@ -44,23 +45,25 @@ def nodes_of(host: str) -> tuple[Node, ...]:
 class Foreign:
     """The adapter and the nodes of another system. Raises NoCluster if there is no such system."""
 
-    def __init__(self, system: str) -> None:
+    def __init__(self, system: str, *, is_in_namespace: bool = False) -> None:
+        """``is_in_namespace``: this process has a network of its own, in which the nodes get one each."""
         try:
             self.adapter = registry.find(system)()
         except HarnessError as error:
             raise NoCluster(f"--dkv-system: {error}") from error
         self.nodes: tuple[Node, ...] = ()
-        self._name = system
+        self._name, self._is_in_namespace = system, is_in_namespace
         self._avoided: set[str] = set()
         self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
         """For each client all nodes in its own order, and the list of those that it asks, which changes in place."""
         self._own: AdaptedSystem | None = None
+        self._kernel: KernelNetwork | None = None
 
-    def aim(self, host: str | None, count: int, *, fuse: bool = False) -> str:
+    def aim(self, host: str | None, count: int, events: Sequence[Event] = ()) -> str:
         """Take the nodes of ``host``, or start ``count``. Returns what names them to workers. Raises NoCluster.
 
-        ``fuse``: nodes that are started get the testbed's disks, if this machine allows that."""
-        self.nodes = nodes_of(host) if host else self._started(count, fuse and mounts.available() is None)
+        Nodes that are started get the disks and the network that ``events`` need, as far as that is possible."""
+        self.nodes = nodes_of(host) if host else self._started(count, events)
         if not any(self._statuses().values()):
             raise NoCluster(f"no node of {self._name} answers at {', '.join(node.address for node in self.nodes)}")
         return ",".join(f"{node.address}:{node.peer_port}:{node.spare_port}" for node in self.nodes)
@@ -73,12 +76,12 @@ class Foreign:
     @property
     def means(self) -> tuple[bool, bool]:
         """Whether the nodes are in the kernel's network, and whether their data are on FUSE."""
-        return False, self._own is not None and self._own.fuse
+        return self._kernel is not None, self._own is not None and self._own.fuse
 
     def operator(self) -> SystemOperator:
         """What carries out events on the nodes that were started here."""
         assert self._own is not None, "events are refused for other nodes"
-        return SystemOperator(adapted_target(self._own, None), wait)
+        return SystemOperator(adapted_target(self._own, self._kernel), wait)
 
     def stop(self, **_: Any) -> None:
         """End the nodes that were started here, and delete their data."""
@@ -86,6 +89,9 @@ class Foreign:
             wait(self._own.stop())
             shutil.rmtree(self._own.run_dir.path, ignore_errors=True)
             self._own = None
+        if self._kernel is not None:
+            self._kernel.close()
+            self._kernel = None
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
         """A client for one user."""
@@ -139,13 +145,13 @@ class Foreign:
     def _statuses(self) -> dict[str, Status | None]:
         return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
 
-    def _started(self, count: int, fuse: bool) -> tuple[Node, ...]:
+    def _started(self, count: int, events: Sequence[Event]) -> tuple[Node, ...]:
         if self._own is None:
             try:
                 self.adapter.require()
-                own = AdaptedSystem(
-                    self._name, self.adapter, RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), count, fuse=fuse
-                )
+                self._kernel = KernelNetwork() if self._is_in_namespace else None
+                run_dir, fuse = RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), uses_fuse(events)
+                own = AdaptedSystem(self._name, self.adapter, run_dir, count, kernel=self._kernel, fuse=fuse)
                 wait(own.start())
             except HarnessError as error:
                 raise NoCluster(str(error)) from error

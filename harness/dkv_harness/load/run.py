@@ -125,7 +125,7 @@ class Run:
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         self.zipf, self.value = Zipf(options.dkv_keys, options.dkv_zipf), "v" * plan.value_bytes
-        if sentence := self.cluster.aim(may_start=may_start):
+        if sentence := self.cluster.aim(plan.events, may_start=may_start):
             self._say(sentence)
         if plan.events and not self._is_worker:
             roster = self.cluster.owned().load()

@@ -7,21 +7,22 @@ import os
 import random
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from http.client import HTTPException
 from itertools import chain, count
 from typing import Any
 
 import gevent
-from locust.runners import WorkerRunner
+from locust.runners import LocalRunner, WorkerRunner
 
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment.event_operators import ClusterOperator, Operator
+from dkv_harness.experiment.event_list import Event
+from dkv_harness.experiment.event_operators import ClusterOperator, Operator, prepare_network
 from dkv_harness.load import asyncio_loop, choices, conditions, flags, records, targets
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
@@ -63,7 +64,7 @@ class UnderLoad:
         """The nodes' addresses, as they are known now."""
         return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
 
-    def aim(self, *, may_start: bool = True) -> str | None:
+    def aim(self, events: Sequence[Event], *, may_start: bool = True) -> str | None:
         """Find the cluster. Returns a sentence on which it is, or None if it is the same. Raises NoCluster."""
         environment, options = self._environment, self._options
         if isinstance(environment.runner, WorkerRunner) and (told := getattr(options, "dkv_target", None)):
@@ -72,7 +73,7 @@ class UnderLoad:
         if self.has_nodes:
             return None
         if options.dkv_system != "dkv":
-            return self._aim_at_foreign()
+            return self._aim_at_foreign(events)
         try:
             target = targets.find_target(environment.host, options.dkv_run_dir, os.environ)
         except NoneNamed:
@@ -93,19 +94,24 @@ class UnderLoad:
         self.nodes = Nodes(target.addresses, random.Random())
         self._environment.host = self._host = f"{target.access.scheme}://{target.addresses[0]}"
 
-    def _aim_at_foreign(self) -> str:
+    def _aim_at_foreign(self, events: Sequence[Event]) -> str:
         host = self._environment.host
         if isinstance(self._environment.runner, WorkerRunner) and not host:
             raise NoCluster("the master has named no nodes")
         if self.foreign is None:
-            foreign = Foreign(self._options.dkv_system)
+            foreign = Foreign(self._options.dkv_system, is_in_namespace=not host and self._enter_namespace(events))
             choices.fit_users(self._environment, foreign.adapter.operations)
             self.foreign = foreign
-        self._environment.host = self._host = self.foreign.aim(
-            host, self._options.dkv_nodes or flags.NODES, fuse="slow-disk" in self._options.dkv_events
-        )
+        self._environment.host = self._host = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES, events)
         started = self.foreign.run_dir
         return self._sentence(f"a temporary cluster in {started.path}" if started else "--host")
+
+    def _enter_namespace(self, events: Sequence[Event]) -> bool:
+        """Whether Locust is in a network of its own, for events on links; it first starts anew there if need be. A
+        page or a worker could not be reached there, and a script that drives Locust must not run twice."""
+        is_alone = isinstance(self._environment.runner, LocalRunner) and self._environment.web_ui is None
+        is_command = hasattr(self._options, "locustfile")
+        return is_alone and is_command and prepare_network(events, [sys.executable, *sys.orig_argv[1:]])
 
     def _sentence(self, source: str) -> str:
         nodes = wording.count(len(self.addresses), "node")

@@ -81,12 +81,15 @@ def new_network() -> int:
 
     The namespace exists as long as a thread is in it or a descriptor of it is open.
     """
-
-    def leave_for_a_new_one() -> int:
+    home = linux.open_network()  # No thread of its own: under Locust that is a greenlet, and takes the process along.
+    try:
         linux.unshare_network()
-        return linux.open_network()
-
-    return _in_a_thread(leave_for_a_new_one)
+        try:
+            return linux.open_network()
+        finally:
+            linux.enter_network(home)
+    finally:
+        os.close(home)
 
 
 def inside(network: int, function: Callable[[], T]) -> T:
@@ -98,13 +101,9 @@ def inside(network: int, function: Callable[[], T]) -> T:
         linux.enter_network(network)
         return function()
 
-    return _in_a_thread(enter_and_call)
-
-
-def _in_a_thread(function: Callable[[], T]) -> T:
     # Invariant: a thread that has entered another namespace ends there and is never reused.
     with ThreadPoolExecutor(1, thread_name_prefix="namespace") as thread:
-        return thread.submit(function).result()
+        return thread.submit(enter_and_call).result()
 
 
 TOOL_S = 10.0

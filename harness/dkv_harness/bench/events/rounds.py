@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import sys
 import tempfile
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -26,20 +25,18 @@ from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.cluster.builds import Build, this_build
-from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.experiment import event_driver, event_list
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.experiment.event_operators import NETWORK_VERBS, SystemOperator
+from dkv_harness.experiment.event_operators import SystemOperator, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
 from dkv_harness.measures import event_costs, wording
 from dkv_harness.measures.event_costs import Cost
 from dkv_harness.measures.measurements import EventList
 from dkv_harness.measures.wording import OURS
-from dkv_harness.systems import network_kernel, registry, relay
+from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.dkv import DkvSystem
@@ -96,16 +93,6 @@ def minutes(events: Sequence[Event], window_s: float, systems: int, rounds: int)
     return systems * rounds * (START_S + windows_s) / 60
 
 
-def prepare_network(events: Sequence[Event]) -> bool:
-    """Whether the nodes will live in the kernel's network. If so, this process is first replaced by the same command
-    in a namespace of its own."""
-    if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.available() or relay.available():
-        return False
-    if not network_kernel.is_inside():
-        network_kernel.enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
-    return True
-
-
 @dataclass(frozen=True)
 class EventRounds:
     """One list on several systems. ``title`` is the list as it was typed."""
@@ -118,7 +105,7 @@ class EventRounds:
 
     async def measure(self, runner: Runner, systems: Sequence[str], rounds: int) -> None:
         """Measure the rounds that the run does not have yet. A system that breaks does not end the others' rounds."""
-        has_fuse = any(event.verb == "slow-disk" for event in self.events) and mounts.available() is None
+        has_fuse = uses_fuse(self.events)
         commands = tuple(map(str, self.events))
         listed = EventList(self.title, commands, self.window_s, self.has_kernel, has_fuse)
         turns = [(system, number) for number in range(1, rounds + 1) for system in in_turn(systems, number - 1)]
