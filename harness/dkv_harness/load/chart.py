@@ -70,7 +70,7 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     events = [span.condition for span in spans]
     lanes = events + sorted(dict.fromkeys(span.condition for span in timeline.spans), key=lambda each: each.is_fault)
     spans += timeline.spans
-    lanes_top, lanes_height = UPPER_PANELS * (PANEL + GAP) + LANE, (len(lanes) + 1) * LANE
+    lanes_top, lanes_height = UPPER_PANELS * (PANEL + GAP) + LANE, (len(lanes) + 2) * LANE
     bottom = len(panels) * (PANEL + GAP) + lanes_height
     # The group has the opacity, so that faults which overlap are no darker than one.
     shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
