@@ -18,7 +18,7 @@ def slow_down_disk(node):
 
 
 def speed_after_a_write(client, node):
-    client.set("key", "value", timeout=30)
+    client.set("key", "value")
     return node.ask("GET", "/status").json["speed"]
 
 
@@ -26,7 +26,7 @@ def test_it_hands_over_says_why_and_stays_once_an_operator_has_chosen_it(start):
     nodes = cluster(start, 3, "--fault-port", "0")
     slow = leading(nodes)
     slow_down_disk(slow)
-    with Client([node.ready["rest"] for node in nodes]) as client:
+    with Client([node.ready["rest"] for node in nodes], timeout=30) as client:
         eventually(lambda: speed_after_a_write(client, slow)["transfers"], 1)
         assert leading(nodes) is not slow
         assert "handed group 1 over" in slow.output()
@@ -41,6 +41,6 @@ def test_a_setting_makes_it_stay(start):
     nodes = cluster(start, 3, "--fault-port", "0", "--on-slow-leader", "stay")
     slow = leading(nodes)
     slow_down_disk(slow)
-    with Client([node.ready["rest"] for node in nodes]) as client:
+    with Client([node.ready["rest"] for node in nodes], timeout=30) as client:
         eventually(lambda: speed_after_a_write(client, slow)["slow"], "disk")
         assert [speed_after_a_write(client, slow)["transfers"] for _ in range(5)] == [0] * 5

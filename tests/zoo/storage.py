@@ -84,7 +84,7 @@ STORAGE = (
         "send-before-commit",
         "A node tells the leader that it has an entry before its own commit: if it dies in between, fewer nodes have "
         "an acknowledged write than the leader has counted.",
-        (edit(Host, "_turn", ("self._send_all(early=True)", "self._send_all(early=False)")),),
+        (edit(Host, "_turn", ("early=True", "early=False")),),
         faults="power-loss-slow-disks",
     ),
     Mutant(

@@ -82,6 +82,7 @@ def operations(inside: Inside) -> NodeOperations:
             inside.storage,
             nobody,
             SimpleNamespace(dissenters=dict),
+            SimpleNamespace(slowness=None),
         )
     )
     return found
