@@ -14,7 +14,7 @@ from dkv.api.replies import BASE64
 from dkv.api.response import EVENTS
 from dkv.errors import Compacted, DkvError
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
-from dkv.watch.merge import Offsets, Told
+from dkv.watch.merge import Offsets, PlacedChange
 
 CHUNK_BYTES: Final = 64 * 1024
 """The size of the events in one write. A single event may be larger."""
@@ -60,7 +60,7 @@ class EventStream:
     def beginning(self, place: Offsets) -> bytes:
         return b"retry: %d\n%s" % (RETRY_MS, self.progress(place))
 
-    def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
+    def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, int]:
         parts: list[bytes] = []
         size_bytes = 0
         for change, cursor in changes:

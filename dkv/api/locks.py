@@ -135,15 +135,15 @@ class LockRoutes:
         exchange.parse_parameters(GET_PARAMETERS)
         name = parse_key(exchange.argument)
         locks.validate_name(name)
-        looked = await self._store.keys.look(
+        inspected = await self._store.keys.inspect(
             lambda machine: machine.locks.get(name, machine.clock_ms),
             _level(exchange),
             deadline=exchange.deadline(self._timeout_s),
             min_index=exchange.min_index(),
         )
         self._guard.check_read(exchange, (name,))
-        body = encode(self._reply(name, looked.value))
-        return self._envelope.reply(exchange, body, index=looked.index, level=looked.level)
+        body = encode(self._reply(name, inspected.value))
+        return self._envelope.reply(exchange, body, index=inspected.index, level=inspected.level)
 
     async def _list(self, exchange: Exchange) -> Response:
         """``GET /v1/locks?prefix=&after=&limit=``: the locks that are held, in the order of their names."""
@@ -154,15 +154,15 @@ class LockRoutes:
             raise BadRequest(
                 f"limit is {limit}; a reply has 1 to {PAGE_LOCKS_MAX} locks. For more, ask with after=NAME."
             )
-        looked = await self._store.keys.look(
+        inspected = await self._store.keys.inspect(
             lambda machine: machine.locks.page(prefix, after, limit or PAGE_LOCKS_MAX, machine.clock_ms),
             _level(exchange),
             deadline=exchange.deadline(self._timeout_s),
             min_index=exchange.min_index(),
         )
         self._guard.check_read(exchange, (prefix,))
-        body = encode(LocksReply([self._reply(name, lock) for name, lock in looked.value]))
-        return self._envelope.reply(exchange, body, index=looked.index, level=looked.level)
+        body = encode(LocksReply([self._reply(name, lock) for name, lock in inspected.value]))
+        return self._envelope.reply(exchange, body, index=inspected.index, level=inspected.level)
 
     def _reply(self, name: str, lock: Lock | None) -> LockReply:
         return LockReply(name, None, 0) if lock is None else LockReply(name, self._holder(lock), len(lock.waiting))

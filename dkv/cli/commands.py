@@ -376,7 +376,7 @@ _COMMON = (
     ),
     click.option(
         "--timeout",
-        type=_Seconds(arguments.PATIENCE_S_MAX),
+        type=_Seconds(arguments.TIMEOUT_S_MAX),
         show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for changes of the cluster",
         metavar="SECONDS",
         help="The timeout of the whole command, with all retries.",

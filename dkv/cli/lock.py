@@ -66,7 +66,7 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
 @click.option(
     "--wait",
     "wait_s",
-    type=click.FloatRange(min=0, max=arguments.PATIENCE_S_MAX),
+    type=click.FloatRange(min=0, max=arguments.TIMEOUT_S_MAX),
     metavar="SECONDS",
     help="How long to wait for the lock, also through an outage; 0: not at all. [for ever]",
 )

@@ -81,30 +81,30 @@ def program() -> None:
 @click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; redirects name it.")
 @click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The same for --gossip alone.")
 @click.option("--advertise-raft", metavar="HOST[:PORT]", help="The same for --raft alone.")
-@click.option("--data-dir", metavar="DIR", help="Where everything is kept; made if absent.")
+@click.option("--data-dir", metavar="DIR", help="The data directory; created if it is missing.")
 @click.option("--join", metavar="HOST:PORT", multiple=True, help="Gossip address of any member; repeatable.")
 @click.option(
     "--initial-members",
     metavar="NAME,...",
-    help="Lets all nodes have --join: the first founds the cluster once all of these are there and empty.",
+    help="With --join at all nodes: the first of these founds the cluster once all run and are empty.",
 )
 @click.option("--secret-file", metavar="FILE", help="The secret that the cluster's nodes share.")
 @click.option("--gossip-key", metavar="FILE", help="Keys in base64, one a line: all gossip is encrypted.")
 @click.option("--gossip-profile", metavar="local|lan|wan", help="Timeouts of gossip; the same for all. [lan]")
 @click.option("--gossip-label", metavar="TEXT", help="Keeps the gossip of several clusters apart.")
 @click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; closed unless given.")
-@click.option("--gossip-rpc-auth", metavar="FILE", help="What the RPC's clients must show.")
+@click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
 @click.option("--on-damage", metavar="mend|stop", help="With damaged data: join anew by itself, or exit. [mend]")
 @click.option(
-    "--on-slow-leader", metavar="transfer|stay", help="As a much slower leader: hand over, or not. [transfer]"
+    "--on-slow-leader", metavar="transfer|stay", help="What a leader does if it is much slower than others. [transfer]"
 )
 @click.option("--value-bytes-max", metavar="BYTES", help="The largest value, at all nodes. [1048576]")
 @click.option(
     "--cors-origin",
     metavar="ORIGIN",
     multiple=True,
-    help="Whose web pages may use this node from a browser, as https://app.example; repeatable. [none]",
+    help="An origin whose web pages may use this node, such as https://app.example; repeatable. [none]",
 )
 @click.option(
     "--allowed-hosts",
@@ -118,8 +118,10 @@ def program() -> None:
 @click.option("--plain-http", metavar="allow|refuse", help="HTTP without TLS, where there is a certificate. [allow]")
 @click.option("--plain-peers", metavar="allow|refuse", help="Nodes without TLS, while it is switched on. [refuse]")
 @click.option("--token-file", metavar="FILE", help="The root token, the same at all nodes: requests need a token.")
-@click.option("--anonymous", metavar="allow|refuse", help="Requests without one, while they are given out. [refuse]")
-@click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics ask for one. [open]")
+@click.option(
+    "--anonymous", metavar="allow|refuse", help="Requests without a token, while tokens are introduced. [refuse]"
+)
+@click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics need a token. [open]")
 @click.option(
     "--state-bytes-max",
     metavar="SIZE|SHARE%",
@@ -134,8 +136,8 @@ def program() -> None:
 @click.option("--replicas", metavar="N", help="Voters of each group, when the cluster is sharded; 3 is faster. [5]")
 @click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
-@click.option("--fault-port", metavar="PORT", help="For tests only: who reaches it on 127.0.0.1 can break this node.")
-@click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* go before it.")
+@click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
+@click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* override it.")
 def serve(**flags: Any) -> None:
     """Run a node until SIGTERM.
 

@@ -14,7 +14,7 @@ from typing import Any, SupportsFloat
 from dkv.errors import BadArgument
 from dkv.protocol.auth import KEEPS_TOKEN
 
-PATIENCE_S_MAX = 10**9
+TIMEOUT_S_MAX = 10**9
 """The longest timeout: thirty years, which some write for "never give up". Not far beyond it, C's clocks overflow."""
 
 TTL_S_MAX = 100 * 365 * 86_400
@@ -69,9 +69,9 @@ def number(name: str, value: object, what: str, most: float = math.inf) -> float
     raise BadArgument(f"{name} is {_shown(value)}; it must be {what} above 0{limit}.")
 
 
-def patience(name: str, value: object) -> float:
+def timeout(name: str, value: object) -> float:
     """Validate a timeout in seconds."""
-    return number(name, value, "a number of seconds", PATIENCE_S_MAX)
+    return number(name, value, "a number of seconds", TIMEOUT_S_MAX)
 
 
 def ttl(name: str, value: object) -> float:

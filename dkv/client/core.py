@@ -325,7 +325,7 @@ class Operation(Generic[T]):
     def _on_reply(self, event: Reply, now: float) -> Step[T]:
         if self._only is None and event.status in _SERVED:
             try:
-                self._nodes.hold_on(event.headers)
+                self._nodes.bind_cluster(event.headers)
             # A write that the other cluster has applied must not be applied here as well.
             except WrongCluster as error:
                 error.outcome = Outcome.UNKNOWN
@@ -431,7 +431,7 @@ class Operation(Generic[T]):
         return self._elsewhere(now, None, awaits_leader=len(self._nodes) > 1)
 
     def _blame(self, node: str, now: float) -> None:
-        self._nodes.disowned(node, self._slot)
+        self._nodes.forget_leader(node, self._slot)
         self._nodes.latencies.of_node(node).is_suspect = True
         self._failed_nodes.append(node)
         self._failed_at = now
@@ -463,7 +463,7 @@ class Operation(Generic[T]):
 
     def _follow(self, error: DkvError, now: float) -> Step[T]:
         """Follow a redirect, unless its target has just failed: the hint is then older than that failure."""
-        self._nodes.disowned(self._asked(), self._slot)
+        self._nodes.forget_leader(self._asked(), self._slot)
         leader = self._nodes.learn(error.leader, self._slot) if error.leader else None
         is_usable = leader != self._node and self._only is None and self._hops < HOPS_MAX
         if leader is None or not is_usable or self._nodes.is_shunned(leader, now, self._slot):

@@ -70,7 +70,7 @@ now: Callable[[], float] = linux.boot_time
 # Requests
 
 
-class Told(msgspec.Struct, frozen=True):
+class GrantReply(msgspec.Struct, frozen=True):
     """A node's grant of a lock for ``ttl`` more seconds. The request waited at the node for ``waited`` seconds."""
 
     token: int
@@ -108,18 +108,18 @@ class LockState(msgspec.Struct, frozen=True):
     waiting: int
 
 
-def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id: str) -> Call[Told]:
+def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id: str) -> Call[GrantReply]:
     """Take the lock, or wait for it."""
     query = {"id": id, "ttl": _seconds(ttl_s), "label": label}
     if wait_s > 0:
         query["wait"] = _seconds(wait_s)
-    call = _call("PUT", name, query, _parser(Told), {"Idempotency-Key": command_id})
+    call = _call("PUT", name, query, _parser(GrantReply), {"Idempotency-Key": command_id})
     return msgspec.structs.replace(call, wait_s=float(wait_s))
 
 
-def renew(name: str, id: str, ttl_s: float, token: int) -> Call[Told]:
+def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
     """Renew the lock. The request has no idempotency id, so each copy that arrives may count."""
-    return _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parser(Told))
+    return _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parser(GrantReply))
 
 
 def give_back(name: str, id: str) -> Call[Any]:
@@ -190,7 +190,7 @@ class Terms:
         """Validate a caller's arguments. Raises ``BadArgument``."""
         _path(name)
         if timeout is not None and timeout != 0:
-            timeout = arguments.patience("timeout", timeout)
+            timeout = arguments.timeout("timeout", timeout)
         own = f"{socket.gethostname()}:{os.getpid()}" if label is None else arguments.text("label", label)
         return Terms(name, arguments.ttl("ttl", ttl), timeout, own)
 
@@ -318,7 +318,7 @@ class Tenure:
                 yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
             self.is_release_pending = False
 
-    def _hold(self, told: Told, asked_at: float) -> None:
+    def _hold(self, told: GrantReply, asked_at: float) -> None:
         self.token, self._renewed_at = told.token, asked_at + told.waited
         self._ends_at = self._renewed_at + told.ttl
 

@@ -202,7 +202,7 @@ class Nodes:
         elif at_leader:
             self.leader = node
 
-    def hold_on(self, headers: Mapping[str, str]) -> None:
+    def bind_cluster(self, headers: Mapping[str, str]) -> None:
         """Bind the client to the cluster that sent these headers, whose names are in lower case.
 
         Raises ``WrongCluster`` if it is bound to another one. Such a reply comes from a node that is too old to check
@@ -273,7 +273,7 @@ class Nodes:
         """Return the header that makes a node of another cluster refuse the request."""
         return {lineage.HEADER: self.cluster} if self.cluster else {}
 
-    def disowned(self, node: str, slot: int | None = None) -> None:
+    def forget_leader(self, node: str, slot: int | None = None) -> None:
         """Forget that ``node`` leads."""
         if self.leader == node and slot not in self.routes.leaders:
             self.leader = None

@@ -50,7 +50,7 @@ class Routes:
         self._groups: list[int] = []
         self._named: dict[int, _Leader] = {}
         self._version = 0
-        self._is_doubted = False
+        self._is_stale = False
         self._source: str | None = None
         self._asked_at = -math.inf
 
@@ -64,12 +64,12 @@ class Routes:
         """Record the ``X-DKV-Shards`` of a reply from ``node``."""
         if version.isascii() and version.isdigit() and len(version) < 20:
             self.is_sharded = True
-            if self._is_doubted or int(version) > self._version:
+            if self._is_stale or int(version) > self._version:
                 self._source = node
 
     def forget(self, slot: int, node: str) -> None:
         """Record that ``node`` did not serve the slot. The next node to answer is asked for its table in any case."""
-        self._is_doubted = True
+        self._is_stale = True
         if self.leaders.get(slot) == node:
             del self.leaders[slot]
 
@@ -91,7 +91,7 @@ class Routes:
         except (msgspec.DecodeError, UnicodeDecodeError):
             return
         leaders = {group.id: group.leader for group in table.groups if group.leader is not None}
-        self._version, self._source, self._is_doubted = table.version, None, len(leaders) < len(table.groups)
+        self._version, self._source, self._is_stale = table.version, None, len(leaders) < len(table.groups)
         self.changes += not leaders.items() <= self._named.items()
         self._groups, self._named = table.slots, leaders
         if not any(leader.rest in known for leader in leaders.values()):

@@ -96,7 +96,7 @@ class Session:
         self.process = process
         self.index = 0
         self.scans = OpenScans()
-        self.timeout_s = arguments.patience("timeout", timeout_s)
+        self.timeout_s = arguments.timeout("timeout", timeout_s)
         self._level = level
         self._retry = retry or Retry()
         self._read_your_writes = read_your_writes
@@ -153,7 +153,7 @@ class Session:
 
     def timeout_of(self, timeout_s: float | None) -> float:
         """Return a call's own timeout, or else the session's. Raises ``BadArgument``."""
-        return self.timeout_s if timeout_s is None else arguments.patience("timeout", timeout_s)
+        return self.timeout_s if timeout_s is None else arguments.timeout("timeout", timeout_s)
 
     def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
         """Create the state machine for ``call``. ``only`` is the address of the one node to ask."""

@@ -253,7 +253,7 @@ class Watching:
     def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
         """Record that the node streams. ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
         headers = headers or {}
-        self._nodes.hold_on(headers)
+        self._nodes.bind_cluster(headers)
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))

@@ -15,7 +15,7 @@ from dkv.errors import StartupError
 from dkv.protocol.auth import root_tokens_in
 from dkv.runtime.certificates import Certificates, explain
 
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """How often the files are polled. Contents are compared, as Kubernetes and others swap symlinks and keep mtimes."""
 
 FILE_BYTES_MAX: Final = 1024 * 1024
@@ -38,10 +38,10 @@ class Renewal:
         try:
             load()
         except StartupError:  # The files may be in the middle of being replaced.
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
             load()
 
-    def look(self) -> None:
+    def reload(self) -> None:
         """Poll the files, and reload them if they have changed. Blocks.
 
         Files that belong together are replaced one by one, so a failure is reported only once they are the same in two
@@ -93,15 +93,15 @@ class Credentials:
     async def follow(self) -> None:
         """Poll the files until cancelled. Returns at once if there are no files to poll."""
         while self._tls is not None or self._tokens is not None:
-            await asyncio.sleep(LOOK_S)
-            await asyncio.to_thread(self.look)
+            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.to_thread(self.reload)
 
-    def look(self) -> None:
+    def reload(self) -> None:
         """Poll the token file and the TLS files once, and reload those that have changed. Blocks."""
         if self._tokens is not None:
-            self._tokens.look()
+            self._tokens.reload()
         if self._tls is not None and self.certificates is not None:
-            self._tls.look()
+            self._tls.reload()
             self.certificates.problem = self._tls.problem
 
     def _load_certificates(self, config: Config, files: tuple[Path, Path, Path]) -> None:

@@ -36,7 +36,7 @@ They normally appear within milliseconds. Older versions make contact only now a
 key or label never does, so the wait must be bounded.
 """
 
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 """The polling interval during ``INTRODUCTION_S``."""
 
 WATCH_S = 1.0
@@ -94,7 +94,7 @@ class OlderClusterFinder:
                 if self._clock.now() > give_up:
                     log.warning("nobody of cluster %s can be asked: founding another", ", ".join({*heard.values()}))
                     return None
-            await asyncio.sleep(LOOK_S if self._clock.now() < give_up else WATCH_S)
+            await asyncio.sleep(POLL_INTERVAL_S if self._clock.now() < give_up else WATCH_S)
             heard |= await callers()
 
     async def watch(self, ours: Callable[[], Ours]) -> OlderCluster | None:

@@ -13,7 +13,7 @@ from dkv.placement.table import PER_NODE, Groups, Table
 from dkv.runtime.logs import Reminders
 from dkv.sharding.wiring import Sharding
 
-LOOK_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 WRITE_S: Final = 5.0
 
 log = logging.getLogger(__name__)
@@ -47,4 +47,4 @@ async def apply_flags(config: Config, sharding: Sharding) -> None:
         except DkvError as error:
             if reminders.is_due(error.message, routing.clock.now()):
                 log.warning("--groups has to wait: %s", error)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)

@@ -117,7 +117,7 @@ ASK_AGAIN_S = 2.0
 leadership before it sent anything, and its successor does not know of the admission.
 """
 
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 """How often a settled node checks whether it still has a leader."""
 
 REMOVED = "this node was removed from the cluster; to come back it needs an empty --data-dir and --join"
@@ -125,7 +125,7 @@ REMOVED = "this node was removed from the cluster; to come back it needs an empt
 log = logging.getLogger(__name__)
 
 
-class _Complaints:
+class _Warnings:
     """Logs what a start is waiting for, at growing intervals."""
 
     def __init__(self, clock: Clock) -> None:
@@ -140,7 +140,7 @@ class _Complaints:
 
 
 class Joiner:
-    """Makes a node's requests about its own membership: ``join`` before its components exist, ``reside`` afterwards."""
+    """Makes a node's requests about its own membership: first ``join``, and then ``maintain_membership``."""
 
     def __init__(self, me: MemberInfo, targets: Sequence[Address], gossip: Gossip, call: Call, clock: Clock) -> None:
         """``targets``: gossip addresses of members, from ``--join``."""
@@ -149,16 +149,16 @@ class Joiner:
         self.feature_level = features.FIRST
         """The cluster's feature level, valid once ``join`` has returned."""
 
-    async def is_to_found(self, initial_members: Sequence[str]) -> bool:
+    async def should_found(self, initial_members: Sequence[str]) -> bool:
         """Whether this node, whose data directory is empty, is to found the cluster as the first initial member.
 
         That member waits here until gossip shows either all initial members or an existing cluster.
         """
         if not initial_members or initial_members[0] != self._me.name:
             return False
-        complaints = _Complaints(self._clock)
+        warnings = _Warnings(self._clock)
         while missing := awaited(self._gossip.members(), initial_members):
-            complaints.make(
+            warnings.make(
                 f"no cluster is founded until all of --initial-members are there: waiting for {', '.join(missing)}"
             )
             await asyncio.sleep(RETRY_S)
@@ -176,7 +176,7 @@ class Joiner:
         return Identity(cluster=answer.cluster, name=self._me.name, identity=self._me.identity, founder=answer.founder)
 
     async def _ask_until_let_in(self, returns: bool) -> JoinAnswer:
-        refused, complaints = 0, _Complaints(self._clock)
+        refused, warnings = 0, _Warnings(self._clock)
         # The last member that refused. A node whose name is taken falls silent in gossip, and then finds no members.
         refuser: tuple[str, ...] = ()
         while True:
@@ -195,7 +195,7 @@ class Joiner:
                     if not error.retryable and error.outcome is Outcome.NOT_APPLIED:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message
-            complaints.make(f"not let in yet, trying on: {problem}")
+            warnings.make(f"not let in yet, trying on: {problem}")
             await asyncio.sleep(RETRY_S)
 
     async def _ask(self, target: str) -> JoinAnswer:
@@ -212,7 +212,9 @@ class Joiner:
                 target = error.leader.rest
         raise MembershipRefused("The leader changes too often to be asked.")
 
-    async def reside(self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]) -> None:
+    async def maintain_membership(
+        self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]
+    ) -> None:
         """Watch this node's membership for as long as it runs, and call ``stop`` if it was removed.
 
         ``settled`` is set once the node has caught up, is listed with its current addresses, and is a voter.
@@ -233,7 +235,7 @@ class Joiner:
                     await self._settle(components, settled, stop)
                 except DkvError as error:
                     log.info("not settled yet: %s", error)
-            await asyncio.sleep(LOOK_S if settled.is_set() else RETRY_S)
+            await asyncio.sleep(POLL_INTERVAL_S if settled.is_set() else RETRY_S)
 
     async def _settle(self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]) -> None:
         deadline = self._clock.now() + CALL_S

@@ -31,7 +31,7 @@ from dkv.net.door import bind
 from dkv.protocol.addresses import Address, is_loopback, is_name
 from dkv.runtime.files import OS_FILES, Files, replace_file
 
-NAME_PATIENCE_S: Final = 60.0
+NAME_TIMEOUT_S: Final = 60.0
 """How long a look-up is retried: twice as long as the name servers of Kubernetes cache an answer. After that the name
 is probably mistyped.
 """
@@ -63,7 +63,7 @@ async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None
     path, endpoints = config.data_dir / "ports.json", config.endpoints
     before = load_ports(path)
     hosts = {
-        service: await _patiently(f"--{service} {each.listen}", partial(_bindable, each.listen.host))
+        service: await _with_retries(f"--{service} {each.listen}", partial(_bindable, each.listen.host))
         for service, each in endpoints.items()
     }
     with ExitStack() as unless_done:
@@ -106,26 +106,26 @@ async def _gossip_address(endpoint: Endpoint, bound: GossipAddress) -> GossipAdd
         ips = await ips_of(host)
         return choose_own(ips, bound.host) if is_name(host) else ips[0]
 
-    ip = bound.host if host == endpoint.listen.host else await _patiently(f"the advertised name {host}", own)
+    ip = bound.host if host == endpoint.listen.host else await _with_retries(f"the advertised name {host}", own)
     if is_loopback(ip) and not is_loopback(host):
         log.warning("%s is %s here, which no other host can reach: give --advertise-gossip an IP address", host, ip)
     return GossipAddress(ip, port)
 
 
-async def _patiently(what: str, look_up: Callable[[], Awaitable[str]]) -> str:
+async def _with_retries(what: str, look_up: Callable[[], Awaitable[str]]) -> str:
     loop = asyncio.get_running_loop()
-    give_up, told = loop.time() + NAME_PATIENCE_S, False
+    give_up, told = loop.time() + NAME_TIMEOUT_S, False
     while True:
         try:
             return await look_up()
         except NotFound as error:
             if loop.time() >= give_up:
                 raise StartupError(
-                    f"{what}: {error}, also after {NAME_PATIENCE_S:g} s. The data are untouched; correct the name, or "
+                    f"{what}: {error}, also after {NAME_TIMEOUT_S:g} s. The data are untouched; correct the name, or "
                     "give an IP address."
                 ) from None
             if not told:
-                log.warning("%s: %s; waiting for it, up to %g s", what, error, NAME_PATIENCE_S)
+                log.warning("%s: %s; waiting for it, up to %g s", what, error, NAME_TIMEOUT_S)
                 told = True
         await asyncio.sleep(NAME_RETRY_S)
 

@@ -35,7 +35,7 @@ CALL_S: Final = 2.0
 report.
 """
 
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 """The pause between two rounds of requests. An election takes about a second."""
 
 log = logging.getLogger(__name__)
@@ -99,7 +99,7 @@ class Mending:
             self.waiting_for = found.reason
             if self._reminders.is_due(found.reason, self._clock.now()):
                 log.error("this node cannot mend itself yet: %s", found.reason)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:
         """Ask all known members for ``/nodes``. Return the leader's answer, or else any member's, and which answered.

@@ -79,7 +79,7 @@ from dkv.slots import HOME
 from dkv.store.store import NotReadyStore, Store
 from dkv.watch.history_search import HistorySearch
 
-READY_PATIENCE_S = 2.0
+READY_TIMEOUT_S = 2.0
 """How long a start waits to settle in its cluster. After that the node announces that it is ready even without a
 leader, because its peers may start later.
 """
@@ -189,7 +189,7 @@ class Node:
         self._handle_signals()
         try:
             await self._open_fault_port()
-            await self._reside()
+            await self._open_and_run()
         except* ForeignFiles as errors:  # Raised during the start or the stop, outside the node's tasks.
             die(errors.exceptions[0])
         finally:
@@ -198,7 +198,7 @@ class Node:
         log.info("stopped")
         return self._starts_anew
 
-    async def _reside(self) -> None:
+    async def _open_and_run(self) -> None:
         directory = self._config.data_dir
         lock = self.lock = self.lock or open_directory(directory, files_of(self._faults))
         self._files = lock.guard(files_of(self._faults))
@@ -254,7 +254,7 @@ class Node:
         founded = may_found and not config.join and await self._may_found(finder, me, listeners.raft_socket)
         joiner = Joiner(me, self._config.join, gossip_agent, self._calls.call, self._clock)
         if identity is None:
-            founded = founded or (may_found and await joiner.is_to_found(config.initial_members))
+            founded = founded or (may_found and await joiner.should_found(config.initial_members))
             identity = self._found(me) if founded else await joiner.join(returns=returns)
             storage.write_identity(identities.encode(identity))
             storage.raise_format(joiner.feature_level)
@@ -275,7 +275,7 @@ class Node:
             return
         self._open(components, cluster_header.label(identity.cluster, identity.origin))
         settled = asyncio.Event()
-        self._spawn(joiner.reside(components, settled, self.stop_for_good))
+        self._spawn(joiner.maintain_membership(components, settled, self.stop_for_good))
         self._spawn(components.pilot.run())
         self._spawn(components.slow_leader.run(self._spawn))
         is_up = components.peers.is_up
@@ -286,7 +286,7 @@ class Node:
         if identity.alone:
             self._spawn(self._watch(finder, components, founded))
         with suppress(TimeoutError):
-            async with asyncio.timeout(READY_PATIENCE_S + (0 if stored else config.stabilization_s)):
+            async with asyncio.timeout(READY_TIMEOUT_S + (0 if stored else config.stabilization_s)):
                 await settled.wait()
         self._announce(components, gossip_agent)
         await self._sample_round_trips(components.peers)
@@ -404,7 +404,7 @@ class Node:
     # ---- Running
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._group.create_task(self._sound(work))
+        task = self._group.create_task(self._fail_on_error(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -505,7 +505,7 @@ class Node:
 
     # ---- Damage
 
-    async def _sound(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _fail_on_error(self, work: Coroutine[Any, Any, None]) -> None:
         """Run ``work``, and fail the node at once on damage or a broken invariant, even during the start."""
         try:
             await work

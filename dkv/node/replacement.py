@@ -36,7 +36,7 @@ from dkv.runtime.logs import Reminders
 DIAL_S: Final = 0.25
 """The pause between two dials of a notifier, the same as for any member that is down."""
 
-LOOK_S: Final = 0.025
+POLL_INTERVAL_S: Final = 0.025
 LOOKS: Final = 40
 """A restarted node that misses a member polls this many times before it serves: one second, or four dials of a
 notifier. Polls are counted instead of time, because a node receives nothing while it applies a long log.
@@ -102,7 +102,7 @@ class SuccessorDetector:
         for _ in range(LOOKS):
             if self._successor or not self._missed():
                 break
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
         if not self._successor:
             await self._look_into_gossip()
         return not self._successor

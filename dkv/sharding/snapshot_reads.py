@@ -204,7 +204,7 @@ class SnapshotReads:
             await local.store.read((), Level.NONE, deadline=deadline, freshness_s=freshness.age_s)
             return self._require_open(local)
         if freshness.level is Level.STRONG:
-            await local.store.look(lambda machine: None, Level.STRONG, deadline=deadline)
+            await local.store.inspect(lambda machine: None, Level.STRONG, deadline=deadline)
         else:
             await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
         with local.queued(key_set) as place:

@@ -35,7 +35,7 @@ from dkv.sharding.tasks import Tasks, outcomes
 from dkv.sharding.two_phase_commit import Coordinator
 from dkv.sharding.writes import Writes
 from dkv.slots import slot_of
-from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
+from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.group import GroupStore
 from dkv.store.locks import LockWaiters
 
@@ -314,11 +314,17 @@ class ShardedStore:
         self._revocation.check()
         return await self._scans.scan(scan, deadline=deadline)
 
-    async def look(
-        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
-    ) -> Looked:
+    async def inspect(
+        self,
+        inspector: Inspector,
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> InspectReply:
         level = effective(level, min_index) if min_index else level
-        return await self._home.store.look(look, level, deadline=deadline, freshness_s=freshness_s)
+        return await self._home.store.inspect(inspector, level, deadline=deadline, freshness_s=freshness_s)
 
     # ---- routing
 

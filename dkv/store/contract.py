@@ -43,15 +43,15 @@ class ReadReply(msgspec.Struct, frozen=True, gc=False):
     level: Level
 
 
-class Looked(msgspec.Struct, frozen=True, gc=False):
-    """The result of ``Keys.look``: what the function returned, with ``index`` and ``level`` as in ``ReadReply``."""
+class InspectReply(msgspec.Struct, frozen=True, gc=False):
+    """The result of ``Keys.inspect``: what the function returned, with ``index`` and ``level`` as in ``ReadReply``."""
 
     value: Any
     index: int
     level: Level
 
 
-Look = Callable[[KeyValue], Any]
+Inspector = Callable[[KeyValue], Any]
 """A function that reads anything from the state, without waiting. It may raise the errors of ``dkv.errors``."""
 
 
@@ -189,10 +189,16 @@ class Keys(Protocol):
         """
         ...
 
-    async def look(
-        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
-    ) -> Looked:
-        """Like ``read``, but call the function ``look`` on the state instead of reading keys."""
+    async def inspect(
+        self,
+        inspector: Inspector,
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> InspectReply:
+        """Like ``read``, but call the function ``inspector`` on the state instead of reading keys."""
         ...
 
     def locks(self) -> LockWaiters:

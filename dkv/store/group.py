@@ -29,7 +29,7 @@ from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import Clock
 from dkv.store.batch_delay import BatchDelay
-from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
+from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
@@ -352,19 +352,25 @@ class GroupStore:
             return self.begin_write(commands, LogRead(self, keys, ticket), deadline=deadline)
         return self._begin(Read(self, keys, level, ticket, deadline, min_index, freshness_s))
 
-    async def look(
-        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
-    ) -> Looked:
-        """Like ``read``, but call the function ``look`` on the state instead of reading keys."""
+    async def inspect(
+        self,
+        inspector: Inspector,
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> InspectReply:
+        """Like ``read``, but call the function ``inspector`` on the state instead of reading keys."""
 
         def begin(ticket: Ticket) -> Waiter | None:
-            read = StateRead(self, look, level, ticket, deadline, min_index, freshness_s)
+            read = StateRead(self, inspector, level, ticket, deadline, min_index, freshness_s)
             if level is Level.STRONG:  # Once this empty entry is applied, the state is new enough.
                 return self.begin_write([Command(Op.CLOCK)], read, deadline=deadline)
             return self._begin(read)
 
-        looked: Looked = await self._host.waiters.outcome(begin)
-        return looked
+        inspected: InspectReply = await self._host.waiters.outcome(begin)
+        return inspected
 
     def _begin(self, read: Read) -> Waiter | None:
         if read.level is Level.LINEARIZABLE:

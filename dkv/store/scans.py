@@ -20,7 +20,7 @@ from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
-from dkv.store.contract import HeldElsewhere, Look, Looked, Scan, ScanReply, elsewhere
+from dkv.store.contract import HeldElsewhere, Inspector, InspectReply, Scan, ScanReply, elsewhere
 from dkv.store.cursors import Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 
 HOLDS_MAX = 8
@@ -126,9 +126,15 @@ class Group(Protocol):
 
     def member(self, name: str) -> LeaderHint | None: ...
 
-    async def look(
-        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
-    ) -> Looked: ...
+    async def inspect(
+        self,
+        inspector: Inspector,
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> InspectReply: ...
 
 
 class Scans:
@@ -160,7 +166,7 @@ class Scans:
         floor = max([scan.min_index, *(position.index for position in token.positions)] if token else [scan.min_index])
         begun: list[int] = []
 
-        def look(machine: KeyValue) -> Page:
+        def inspector(machine: KeyValue) -> Page:
             if machine.shard is not None:
                 raise elsewhere()
             page = machine.page(query)
@@ -168,12 +174,12 @@ class Scans:
                 begun.append(self._held.begin(machine, self._clock.now()))
             return page
 
-        looked = await self._store.look(
-            look, scan.level, deadline=deadline, min_index=floor, freshness_s=scan.freshness_s
+        inspected = await self._store.inspect(
+            inspector, scan.level, deadline=deadline, min_index=floor, freshness_s=scan.freshness_s
         )
-        positions = token.positions if token else (Position(self._group, looked.index),)
+        positions = token.positions if token else (Position(self._group, inspected.index),)
         held = Held(self._node, begun[0]) if begun else None
-        return self._reply(looked.value, query, positions, held, looked.index, looked.level)
+        return self._reply(inspected.value, query, positions, held, inspected.index, inspected.level)
 
     def _next_held_page(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
         """Read a later page of a held scan. Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps its

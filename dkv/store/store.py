@@ -14,7 +14,7 @@ from dkv.errors import NotReady
 from dkv.kv.commands import Command, Result, Row
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
-from dkv.store.contract import Keys, Look, Looked, ReadReply, Scan, ScanReply, View
+from dkv.store.contract import Inspector, InspectReply, Keys, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
 
 _NO_ROWS: Final[Mapping[str, Row]] = {}
@@ -83,9 +83,15 @@ class NotReadyStore:
     ) -> ReadReply:
         self._refuse()
 
-    async def look(
-        self, look: Look, level: Level, *, deadline: float, min_index: int = 0, freshness_s: float | None = None
-    ) -> Looked:
+    async def inspect(
+        self,
+        inspector: Inspector,
+        level: Level,
+        *,
+        deadline: float,
+        min_index: int = 0,
+        freshness_s: float | None = None,
+    ) -> InspectReply:
         self._refuse()
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:

@@ -14,7 +14,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import Waiter
-from dkv.store.contract import Look, Looked, ReadReply, elsewhere
+from dkv.store.contract import Inspector, InspectReply, ReadReply, elsewhere
 from dkv.store.quota import Quota, grows
 
 _ELSEWHERE: Final = Code.ELSEWHERE
@@ -155,12 +155,12 @@ class Read:
 class StateRead(Read):
     """A read that calls a function on the state instead of reading keys."""
 
-    __slots__ = ("_look",)
+    __slots__ = ("_inspector",)
 
     def __init__(
         self,
         store: Owner,
-        look: Look,
+        inspector: Inspector,
         level: Level,
         ticket: Ticket,
         deadline: float,
@@ -168,10 +168,10 @@ class StateRead(Read):
         freshness_s: float | None,
     ) -> None:
         super().__init__(store, (), level, ticket, deadline, min_index, freshness_s)
-        self._look = look
+        self._inspector = inspector
 
     def answer(self, machine: KeyValue, index: int) -> None:
-        self.ticket.complete(Looked(self._look(machine), index, self.level))
+        self.ticket.complete(InspectReply(self._inspector(machine), index, self.level))
 
 
 class LogRead:

@@ -20,7 +20,7 @@ Offsets = tuple[Place, ...]
 START: Final = Place(0)
 
 
-class Told(NamedTuple):
+class PlacedChange(NamedTuple):
     """A change, and the cursor just after it."""
 
     change: Change
@@ -115,13 +115,13 @@ class Merge:
         self.published = tuple([Place(last_whole_entry(place)) for place in places])
         return self.published != before
 
-    def read(self, cursor: Offsets, prefix: str, count_max: int) -> tuple[list[Told], Offsets]:
+    def read(self, cursor: Offsets, prefix: str, count_max: int) -> tuple[list[PlacedChange], Offsets]:
         """Return up to ``count_max`` changes under ``prefix``, and the cursor from which to go on.
 
         The cursor stays the same once nothing is left to read.
         """
         places, groups = list(self.padded(cursor)), len(self.published)
-        told: list[Told] = []
+        told: list[PlacedChange] = []
         first = hash(cursor)  # If one group always came first, a slow reader might never get to the others.
         for turn in range(groups):
             at = (first + turn) % groups
@@ -129,7 +129,7 @@ class Merge:
                 break
         return told, tuple(places)
 
-    def _read_track(self, places: list[Place], at: int, prefix: str, told: list[Told], count_max: int) -> bool:
+    def _read_track(self, places: list[Place], at: int, prefix: str, told: list[PlacedChange], count_max: int) -> bool:
         """Read one track up to its next barrier, and across it if possible. False if this ``read`` should stop."""
         place, history, until = places[at], self.tracks[at].history, self.published[at].index
         if last_whole_entry(place) >= until:
@@ -139,13 +139,13 @@ class Merge:
         changes, place = history.read(place, prefix, until, count_max - len(told))
         for change in changes:
             places[at] = change.place
-            told.append(Told(change, tuple(places)))
+            told.append(PlacedChange(change, tuple(places)))
         if crossing is None or place != Place(until):
             places[at] = place
             return place == Place(until)
         places[at] = crossing.before
         if (deletion := _deletion_in(self._cross(places, at, crossing), prefix)) is not None:
-            told.append(Told(deletion, tuple(places)))
+            told.append(PlacedChange(deletion, tuple(places)))
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from dkv.errors import DkvError
 from dkv.kv.history import CHANGES_MAX
-from dkv.watch.merge import Merge, Offsets, Told
+from dkv.watch.merge import Merge, Offsets, PlacedChange
 
 SLICE_WRITES = 32
 """The writes or reads of the history in one slice, between two passes of the event loop: half a millisecond."""
@@ -71,7 +71,7 @@ class Watcher(Protocol):
 class Wording(Protocol):
     """Encodes the events that are sent to watchers."""
 
-    def changes(self, changes: Sequence[Told]) -> tuple[bytes, int]:
+    def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, int]:
         """Encode the first of ``changes``, at least one, and return the bytes and how many they are."""
         ...
 

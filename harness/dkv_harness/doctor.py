@@ -32,7 +32,7 @@ from dkv_harness.systems.network_kernel import KernelNetwork, inside
 from dkv_harness.workloads.large_writes import press
 
 NODES = 3
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 READY_S = 20.0
 """For all nodes to serve again."""
 EFFECT_S, EFFECT_POLL_S = 15.0, 0.1
@@ -149,11 +149,11 @@ class Doctor:
             found: dict[str, Finding] = {}
             async with asyncio.TaskGroup() as group:
                 world = self._target.world(AwakeClock(asyncio.get_running_loop().time))
-                looking = group.create_task(self._look(world))
+                polling = group.create_task(self._poll(world))
                 await world.seen_since(0.0)
                 for finding in await self._findings(world):
                     found[finding.kind] = finding
-                looking.cancel()
+                polling.cancel()
             return [found[name] for name, kind in KINDS.items() if kind.family not in BELOW_TABLE]
         finally:
             await self._target.system.stop()
@@ -230,12 +230,12 @@ class Doctor:
             return "transport hook" if self._kernel_reason else "kernel (nft)"
         return BY[family]
 
-    async def _look(self, world: World) -> None:
+    async def _poll(self, world: World) -> None:
         while True:
             at_s = world.clock()
             samples = await self._target.system.observe()
             world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _wait_ports(self, world: World) -> None:
         """Wait until the fault port of every restarted node answers again."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl, urlsplit
 
 from dkv.client.calls import Call
-from dkv.client.locks import Steps, Tenure, Terms, Told
+from dkv.client.locks import GrantReply, Steps, Tenure, Terms
 from dkv.errors import DkvError, Locked, LockLost, UnknownOutcome
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import lock, renew_lock, revoke_lock, unlock
@@ -226,7 +226,7 @@ class Exchange:
         found = machine.locks.get("jobs", machine.clock_ms)
         if found is not None and found.holder.id == self.query["id"] and node.me not in world.paused:
             left_s = max(0, found.holder.until_ms - node.time_ms()) / 1000
-            told = Told(found.token, left_s, world.clock.time - arrived)
+            told = GrantReply(found.token, left_s, world.clock.time - arrived)
             self.yard.later(REPLY_S, lambda: self._end(told, None) if attempt == self._attempt else None)
         elif world.clock.time > arrived + ATTEMPT_S - 0.1:
             self._end(None, Locked("Somebody else has it."))

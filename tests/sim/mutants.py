@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from dkv.client.locks import Tenure, Told
+from dkv.client.locks import GrantReply, Tenure
 from dkv.kv import deletions, transactions
 from dkv.kv.commands import Op
 from dkv.kv.history import History
@@ -93,8 +93,8 @@ def _execute_each_time(self: KeyValue, command: Any) -> Any:
     return self._set(command) if command.op is Op.SET else self._delete(command)
 
 
-def _hold_from_now_on(self: Tenure, told: Told, asked_at: float) -> None:
-    _HOLD(self, told, self.now() - told.waited)
+def _hold_from_now_on(self: Tenure, grant: GrantReply, asked_at: float) -> None:
+    _HOLD(self, grant, self.now() - grant.waited)
 
 
 def _served_at_once(self: ReadRounds[Any], _: Any) -> Any:

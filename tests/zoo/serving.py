@@ -15,7 +15,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
 from dkv.raft.read_index import Readers
 from dkv.raft.waiters import Waiter
-from dkv.store.contract import Looked, ReadReply
+from dkv.store.contract import InspectReply, ReadReply
 from dkv.store.group import GroupStore, Read, Write
 from tests.zoo.mutant import Mutant, edit, wrap
 
@@ -33,8 +33,8 @@ class _Dirty:
     def __init__(self, store: GroupStore, read: Read) -> None:
         self._store, self._keys, self._ticket = store, read.keys, read.ticket
 
-    def complete(self, reply: ReadReply | Looked) -> None:
-        if isinstance(reply, Looked):  # a page, which this bug leaves alone
+    def complete(self, reply: ReadReply | InspectReply) -> None:
+        if isinstance(reply, InspectReply):  # a page, which this bug leaves alone
             self._ticket.complete(reply)
             return
         waiting = self._store._host.waiters._waiting
@@ -115,7 +115,7 @@ READS = (
     Mutant(
         "stale-page",
         "A page of a scan shows the state of the node that was asked, however old.",
-        (edit(GroupStore, "look", ("return self._begin(read)", "return self.finish_read(read)")),),
+        (edit(GroupStore, "inspect", ("return self._begin(read)", "return self.finish_read(read)")),),
         workload="txn",
     ),
     Mutant(

@@ -294,7 +294,7 @@ class KvUser(FastHttpUser):
             nodes.answered(node, at_leader=at_leader, slot=slot)
             self.run_of.timeline.shares.answered(node, time.time())
             return
-        nodes.disowned(node, slot)
+        nodes.forget_leader(node, slot)
         self.run_of.cluster.health.failed(node, status, code)
 
     def _abandoned(self, kind: str, name: str, began_s: float) -> None:
@@ -325,6 +325,6 @@ class KvUser(FastHttpUser):
 
 def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
     """The address that ``node`` has redirected to, which is remembered as the leader."""
-    nodes.disowned(node, nodes.slot(key))
+    nodes.forget_leader(node, nodes.slot(key))
     leader = document(response.content).get("leader") or {}
     return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))

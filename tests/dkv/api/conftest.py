@@ -29,7 +29,7 @@ from dkv.protocol.levels import Level
 from dkv.raft.waiters import Waiters
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
-from dkv.store.contract import Look, Looked, ReadReply, Scan, ScanReply, View
+from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
 from dkv.store.scans import Scans
 from dkv.store.store import Store
@@ -92,10 +92,10 @@ class FakeStore:
         self.reads.append({"keys": list(keys), "level": level, "min_index": min_index, "freshness_s": freshness_s})
         return ReadReply([self.machine.get(key) for key in keys], self.index, level)
 
-    async def look(self, look: Look, level: Level, *, deadline: float, **options: Any) -> Looked:
+    async def inspect(self, inspector: Inspector, level: Level, *, deadline: float, **options: Any) -> InspectReply:
         await self._meet(deadline)
         self.reads.append({"level": level, **options})
-        return Looked(look(self.machine), self.index, level)
+        return InspectReply(inspector(self.machine), self.index, level)
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         if self.scans is None:

@@ -13,7 +13,7 @@ import pytest
 
 from dkv.client import AsyncClient, BadArgument, Client, Locked, LockLost, Unreachable, locks
 from dkv.client.calls import Call
-from dkv.client.locks import Tenure, Terms, Told
+from dkv.client.locks import GrantReply, Tenure, Terms
 from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
 
 from .conftest import Answer
@@ -70,7 +70,7 @@ def terms(timeout: float | None = None, ttl: float = 9.0) -> Terms:
 
 def test_the_time_counts_from_before_the_request(clock: Clock) -> None:
     tenure = Tenure(terms())
-    cluster = Cluster(clock, (1.0, Told(7, 9.0, 0.25)))
+    cluster = Cluster(clock, (1.0, GrantReply(7, 9.0, 0.25)))
     locks.drive(tenure.taking(), cluster)
     assert cluster.asked == ["PUT 10"]
     clock.time = 1000 + 0.25 + 9 - 0.001
@@ -81,7 +81,7 @@ def test_the_time_counts_from_before_the_request(clock: Clock) -> None:
 
 def test_a_lock_that_came_late_is_renewed_before_it_is_entered(clock: Clock) -> None:
     tenure = Tenure(terms())
-    cluster = Cluster(clock, (12.0, Told(7, 9.0, 0.1)), (0.1, Told(7, 9.0, 0.0)))
+    cluster = Cluster(clock, (12.0, GrantReply(7, 9.0, 0.1)), (0.1, GrantReply(7, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster)
     assert cluster.asked == ["PUT 10", "PUT token 0"]
     assert tenure.is_held
@@ -90,7 +90,9 @@ def test_a_lock_that_came_late_is_renewed_before_it_is_entered(clock: Clock) -> 
 
 def test_lost_meanwhile_it_is_asked_for_anew(clock: Clock) -> None:
     tenure = Tenure(terms())
-    cluster = Cluster(clock, (12.0, Told(7, 9.0, 0.1)), (0.1, LockLost("late")), (0, None), (0.1, Told(9, 9.0, 0.0)))
+    cluster = Cluster(
+        clock, (12.0, GrantReply(7, 9.0, 0.1)), (0.1, LockLost("late")), (0, None), (0.1, GrantReply(9, 9.0, 0.0))
+    )
     locks.drive(tenure.taking(), cluster)
     assert (cluster.asked, tenure.token) == (["PUT 10", "PUT token 0", "DELETE 0", "PUT 10"], 9)
 
@@ -121,7 +123,7 @@ def test_without_a_limit_any_outage_is_waited_out_and_told_once(clock: Clock) ->
     outage = [(25, Unreachable("refused")), (25, UnknownOutcome("silent")), (0, NoLeader("election"))] * 500
     warnings, pauses = [], []
     tenure = Tenure(terms(), warn=warnings.append)
-    cluster = Cluster(clock, *outage, (10, Locked("held")), *outage, (0.1, Told(7, 9.0, 0.0)))
+    cluster = Cluster(clock, *outage, (10, Locked("held")), *outage, (0.1, GrantReply(7, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster, pauses.append)
     assert (tenure.is_held, set(cluster.asked), len(pauses)) == (True, {"PUT 10"}, 2 * len(outage))
     assert warnings == ["dkv: no node serves lock 'jobs'; still waiting. refused"] * 2
@@ -137,7 +139,7 @@ def test_with_a_limit_an_outage_is_waited_out_until_then(clock: Clock) -> None:
 
 def test_a_lock_whose_first_renewal_fails_is_not_entered(clock: Clock) -> None:
     tenure = Tenure(terms(), warn=len)
-    cluster = Cluster(clock, (12.0, Told(7, 9.0, 0.1)), (9, Unreachable("a")), (0.1, Told(9, 9.0, 0.0)))
+    cluster = Cluster(clock, (12.0, GrantReply(7, 9.0, 0.1)), (9, Unreachable("a")), (0.1, GrantReply(9, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster, lambda seconds: None)
     assert (tenure.token, tenure.is_held) == (9, True)
 
@@ -150,7 +152,7 @@ def test_a_waiter_asks_for_a_short_time_and_renews_for_the_whole(node: Any) -> N
 
 
 def test_a_silent_node_leaves_time_to_ask_another(clock: Clock) -> None:
-    cluster = Cluster(clock, (0.1, Told(7, 9.0, 0.0)))
+    cluster = Cluster(clock, (0.1, GrantReply(7, 9.0, 0.0)))
     locks.drive(Tenure(terms()).taking(), cluster)
     assert cluster.patience[0] / 2 > locks.POLL_S
 

@@ -120,11 +120,11 @@ def test_the_leader_serves_what_only_it_can() -> None:
     assert nodes.learn(LeaderHint("n2", f"http://{B}")) == B
     assert [nodes.choose(0.0, at_leader=True) for _ in range(3)] == [B, B, B]
     assert {nodes.choose(0.0, at_leader=False) for _ in range(3)} == {A, B, C}
-    nodes.disowned(A)
+    nodes.forget_leader(A)
     assert nodes.leader == B
     nodes.shun(B, 0.0)
     assert nodes.choose(0.5, at_leader=True) != B
-    nodes.disowned(B)
+    nodes.forget_leader(B)
     assert nodes.leader is None
     nodes.answered(C, at_leader=False)
     assert nodes.leader is None
@@ -144,8 +144,8 @@ def test_an_old_version_cannot_draw_a_client_out_of_a_recovered_cluster() -> Non
     old, recovered = {"x-dkv-term": "3"}, {"x-dkv-term": "4", "x-dkv-cluster": "c2; origin=c1"}
     for first, second in ((old, recovered), (recovered, old)):
         nodes = Nodes(["n1:1"], random.Random(0))
-        nodes.hold_on({"x-dkv-term": "0"})  # A node that is starting belongs to no cluster yet.
-        nodes.hold_on(first)
+        nodes.bind_cluster({"x-dkv-term": "0"})  # A node that is starting belongs to no cluster yet.
+        nodes.bind_cluster(first)
         with pytest.raises(WrongCluster):
-            nodes.hold_on(second)
-        nodes.hold_on(first)
+            nodes.bind_cluster(second)
+        nodes.bind_cluster(first)

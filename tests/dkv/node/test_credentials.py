@@ -52,15 +52,15 @@ def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
     tls, before = credentials.certificates, credentials.certificates.contexts
     new_cert, new_key, _ = pki.issue("n1", days=90)
     shutil.copy(new_key, key)
-    credentials.look()
+    credentials.reload()
     assert (tls.contexts, tls.problem) == (before, "")
-    credentials.look()
-    credentials.look()
+    credentials.reload()
+    credentials.reload()
     assert tls.contexts == before
     assert "the key is not the certificate's" in tls.problem
     assert caplog.text.count("goes on with the old ones") == 1
     shutil.copy(new_cert, cert)
-    credentials.look()
+    credentials.reload()
     assert (tls.contexts != before, tls.problem) == (True, "")
     assert round((tls.expires_at_s - time.time()) / 86400) == 90
 
@@ -74,7 +74,7 @@ def test_root_tokens_change_while_it_runs_and_a_broken_file_opens_nothing(tmp_pa
     credentials = Credentials(config)
     for text, tokens in [("", (OLD,)), (f"{NEW}\n\n {OLD}", (NEW, OLD)), (NEW, (NEW,)), ("short", (NEW,))]:
         path.write_text(text, encoding)
-        credentials.look()
+        credentials.reload()
         assert credentials.policy.root_tokens() == tokens
     with pytest.raises(StartupError, match="dkv token generate"):
         Credentials(config)

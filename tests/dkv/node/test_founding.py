@@ -75,7 +75,7 @@ class Others:
 
 @pytest.fixture
 def others(monkeypatch: pytest.MonkeyPatch) -> Others:
-    for pause in ("LOOK_S", "WATCH_S", "SETTLED_S"):
+    for pause in ("POLL_INTERVAL_S", "WATCH_S", "SETTLED_S"):
         monkeypatch.setattr(founding, pause, 0.0)
     return Others()
 

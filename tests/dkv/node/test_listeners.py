@@ -54,7 +54,7 @@ async def test_a_start_waits_for_its_own_name(
 
 @pytest.mark.asyncio
 async def test_a_name_that_never_comes_ends_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listeners, "NAME_PATIENCE_S", 0.0)
+    monkeypatch.setattr(listeners, "NAME_TIMEOUT_S", 0.0)
     resolve_by({})
     with pytest.raises(StartupError, match=r"the advertised name db1: no such host .* correct the name"):
         await listen(tmp_path, advertise="db1")
