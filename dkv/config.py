@@ -422,7 +422,7 @@ def _address(where: str, value: Any) -> Address:
         address.host.encode("idna")  # The resolver will encode it the same way.
         return address
     except UnicodeError:
-        raise StartupError(f"{where} {value!r}: that is no host name.") from None
+        raise StartupError(f"{where} {value!r}: that is not a host name.") from None
     except ValueError as error:
         raise StartupError(f"{where} {error}") from None
 
@@ -556,7 +556,7 @@ def _path_text(where: str, value: Any) -> str:
 def _directory(where: str, value: Any, config_file: Path | None = None) -> Path:
     path = data_directory(where, _path_text(where, value), config_file)
     if os.path.exists(path) and not path.is_dir():
-        raise StartupError(f"{where} {path}: this is no directory.")
+        raise StartupError(f"{where} {path}: this is not a directory.")
     return path
 
 

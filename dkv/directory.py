@@ -163,7 +163,7 @@ def checked(member: MemberInfo) -> MemberInfo:
     """Return ``member`` if its identity and addresses are valid. Raises ``BadRequest``."""
     if not NODE_ID.fullmatch(member.identity) or name_in(member.identity) != member.name:
         raise BadRequest(
-            f"{member.identity!r} is no identity of {member.name!r}: expected NAME.INCARNATION, the name of 1 to 64 "
+            f"{member.identity!r} is not an identity of {member.name!r}: expected NAME.INCARNATION, a name of 1 to 64 "
             "letters, digits, '_' or '-' and the incarnation of 8 hexadecimal digits."
         )
     for address in (member.rest, member.raft):

@@ -99,4 +99,4 @@ async def _body(request: web.BaseRequest) -> Any:
     try:
         return msgspec.json.decode(content)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise BadRequest(f"The body is no JSON: {error}. No fault was changed.") from None
+        raise BadRequest(f"The body is not JSON: {error}. No fault was changed.") from None

@@ -80,7 +80,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
     "atomic": (
         {"type": "boolean", "default": True},
-        "false: in a sharded cluster each group's commands of a batch may take effect by themselves.",
+        "false: in a sharded cluster each group's commands of a batch may take effect independently.",
     ),
     "replies": (
         {"type": "boolean", "default": True},
@@ -88,9 +88,9 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     ),
     "encoding": (
         {"type": "string", "enum": ["base64"]},
-        "The value is, or comes as, base64: for bytes that are no text.",
+        "The value is sent or returned as base64, for bytes that are not text.",
     ),
-    "figures": (_FLAG, "Ask all nodes for their keys and load as well."),
+    "figures": (_FLAG, "Ask all nodes for their key counts and load as well."),
     "forward": (
         {"type": "boolean"},
         "Whether a follower asks the leader itself, in place of a redirect. Without it the node decides.",
@@ -115,7 +115,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "meta": (_FLAG, "With the revision of the key's creation, and what is left of its time to live."),
     "now": (_FLAG, "Pass the lock on at once, though its holder may still be at work. Needs token."),
     "prefix": ({"type": "string"}, "Only keys with this prefix."),
-    "raw": (_FLAG, "The body is the value itself, and no JSON."),
+    "raw": (_FLAG, "The body is the value itself, not JSON."),
     "snapshot": (_FLAG, "All pages together are one state."),
     "token": ({"type": "string"}, "For a scan: the previous page's next. For a lock: the grant to renew or revoke."),
     "ttl": (
@@ -150,17 +150,17 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "string", "examples": ["2s"]},
         f"How long the node may take: {TIMEOUT_S_MIN:g} to {TIMEOUT_S_MAX:g} seconds.",
     ),
-    "X-Request-Id": ({"type": "string"}, "Comes back in the answer, and stands in the node's log."),
+    "X-Request-Id": ({"type": "string"}, "Comes back in the answer, and appears in the node's log."),
 }
 """Request header → schema, and what it does."""
 
 ANSWER_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-Node": ({"type": "string"}, "The node that answered."),
     "X-DKV-Cluster": ({"type": "string"}, "Its cluster. Repeat it in requests to stay with that one."),
-    "X-DKV-Leader": ({"type": "string"}, "The leader, as long as the node hears it."),
+    "X-DKV-Leader": ({"type": "string"}, "The leader's name, while this node hears from it."),
     "X-DKV-Term": ({"type": "integer"}, "Raft's term."),
     "X-DKV-Index": ({"type": "integer"}, "The index of the state that the answer is about."),
-    "X-DKV-Mark": (_MARK, "The mark for a write with an idempotency id that begins now."),
+    "X-DKV-Mark": (_MARK, "The log's time. Send it with each attempt of a write that has an idempotency id."),
     "X-Request-Id": ({"type": "string"}, "The request's id."),
 }
 
@@ -237,8 +237,8 @@ _GUARDED: Final = (Unauthorized, Forbidden, TlsRequired, WrongCluster)
 
 _PATHS: Final = {
     "token": "The name of the token.",
-    "key": "The rest of the path. Slashes may stand as they are, or as %2F.",
-    "lock": "The name of the lock. Slashes may stand as they are, or as %2F.",
+    "key": "The rest of the path. Slashes may be written as they are, or as %2F.",
+    "lock": "The name of the lock. Slashes may be written as they are, or as %2F.",
     "name": "The name of a node, as GET /nodes tells it.",
 }
 

@@ -62,7 +62,7 @@ def parse_key(raw: str) -> str:
     broken = _NO_ESCAPE.search(raw)
     if broken is not None:
         raise BadRequest(
-            f"{broken[0]!r} in the path is no percent-encoding, which is % and two hexadecimal digits. "
+            f"{broken[0]!r} in the path is not a percent-encoding, which is % and two hexadecimal digits. "
             "A % of the key itself is written %25."
         )
     try:

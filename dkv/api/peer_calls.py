@@ -134,6 +134,6 @@ def _decode_reply(rest: str, status: int, content: bytes) -> Any:
             return msgspec.json.decode(content)
         refusal = msgspec.json.decode(content, type=_Refusal)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        raise InternalError(f"{rest} answered {status} with something that is no reply of dkv.") from None
+        raise InternalError(f"{rest} answered {status} with something that is not a reply of dkv.") from None
     kind: type[DkvError] = BY_CODE.get(refusal.code, InternalError)
     raise kind(refusal.error, outcome=refusal.outcome, leader=refusal.leader)

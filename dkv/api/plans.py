@@ -98,7 +98,7 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
     try:
         commands = _command_bodies.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
-        raise BadRequest(f"The body is no command: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
+        raise BadRequest(f"The body is not a command: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
     if isinstance(commands, CommandBody):
         count, values = 1, int(commands.val is not None)
     else:
@@ -163,7 +163,9 @@ def parse_delete(body: bytes) -> int | None:
     try:
         return _delete_body.decode(body).cas
     except ValueError as error:
-        raise BadRequest(f"The body is no condition: {why_no_json(error, body)}. Send ?cas=REVISION instead.") from None
+        raise BadRequest(
+            f"The body is not a condition: {why_no_json(error, body)}. Send ?cas=REVISION instead."
+        ) from None
 
 
 def raw_value(body: bytes) -> Value:

@@ -378,7 +378,7 @@ class ApiServer:
             error = BadRequest(f"A header of this request has more than {cause.args[1]} bytes. Nothing was done.")
         else:
             words = reason.strip().splitlines()[0][:200].rstrip(".:")
-            error = BadRequest(f"This is no HTTP request that can be understood: {words!r}. Nothing was done.")
+            error = BadRequest(f"This is not a valid HTTP request: {words!r}. Nothing was done.")
         exchange.meter.observe(exchange.method, error.status, 0.0)
         response = self._envelope.error(exchange, error)
         response.closes = True

@@ -82,7 +82,7 @@ def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) ->
     try:
         asked = _body.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
-        raise BadRequest(f"The body is no transaction: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
+        raise BadRequest(f"The body is not a transaction: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
     if not asked.then and not asked.otherwise:
         raise BadRequest(f"The transaction does nothing: it needs commands in then, or in else. Example: {EXAMPLE}")
     transaction = Transaction(

@@ -342,7 +342,7 @@ def json_body(document: Any) -> bytes:
         return msgspec.json.encode(document)
     except UnicodeEncodeError as error:
         raise BadArgument(
-            "A key or value holds half a character (a lone surrogate, as of bytes that are no UTF-8); nothing was sent."
+            "A key or value holds half a character (a lone surrogate, from bytes that are not UTF-8); nothing was sent."
         ) from error
     # Only fields that ``arguments`` does not know can cause these.
     except (TypeError, ValueError, OverflowError, RecursionError) as error:

@@ -36,7 +36,7 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
         return trusting(file)
     except (OSError, TypeError, ValueError) as error:
         why = (pem_encoding_hint(file) if file and isinstance(error, ssl.SSLError) else "") or explain(error)
-        raise BadArgument(f"{ca} is no PEM file of authorities ({why}). Nothing was sent.") from None
+        raise BadArgument(f"{ca} is not a PEM file of authorities ({why}). Nothing was sent.") from None
 
 
 def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: float | None = None) -> socket.socket:

@@ -90,7 +90,7 @@ class ReplyStream:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             self._check_size()
-            raise ConnectionError(f"the reply is no HTTP: {error}") from error
+            raise ConnectionError(f"the reply is not HTTP: {error}") from error
         self._check_size()
 
     def _check_size(self) -> None:

@@ -348,7 +348,7 @@ def _oldest_in(reply: Reply) -> Any:
 
 def not_streaming(reply: Reply, node: str) -> DkvError:
     """Return the error for a success that is no stream, as another kind of server would send."""
-    text = f"The reply (status {reply.status}) is no stream of events: is this the address of a dkv node?"
+    text = f"The reply (status {reply.status}) is not a stream of events: is this the address of a dkv node?"
     error = InternalError(text)
     error.node = node
     return error

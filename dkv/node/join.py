@@ -59,7 +59,9 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
     named = {view.name for view in others if tuple(view.address) in {tuple(target) for target in targets}}
     cluster = _one_cluster([node for node in settled if node.member.name in named]) or _one_cluster(settled)
     if cluster is None:
-        return Found(problem=f"there are several clusters in this gossip ({_clusters(settled)}): name one in --join.")
+        return Found(
+            problem=f"there are several clusters in this gossip pool ({_clusters(settled)}): name one in --join."
+        )
     return Found(rest=tuple(node.member.rest for node in settled if node.cluster == cluster))
 
 
@@ -195,7 +197,7 @@ class Joiner:
                     if not error.retryable and error.outcome is Outcome.NOT_APPLIED:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message
-            warnings.make(f"not let in yet, trying on: {problem}")
+            warnings.make(f"not admitted yet, retrying: {problem}")
             await asyncio.sleep(RETRY_S)
 
     async def _ask(self, target: str) -> JoinAnswer:
@@ -255,7 +257,7 @@ class Joiner:
             await self._ask(leader.rest)
 
     async def _ask_again(self, components: Components) -> None:
-        """Repeat the join request if this node is no voter as far as it knows, or if its Raft address has changed.
+        """Repeat the join request if this node is not a voter as far as it knows, or if its Raft address has changed.
 
         Other voters need not ask, as their peers dial them. Gossip reports a new address sooner, but not where it is
         blocked, nor to a leader of version 0.1.

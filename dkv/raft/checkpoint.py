@@ -158,7 +158,7 @@ def check_prologue(data: bytes) -> int:
     An unknown newer format counts as a flipped bit: a real one comes with a newer log, which is refused first.
     """
     if len(data) < PROLOGUE.size or data[: len(MAGIC)] != MAGIC:
-        raise CheckpointCorrupt("it is no checkpoint at all")
+        raise CheckpointCorrupt("it is not a checkpoint")
     version: int = PROLOGUE.unpack(data[: PROLOGUE.size])[1]
     if version > FORMAT_OF_SEED:
         raise CheckpointCorrupt(f"it has format {version}, and this dkv knows {FORMAT_OF_SEED}")

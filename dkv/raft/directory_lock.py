@@ -39,12 +39,12 @@ def open_directory(directory: Path, files: Files) -> DirectoryLock:
 class DirectoryLock:
     """Two ``flock``s, held from construction to ``release``, or to the end of the process however it ends.
 
-    One is on the directory itself, which nobody can delete as stale. The other is on the file ``lock``, because
+    One is on the directory itself, which cannot be deleted as stale. The other is on the file ``lock``, because
     versions before 0.8 know only that one, and because a network file system may not lock directories.
     """
 
     def __init__(self, directory: Path) -> None:
-        """Raises ``StartupError``."""
+        """Take both locks. Raises ``StartupError``."""
         self.directory = directory
         self._path = str(directory)
         self._holders, self._one_at_a_time = 1, threading.Lock()
@@ -81,7 +81,7 @@ class DirectoryLock:
                 os.close(self._directory_fd)
 
     def guard(self, files: Files) -> Files:
-        """``files``, for use in this directory while the lock is held."""
+        """Wrap ``files`` so that they change only this directory, and only while the lock is held."""
         return GuardedFiles(files, self, linux.path_of_descriptor(self._directory_fd) or self.directory)
 
     def check(self) -> None:
@@ -122,7 +122,7 @@ class DirectoryLock:
                 os.close(former_fd)
 
     def _lock_file(self) -> tuple[int, os.stat_result]:
-        """Raises ``BlockingIOError`` if another process holds it, or another ``OSError``."""
+        """Open and lock ``lock``. Raises ``BlockingIOError`` if another process holds it, or another ``OSError``."""
         fd = os.open(LOCK, os.O_CREAT | os.O_RDWR, 0o600, dir_fd=self._directory_fd)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -141,7 +141,7 @@ class DirectoryLock:
 
 
 def _lock_directory(fd: int) -> None:
-    """Raises ``BlockingIOError``. Where directories cannot be locked, the file ``lock`` has to do."""
+    """Lock the directory, if its file system allows that. Raises ``BlockingIOError`` if it is locked already."""
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -198,7 +198,7 @@ class GuardedFiles:
 
     @contextmanager
     def _reaching(self, path: Path) -> Iterator[Path]:
-        """``path`` below ``base``. An error names it as the user knows it."""
+        """Translate ``path`` to lie below ``base``. An error still names the path that the user knows."""
         reached = self._base / path.relative_to(self._lock.directory)
         try:
             yield reached

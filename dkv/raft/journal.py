@@ -3,7 +3,7 @@
 ``log_files`` writes it, and empties it into a segment when it is full; that begins the next *generation*. Each record
 is written twice in one flush, at the same place of the file's two halves, and begins a block of its own. So a commit
 never touches a block of the commit before it, and damage to one half leaves every record readable. A record without
-any whole copy is damage if a later one follows. At the end of the log it may be a torn write, of which nobody was told,
+any whole copy is damage if a later one follows. At the end of the log it may be a torn write, never acknowledged,
 or an acknowledged one that is lost: ``doubt_about_end`` decides.
 
 record = checksum:u64 generation:u64 serial:u32 offset:u32 length:u32 payload, padded to a block
@@ -25,7 +25,7 @@ from dkv.raft.data_directory import UNREADABLE, PartFile, disk_error, disk_error
 from dkv.runtime.files import Files, Overwritable
 
 BLOCK_BYTES: Final = 4096
-"""What a disk writes, and loses, as one."""
+"""The size of a block, the unit that a disk writes or loses."""
 
 JOURNAL_BYTES: Final = 2 * 1024 * 1024
 """Room for 256 small commits, so that less than one in a hundred waits for a segment. The file is filled when it is
@@ -49,7 +49,7 @@ class Record(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The offset behind its last block."""
+        """The offset after the record's last block."""
         return self.offset + _padded(len(self.payload))
 
 
@@ -163,7 +163,7 @@ class Journal:
     def __init__(self, files: Files, path: Path, salt: int, size_bytes: int, last: Record) -> None:
         self._path, self._salt, self._half_bytes = path, salt, size_bytes // 2
         self.generation, self.serial = last.generation, last.serial
-        """Of the last record that was flushed."""
+        """The generation and serial number of the last record that was flushed."""
         self._last_at, self._end = last.offset, last.end
         self._single = last if last.copies < 2 else None
         """The last record, as long as it lacks a copy."""
@@ -186,12 +186,12 @@ class Journal:
         return self._end + _padded(payload_bytes) <= self._half_bytes
 
     def append(self, payload: bytes) -> None:
-        """One more record of this generation, on disk on return."""
+        """Append a record to this generation. It is on disk on return."""
         assert self.has_room(len(payload)), f"{len(payload)} bytes do not fit behind {self._end} of the journal"
         self._write(self.generation, self.serial + 1, self._end, payload)
 
     def begin(self, generation: int) -> None:
-        """Start over, because a segment on disk has all that the records said."""
+        """Begin a new generation, once a segment on disk holds the content of all records."""
         assert generation > self.generation, f"generation {generation} of the journal after {self.generation}"
         self._write(generation, 0, _first_offset(self._last_at, self._end), b"")
 

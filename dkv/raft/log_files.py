@@ -70,7 +70,7 @@ class _Found(NamedTuple):
     segment: Segment | None
     problem: str
     whole_salt: int | None = None
-    """Of a file that is a whole segment, also one under another's name."""
+    """The file's salt if it is an undamaged segment, even one with a wrong number."""
 
     def has_salt(self, salt: int) -> bool:
         return self.segment is not None and self.segment.manifest.salt == salt
@@ -83,7 +83,7 @@ class _Group:
         self.state, self.entries, self.runs = state, entries, runs
 
     def apply(self, change: Change) -> bool:
-        """Whether entries that lie in segments have become garbage. To apply a change again changes nothing."""
+        """Apply a change, idempotently. Returns whether entries that lie in segments have become garbage."""
         state, new, kept_to, entries = change.state, change.entries, change.kept_index, self.entries
         self.state = state
         if entries and entries[-1].index == kept_to and entries[0].index == state.first_index:
@@ -126,7 +126,7 @@ class _Group:
 
 
 class LogFiles:
-    """A ``contracts.LogStore``, from ``open_log``. One caller at a time."""
+    """The ``LogStore`` that keeps a journal and segments. ``open_log`` makes it. Not thread-safe."""
 
     def __init__(
         self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int, file_format: int
@@ -136,9 +136,9 @@ class LogFiles:
         self._groups: dict[GroupId, _Group] = {}
         self._journal: Journal | None = None
         self._number = 0
-        """Of the newest segment."""
+        """The number of the newest segment."""
         self._segments: dict[int, Written] = {}
-        """The newest one, and those that its manifest names."""
+        """The newest segment, and those that its manifest names."""
         self._garbage: list[int] = []
         self._bad: set[int] = set()
         self._is_journal_bad = False
@@ -236,7 +236,7 @@ class LogFiles:
         return sum([each.copies for each in records if each.serial <= file.serial]) == 2 * (file.serial + 1)
 
     def rewrite(self, file: Written) -> bool:
-        """Have the next commit write it anew. False: it was superseded meanwhile, so that ``holds`` meant nothing.
+        """Have the next commit write the file anew. False if it was superseded meanwhile, and so is not damaged.
         Raises ``ForeignFiles``."""
         self._check_own(file.name)
         if file.name == JOURNAL and self._journal is not None and self._journal.generation == file.number:
@@ -249,7 +249,7 @@ class LogFiles:
         return True
 
     def _check_own(self, name: str) -> None:
-        """Before the file ``name`` is replaced or deleted. A missing or damaged one passes. Raises ``ForeignFiles``."""
+        """Raise ``ForeignFiles`` if the file ``name`` belongs to another log. A missing or damaged file passes."""
         path = self._directory / name
         if _is_foreign(self._files, path, self._salt):
             raise foreign_file(path)
@@ -264,7 +264,7 @@ class LogFiles:
             self._should_roll = True
 
     def _try_to_roll(self) -> bool:
-        """Whether it has rolled. A roll that can wait is left out on a full disk, where the journal still has room."""
+        """Roll if that is due, and return whether it happened. On a full disk a roll that can wait is left out."""
         if not self._must_roll and not self._should_roll:
             return False
         assert self._journal is not None, "a log rolls that was never opened"
@@ -424,7 +424,7 @@ _MISSING: Final = "is missing or cannot be read"
 
 
 def open_log(directory: Path, files: Files, repair: Repair) -> LogFiles:
-    """Changes nothing. Raises ``Damaged``, another ``StartupError``, ``DiskFull`` or ``FatalError``."""
+    """Open the log, changing nothing. Raises ``Damaged``, another ``StartupError``, ``DiskFull`` or ``FatalError``."""
     found = {number: _read_segment(files, directory, number) for number in _segment_numbers(directory, files)}
     if not found:
         raise Damaged(f"{directory} has a journal, and the segment that it follows is missing")
@@ -449,7 +449,7 @@ def _refuse_mixture(directory: Path, files: Files, found: Iterable[_Found]) -> N
 
 
 def foreign_file(path: Path) -> ForeignFiles:
-    """Why a running node stops rather than replace or delete ``path``."""
+    """Return the error by which a running node stops rather than replace or delete ``path``."""
     return ForeignFiles(
         f"{path} is a file of another node's log, which was put there while this node ran. The file was not changed. "
         "Move all files of that log away, and start this node again; if they took the place of its own, it mends "
@@ -578,7 +578,7 @@ def read_blocks(files: Files, path: Path) -> tuple[bytes | None, list[int]]:
 
 
 def _readable(file: Readable, offset: int, size_bytes: int) -> bytes | None:
-    """None if the disk fails. Linux tells that by an error, or by returning only the bytes before the bad block."""
+    """Read a range, or return None at a bad block, which Linux reports by an error or by a short read."""
     try:
         data = file.read_at(offset, size_bytes)
     except OSError as error:

@@ -1,4 +1,7 @@
-"""Collects the messages that a replica sends in one turn, with merging and flow control of the appends to each peer."""
+"""Collects the messages that a replica sends in one turn, with merging and flow control of the appends to each peer.
+
+A turn is one round of the node's work, with one write to its disk (``host``). The library is pysyncobj.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,8 @@ from dkv.runtime.clock import NEVER
 CONTACT_S: Final = 0.45
 """The longest time between two replies from a follower that has caught up, unless half of ``check_quorum_s`` is less.
 
-The heartbeats in between ask for no reply, which saves an idle node of six groups a quarter of its work. A leader's
-successor is chosen among the followers that have replied within a second.
+The heartbeats in between ask for no reply, which saves an idle node of six groups a quarter of its work. The limit is
+well below a second, because a leader's successor is chosen among the followers that have replied within that time.
 """
 
 
@@ -25,8 +28,8 @@ class Outflow:
     """The leader's flow control for one peer: sends no entry twice on one link, and limits the bytes in flight.
 
     With every reply pysyncobj rewinds to the acknowledged index and sends all later entries again (measured: 13 times
-    the traffic at 5 ms). On an ordered link that is waste, so entries that were sent already are cut off here. A reply
-    with ``reset``, a new link or a new term clears that record.
+    the traffic on a link of 5 ms). On an ordered link that is waste, so entries that were sent already are cut off
+    here. A reply with ``reset``, a new link or a new term clears that record.
     """
 
     window_bytes: int
@@ -99,7 +102,7 @@ class Outbox:
 
     def __init__(self, options: Options) -> None:
         self._options = options
-        # The heartbeat that asks for a reply may come one period later, and the reply may wait for the next one's turn.
+        # The heartbeat that asks for a reply may come one period late, and its reply may be read a period later.
         self._quiet_s = min(CONTACT_S, options.check_quorum_s / 2) - 2 * options.heartbeat_s
         self._messages: list[tuple[NodeId, Message]] = []
         self._last_append: dict[NodeId, int] = {}
@@ -169,7 +172,7 @@ class Outbox:
         return resumed
 
     def take_early(self, durable_term: int) -> list[tuple[NodeId, Message]]:
-        """Remove and return the messages that may be sent before the turn's commit. The rest stay, in order.
+        """Remove and return the messages that may be sent before the turn's disk write. The rest stay, in order.
 
         Their term must be on disk: a node that forgot a term could lead it a second time, with other entries.
         """

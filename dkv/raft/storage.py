@@ -80,7 +80,7 @@ log = logging.getLogger(__name__)
 
 
 class Storage:
-    """The open log of the data directory ``directory``, which is locked until ``close``. From any thread.
+    """The open log of the data directory ``directory``, which is locked until ``close``. Thread-safe.
 
     The constructor raises ``Damaged``, or another ``StartupError`` if the log cannot be used for another reason.
     """
@@ -122,17 +122,17 @@ class Storage:
 
     @property
     def identity(self) -> bytes | None:
-        """What ``write_identity`` wrote last."""
+        """The node's encoded identity, or None if none was written yet."""
         return self._store.identity
 
     @property
     def has_journal(self) -> bool:
-        """Whether the log has left SQLite."""
+        """Whether the log has been migrated from SQLite to ``log_files``."""
         return isinstance(self._store, LogFiles)
 
     @property
     def files(self) -> Files:
-        """The way to all other files of the directory."""
+        """The ``Files`` through which the directory's other files are reached."""
         return self._files
 
     def checkpoints(self, cluster: str, group: GroupId, *, only_reads: bool = False) -> FileCheckpoints:
@@ -141,14 +141,14 @@ class Storage:
         return FileCheckpoints(directory, cluster, group, faults=faults, files=files, only_reads=only_reads)
 
     def write_identity(self, identity: bytes) -> None:
-        """Durable on return."""
+        """Store the node's encoded identity. Durable on return."""
         with self._one_at_a_time:
             self._check_own()
             self._store.write_identity(identity)
             self._mend_marker()
 
     def raise_format(self, to: int) -> None:
-        """Versions that know lower formats only do not open the directory any more. Durable on return."""
+        """Raise the files' format, so that older versions refuse the directory. Durable on return."""
         assert to <= FORMAT, f"format {to} is not known here"
         with self._one_at_a_time:
             store = self._store
@@ -158,7 +158,7 @@ class Storage:
                 store.raise_format(to)
 
     def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
-        """Become another node, whose log begins at the checkpoint of ``header``. That happens in one step."""
+        """Atomically replace the identity and the log. The new log begins at the checkpoint of ``header``."""
         group, previous, last = header.group, header.previous, header.last
         state = GroupState(last.term, None, last.index, header.voters, previous.index, last.index)
         with self._one_at_a_time:
@@ -173,7 +173,7 @@ class Storage:
 
     @property
     def groups(self) -> tuple[GroupId, ...]:
-        """All that were ever founded here."""
+        """The groups for which this node has ever begun a log."""
         return tuple(self._logs)
 
     def found_group(self, group: GroupId, base_voters: Sequence[NodeId]) -> None:
@@ -185,7 +185,7 @@ class Storage:
             self._logs[group] = self._buffer(group, state)
 
     def group(self, group: GroupId) -> LogBuffer:
-        """The log of a group that was founded, now or in an earlier life; always the same object."""
+        """The log of a group that was founded, by this or an earlier process; always the same object."""
         assert group in self._logs, f"group {group} was never founded here (known: {self.groups})"
         return self._logs[group]
 
@@ -231,7 +231,7 @@ class Storage:
         self._count_repairs()
 
     def _check_own(self) -> None:
-        """Before a write. Raises ``ForeignFiles``. ``LogFiles`` checks each of its files by itself."""
+        """Raise ``ForeignFiles`` if the directory or ``log.db`` was replaced. ``LogFiles`` checks its own files."""
         self._lock.check()
         store = self._store
         if isinstance(store, LogDatabase) and store.is_replaced():
@@ -242,11 +242,11 @@ class Storage:
         return max(0, self._files.free_bytes(self._directory) - self._store.owed_bytes)
 
     def be_sparing(self, sparing: bool) -> None:
-        """While the disk is nearly full: take no new room that can be had by writing more slowly."""
+        """Switch the mode for a nearly full disk, in which the log writes more slowly to take less space."""
         self._store.be_sparing(sparing)
 
     def close(self) -> None:
-        """Give the files and the directory back. What is buffered and not committed is dropped."""
+        """Close the files and unlock the directory. What is buffered and not committed is dropped."""
         with self._one_at_a_time:
             self._store.close()
         if self._faults is not None:
@@ -261,7 +261,7 @@ class Storage:
             return self._store.written() if isinstance(self._store, LogFiles) else []
 
     def scrub(self, file: Written) -> None:
-        """Read it from the disk again, while commits go on. If it is bad, the next commit writes it anew.
+        """Read the file from the disk again, while commits go on. If it is bad, the next commit writes it anew.
         Raises ``ForeignFiles``."""
         drop_cache(self._directory / file.name)
         store = self._store
@@ -297,7 +297,7 @@ class Storage:
                 raise Damaged(f"{directory / JOURNAL} is missing")
             with disk_errors(directory):
                 files.rename(directory / NEW_JOURNAL, directory / JOURNAL)
-        with disk_errors(directory):  # Whoever named a file may have been killed before the name was durable.
+        with disk_errors(directory):  # The last process may have been killed before a rename was durable.
             files.fsync_directory(directory)
         drop_cache(directory / JOURNAL)  # After a flush that failed, the cache has records that the disk has not.
         if log_database.is_log(_database_head(directory, files)):
@@ -326,7 +326,7 @@ class Storage:
             if has_rest and database.identity is None:
                 raise Damaged(f"{directory / JOURNAL} is missing")
             self._discard_migration(database)
-            with disk_errors(directory):  # Whoever made the file may have been killed before its name was durable.
+            with disk_errors(directory):  # The last process may have been killed before the name was durable.
                 self._files.fsync_directory(directory)
         except BaseException:
             database.close()
@@ -363,7 +363,7 @@ class Storage:
             discard_log(self._directory, self._files, database.identity)
 
     def _delete_wal(self) -> None:
-        """An older version would copy a WAL into the marker, and take the outcome for its log."""
+        """Delete SQLite's WAL, which an older version would copy into the marker and then take for its log."""
         with suppress(FileNotFoundError):
             self._files.unlink(self._directory / WAL)
         self._files.fsync_directory(self._directory)
@@ -382,12 +382,12 @@ class Storage:
 
 
 def marked_identity(directory: Path, files: Files) -> bytes | None:
-    """Whose log this is, for a node that cannot open it. None if that cannot be read either."""
+    """Read the identity from the marker, for a node that cannot open its log. None if the marker is bad too."""
     return log_database.identity_in(_database_head(directory, files))
 
 
 def _database_head(directory: Path, files: Files) -> bytes:
-    """Enough of ``log.db`` to hold a marker; nothing if it cannot be read."""
+    """Read enough of ``log.db`` to hold a marker. Empty if it cannot be read."""
     try:
         with closing(files.open(directory / DATABASE)) as file:
             return file.read_at(0, log_database.MARKER_BYTES_MAX)

@@ -81,7 +81,9 @@ def decode_cursor(text: str, cluster: str) -> Cursor:
     try:
         token = _decode(urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4)))
     except (ValueError, *UNREADABLE):  # binascii.Error and UnicodeEncodeError are ValueErrors
-        raise BadRequest(f"{text[:40]!r} is no token; send one as it came from this cluster, or none.") from None
+        raise BadRequest(
+            f"{text[:40]!r} is not a page token; send one as it came from this cluster, or none."
+        ) from None
     if token.cluster != fingerprint(cluster):
         raise BadRequest(
             "The token is of another cluster: that one was replaced (restored, recovered or founded anew), or this "

@@ -28,10 +28,10 @@ from tests.dkv.membership_stage import N1, N2, N3, N4
 @pytest.mark.parametrize(
     ("changes", "says"),
     [
-        ({"identity": "n4"}, "no identity"),
-        ({"identity": "n5.0000000a"}, "no identity"),
-        ({"identity": "n4.xyz"}, "no identity"),
-        ({"name": "n 4", "identity": "n 4.0000000a"}, "no identity"),
+        ({"identity": "n4"}, "not an identity"),
+        ({"identity": "n5.0000000a"}, "not an identity"),
+        ({"identity": "n4.xyz"}, "not an identity"),
+        ({"name": "n 4", "identity": "n 4.0000000a"}, "not an identity"),
         ({"rest": "30004"}, "HOST:PORT"),
         ({"raft": "127.0.0.1:0"}, "port 0"),
     ],

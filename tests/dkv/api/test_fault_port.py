@@ -65,8 +65,8 @@ async def test_set_look_and_heal(port) -> None:
     [
         ("PUT", "/faults/links", {"n2": {"cut": True}}, 400, "BAD_REQUEST", "unknown field `cut`"),
         ("PUT", "/faults/links", [], 400, "BAD_REQUEST", "takes a JSON object"),
-        ("PUT", "/faults/links", b"{", 400, "BAD_REQUEST", "is no JSON"),
-        ("PUT", "/faults/links", b"\xff", 400, "BAD_REQUEST", "is no JSON"),
+        ("PUT", "/faults/links", b"{", 400, "BAD_REQUEST", "is not JSON"),
+        ("PUT", "/faults/links", b"\xff", 400, "BAD_REQUEST", "is not JSON"),
         ("PUT", "/faults/clock", {"wall": {"rate": 0}}, 400, "BAD_REQUEST", "No fault was changed"),
         ("PUT", "/faults/disk", {"fire": True}, 400, "BAD_REQUEST", "fire"),
         ("PUT", "/faults/points", {"nowhere": {"kill_at": 1}}, 400, "BAD_REQUEST", "nowhere"),

@@ -219,7 +219,7 @@ BAD_COMMANDS: list[tuple[bytes, str]] = [
     (b"cmd=get&key=a", "form"),
     (b'--x\r\nContent-Disposition: form-data; name="cmd"\r\n\r\nget', "form"),
     (b'{"cmd": "get", "key": "\xff"}', "UTF-8"),
-    (b'{"cmd": "get", "key": "\\ud800"}', "no command"),
+    (b'{"cmd": "get", "key": "\\ud800"}', "not a command"),
     (b'{"cmd": "get"}', "key"),
     (b'{"key": "a"}', "cmd"),
     (b'{"cmd": "put", "key": "a", "val": "1"}', "Unknown cmd 'put'"),
@@ -255,7 +255,7 @@ BAD_COMMANDS: list[tuple[bytes, str]] = [
     (b'{"cmd": "set", "key": "a", "val": "1", "id": "' + b"x" * 200 + b'"}', "id"),
     (b'{"cmd": "get", "key": "a"} {"cmd": "get", "key": "a"}', "trailing"),
     (b'[{"cmd": "get", "key": "a"}, {"cmd": "set", "key": "b"}]', "val"),
-    (b"[" * 100_000, "no command"),
+    (b"[" * 100_000, "not a command"),
     (b"[" + b'{"cmd": "get", "key": "a"},' * 1024 + b'{"cmd": "get", "key": "a"}]', "1025 commands"),
 ]
 

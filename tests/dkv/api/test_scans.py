@@ -100,7 +100,7 @@ async def test_pages_of_one_state(start_edge: Any) -> None:
         ("limit=1000000", "limit is 1000000; a page has 1 to 1000 keys. For more, ask again"),
         ("limit=0", "1 to 1000"),
         ("limit=x", "limit is 'x'"),
-        ("token=abc", "'abc' is no token"),
+        ("token=abc", "'abc' is not a page token"),
         ("token=abc&after=b", "token and after"),
         ("level=weakest", "Unknown level"),
         ("freshness=1s", "freshness goes with level=none only"),

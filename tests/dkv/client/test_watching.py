@@ -145,7 +145,7 @@ def test_arguments_are_checked_before_anything_is_sent() -> None:
 
 def test_another_kind_of_server_is_told_from_a_node(node: ScriptedNode) -> None:
     node.script = [Answer(body={"hello": "world"})]
-    with Client(node.address) as client, pytest.raises(Exception, match="no stream of events"):
+    with Client(node.address) as client, pytest.raises(Exception, match="not a stream of events"):
         client.watch()
 
 
