@@ -81,7 +81,8 @@ class SlowLeader:
         return self._detector.slowness
 
     def delays(self) -> Delays:
-        return self._samples().typical()
+        """The figures that this node reports to its peers."""
+        return self._samples().worse()
 
     def is_avoided(self) -> bool:
         """Whether the balancer must not give this node a leadership."""
