@@ -220,7 +220,7 @@ def test_a_replica_that_has_moved_away_does_not_stop_its_node(start: Start, tmp_
 def test_a_node_that_has_set_its_data_aside_founds_nothing(start: Start, tmp_path: Path):
     (tmp_path / "n1" / "set-aside-n1.00000001").mkdir(parents=True)
     node = start("n1", wait=False)
-    eventually(lambda: "not let in yet" in node.output(), True)
+    eventually(lambda: "not admitted yet" in node.output(), True)
     assert "founding" not in node.output()
 
 

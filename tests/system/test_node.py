@@ -58,7 +58,7 @@ def test_refusals_are_one_line_and_exit_code_2(start: Start, tmp_path: Path) -> 
             "key": (["--gossip-key", str(tmp_path / "file")], "serf keygen"),
             "profile": (["--gossip-profile", "moon"], "expected one of lan, wan, local"),
             "locked": (["--data-dir", str(tmp_path / "n1")], "in use by another process"),
-            "file": (["--data-dir", str(tmp_path / "file")], "no directory"),
+            "file": (["--data-dir", str(tmp_path / "file")], "not a directory"),
             "config": (["--config", str(tmp_path / "none.toml")], "No such file"),
             "level": (["--log-level", "loud"], "expected one of"),
         }

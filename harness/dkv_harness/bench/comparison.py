@@ -239,9 +239,9 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
             verdict = Change.SLOWER if after > before else Change.FASTER
         if before or after:
             yield ComparedRow(what, system, unit, before, after, NO_INTERVAL, "", None, None, verdict)
-    failures = [table.failures(number, system) for table, number in (a, b)]
-    if any(each.failed for each in failures):
-        yield _failures(what, system, *failures)
+    in_a, in_b = (table.failures(number, system) for table, number in (a, b))
+    if in_a.failed or in_b.failed:
+        yield _failures(what, system, in_a, in_b)
 
 
 def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:
