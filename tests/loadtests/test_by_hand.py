@@ -37,3 +37,10 @@ def test_a_listed_event_has_one_row_which_an_event_by_hand_cuts_short() -> None:
     listed = [EventWindow("quiet", 1, 1, 5), EventWindow("kill n2", 5, 5.25, 30, given_s=5.25, done_s=5.5)]
     found = by_hand.windows(spans(("n2 killed", 5.4, 60), ("n3 paused", 20, 60)), listed, 1, 30, 4)
     assert [(each.command, each.to_s) for each in found] == [("quiet", 5), ("kill n2", 19.5), ("pause n3, by hand", 30)]
+
+
+def test_a_fault_that_silenced_its_node_is_dated_by_the_silence() -> None:
+    seen = spans(("n2 does not answer", 7.5, 15), ("n2's disk is slower by 10000 ms", 15, 60))
+    listed = [EventWindow("quiet", 1, 1, 5), EventWindow("slow-disk n2 10s", 5, 5.25, 30, given_s=5.25, done_s=5.3)]
+    assert by_hand.windows(seen, listed, 1, 30, 4) == listed
+    assert [each.from_s for each in by_hand.windows(seen, [], 1, 30, 4)] == [3, 7]

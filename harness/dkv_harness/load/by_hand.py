@@ -16,6 +16,8 @@ LEAD_S = 0.5
 SAME_EVENT_S = 1.5
 """Changes that are seen so soon after one another, or after a list's command, are one event. A poll waits a second for
 a silent node."""
+SILENCE_UNSEEN_S = 2.0
+"""A silence is seen so long after it began: a poll waits a second for the node's faults, and one for its status."""
 _COMMANDS = {
     r"(\S+) paused": ("pause {}", "resume {}"),
     r"(\S+) killed": ("kill {}", ""),
@@ -37,6 +39,8 @@ class _Change(NamedTuple):
     """The end of a fault that lasts; else ``at_s``."""
     lead_s: float = LEAD_S
     """0 for the end of a fault, so that all requests which met the fault stay in its row."""
+    unseen_s: float = 0.0
+    """How long before ``at_s`` the change may have happened."""
 
 
 def windows(
@@ -48,7 +52,7 @@ def windows(
     changes = [
         change
         for change in _merged(sorted(_changes(spans, now_s, window_s)))
-        if began_s + 2 * LEAD_S < change.at_s < now_s and not any(_explains(each, change.at_s) for each in listed[1:])
+        if began_s + 2 * LEAD_S < change.at_s < now_s and not any(_explains(each, change) for each in listed[1:])
     ]
     starts_s += [change.at_s - change.lead_s for change in changes]
 
@@ -58,7 +62,7 @@ def windows(
 
     found = [
         EventWindow(f"{command}, by hand", at_s - lead_s, at_s, min(now_s, max(until_s, at_s + window_s)), done_s=at_s)
-        for at_s, command, until_s, lead_s in changes
+        for at_s, command, until_s, lead_s, _ in changes
     ]
     if found and not listed:
         from_s = max(began_s, found[0].from_s - window_s)
@@ -66,9 +70,9 @@ def windows(
     return [*map(cut_short, (*listed, *found))]
 
 
-def _explains(window: EventWindow, at_s: float) -> bool:
-    """Whether a change at this time is the work of the window's command, which may still be under way."""
-    return 0 < window.given_s <= at_s <= (window.done_s or math.inf) + SAME_EVENT_S
+def _explains(window: EventWindow, change: _Change) -> bool:
+    """Whether the change is the work of the window's command, which may still be under way."""
+    return 0 < window.given_s <= change.at_s <= (window.done_s or math.inf) + SAME_EVENT_S + change.unseen_s
 
 
 def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_Change]:
@@ -76,7 +80,8 @@ def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_
     for span in spans:
         for pattern, (beginning, end) in _COMMANDS.items():
             if found := re.fullmatch(pattern, span.condition.label):
-                yield _Change(span.from_s, beginning.format(found[1]), span.to_s if end else span.from_s)
+                change = _Change(span.from_s, beginning.format(found[1]), span.to_s if end else span.from_s)
+                yield _dated_by_silence(change, spans) if end == "heal" else change
                 if end and span.to_s < polled_s:
                     yield _Change(span.to_s, end.format(found[1]), span.to_s, lead_s=0)
     leads = [span for span in spans if span.condition.label.endswith(" leads")]
@@ -84,6 +89,14 @@ def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_
     for span in leads[1:]:  # A new leader after a fault belongs to that fault's row.
         if not any(harm.from_s - SAME_EVENT_S <= span.from_s <= harm.to_s + window_s for harm in harms):
             yield _Change(span.from_s, f"transfer {span.condition.label.split()[0]}", span.from_s)
+
+
+def _dated_by_silence(change: _Change, spans: Sequence[Span]) -> _Change:
+    """Nodes report their own faults. A fault that is first reported as a silence ends began with that silence."""
+    for span in spans:
+        if span.condition.label.endswith(" does not answer") and 0 <= change.at_s - span.to_s <= SAME_EVENT_S:
+            return change._replace(at_s=span.from_s, unseen_s=SILENCE_UNSEEN_S)
+    return change
 
 
 def _merged(changes: Sequence[_Change]) -> list[_Change]:
