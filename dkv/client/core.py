@@ -25,7 +25,7 @@ from dkv.client import hedging, marks, routes
 from dkv.client.calls import ID_HEADER, Call, part_of
 from dkv.client.hedging import Attempt
 from dkv.client.latencies import CallLatency
-from dkv.client.nodes import SHUN_S, Nodes
+from dkv.client.nodes import EXCLUSION_S, Nodes
 from dkv.client.probes import LAST_ON_CONNECTION, Probes
 from dkv.client.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
 from dkv.client.retry import Retry
@@ -79,7 +79,7 @@ POLL_S_MAX: Final = 0.1
 POLL_SHARE: Final = 0.05
 """A call that is late or waits for a leader polls its client's view of the cluster, every twentieth of its age."""
 
-CHANGE_SHUN_S_MIN: Final = 0.02
+CHANGE_EXCLUSION_S_MIN: Final = 0.02
 """How long a node is avoided that refuses during a change of leader: about as long as a handover takes."""
 
 _NEVER: Final = math.inf
@@ -362,7 +362,7 @@ class Operation(Generic[T]):
         self._awaits_mark = self._nodes.marks.is_asked_for = False
         node = self._asked_for_mark[-1]
         if isinstance(event, Failed) and self._only is None and len(self._nodes) > 1:
-            self._nodes.shun(node, now)
+            self._nodes.exclude(node, now)
             node = self._choose(now)
         return self._send(node, now)
 
@@ -422,7 +422,7 @@ class Operation(Generic[T]):
         self._remember(_as_error(failed, node, self._earlier_refusal))
         if failed.is_local:
             return self._wait(now) if self._is_waiting() else self._pause(now, None)
-        self._nodes.shun(node, now)
+        self._nodes.exclude(node, now)
         self._blame(node, now)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._mark_outcome_unknown()
@@ -466,7 +466,7 @@ class Operation(Generic[T]):
         self._nodes.forget_leader(self._asked(), self._slot)
         leader = self._nodes.learn(error.leader, self._slot) if error.leader else None
         is_usable = leader != self._node and self._only is None and self._hops < HOPS_MAX
-        if leader is None or not is_usable or self._nodes.is_shunned(leader, now, self._slot):
+        if leader is None or not is_usable or self._nodes.is_excluded(leader, now, self._slot):
             return self._pause(now, error.retry_after_s, awaits_leader=True)
         self._hops += 1
         return self._retry_at(leader, now)
@@ -475,11 +475,11 @@ class Operation(Generic[T]):
         """Avoid the node that refused, and try another. A write waits for a busy leader, as others would redirect."""
         node, wait_s, is_change = self._asked(), error.retry_after_s, error.code in _OF_A_CHANGE
         busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader_of(self._slot) == node
-        shun_s = SHUN_S if wait_s is None else wait_s
-        if is_change and shun_s <= SHUN_S:  # A change that has just begun is likely to be over soon.
-            wait_s = min(shun_s, (now - self._began_at) / 2)
-            shun_s = max(wait_s, CHANGE_SHUN_S_MIN)
-        self._nodes.shun(node, now, shun_s, self._slot if error.code in _OF_ONE_GROUP else None)
+        exclusion_s = EXCLUSION_S if wait_s is None else wait_s
+        if is_change and exclusion_s <= EXCLUSION_S:  # A change that has just begun is likely to be over soon.
+            wait_s = min(exclusion_s, (now - self._began_at) / 2)
+            exclusion_s = max(wait_s, CHANGE_EXCLUSION_S_MIN)
+        self._nodes.exclude(node, now, exclusion_s, self._slot if error.code in _OF_ONE_GROUP else None)
         if busy_leader:
             return self._pause(now, wait_s)
         self._blame(node, now)
@@ -492,7 +492,7 @@ class Operation(Generic[T]):
     def _elsewhere(self, now: float, retry_after_s: float | None, *, awaits_leader: bool) -> Step[T]:
         """Try another node at once. When each node has had one attempt, pause first."""
         other = self._choose(now)
-        if other in self._failed_nodes or self._nodes.is_shunned(other, now, self._slot):
+        if other in self._failed_nodes or self._nodes.is_excluded(other, now, self._slot):
             return self._pause(now, retry_after_s, awaits_leader=awaits_leader)
         return self._retry_at(other, now)
 
@@ -514,7 +514,7 @@ class Operation(Generic[T]):
             return self._wait(now)
         most_s = self._deadline - now - 2 * self._least_s  # Twice, since a busy machine wakes a sleeper late.
         seconds = max(min(self._retry.pause_s(self._pauses, self._rng), most_s), retry_after_s or 0.0)
-        if awaits_leader and seconds <= SHUN_S and most_s > 0:
+        if awaits_leader and seconds <= EXCLUSION_S and most_s > 0:
             seconds = min(seconds, most_s)
         if seconds > most_s or not self._retry.allows(self._attempts):
             return self._wait(now) if self.unanswered else self._give_up()

@@ -46,7 +46,7 @@ def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: 
     if last.call.at_leader:
         return _new_leader(nodes, last, asked, slot, now)
     other = nodes.choose(now, at_leader=False, slot=slot, avoid=asked)
-    if other in asked or nodes.is_shunned(other, now, slot):
+    if other in asked or nodes.is_excluded(other, now, slot):
         return None
     age_s, latency = now - last.sent_at, nodes.latencies.of_node(other)
     is_silent = nodes.latencies.of_node(last.node).measured_at <= last.sent_at
@@ -68,6 +68,6 @@ def _new_leader(nodes: Nodes, last: Attempt, asked: list[str], slot: int | None,
     if slot is None and nodes.elections != last.elections:
         # The node that was asked may lead now, and still be forwarding the first request to the old leader.
         return leader or nodes.choose(now, at_leader=False, avoid=asked)
-    if leader is None or leader in asked or nodes.is_shunned(leader, now, slot):
+    if leader is None or leader in asked or nodes.is_excluded(leader, now, slot):
         return None
     return nodes.admit(leader)

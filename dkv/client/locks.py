@@ -323,7 +323,7 @@ class Tenure:
         self._ends_at = self._renewed_at + told.ttl
 
 
-class Claim:
+class BaseLock:
     """The base of ``Lock`` and ``AsyncLock``: what a holder can ask about its lock."""
 
     def __init__(self, terms: Terms) -> None:
@@ -443,7 +443,7 @@ class Renewer:
             self._on_lost()
 
 
-class Lock(Claim):
+class Lock(BaseLock):
     """The context manager that ``Client.lock`` returns. It can be entered again once it was left."""
 
     def __init__(
@@ -481,7 +481,7 @@ class Lock(Claim):
                 cleanup.detach(lambda: drive(tenure.giving_back(), self._run))
 
 
-class AsyncLock(Claim):
+class AsyncLock(BaseLock):
     """The context manager that ``AsyncClient.lock`` returns. ``on_lost`` is called in the event loop.
 
     ``blocking`` makes a client for the renewing thread, and returns its functions to run a call and to close it.

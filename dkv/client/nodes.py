@@ -1,7 +1,7 @@
 """Parses addresses, and chooses the node for each request. Pure.
 
 A request goes to the leader if only the leader serves it, and otherwise to the quick nodes in turn. A node that has
-failed is *shunned* for a while. It is still asked if no other is left, so a wrong judgement costs time and never a
+failed is *excluded* for a while. It is still asked if no other is left, so a wrong judgement costs time and never a
 call. In a sharded cluster the leader is that of the key's slot, and nodes without a replica are left out.
 """
 
@@ -23,7 +23,7 @@ from dkv.slots import slot_of
 if TYPE_CHECKING:
     import random
 
-SHUN_S = 1.0
+EXCLUSION_S = 1.0
 """How long a failed node is avoided. An election usually takes less, so an old hint to a silent leader is not
 followed."""
 
@@ -111,7 +111,7 @@ class Nodes:
         """The node whose turn it was at the last ``choose``, if it was passed over as slow or suspect."""
         self.latencies = Latencies()
         self._turn = rng.randrange(len(self._known))
-        self._shunned_until: dict[tuple[str, int | None], float] = {}
+        self._excluded_until: dict[tuple[str, int | None], float] = {}
         self.routes = Routes()
         self.marks = Marks()
         self.leader: str | None = None
@@ -148,20 +148,20 @@ class Nodes:
         avoid: Collection[str] = (),
         any_speed: bool = False,
     ) -> str:
-        """Choose the node to ask next. If all are shunned, it is the one whose time is up first.
+        """Choose the node to ask next. If all are excluded, it is the one whose time is up first.
 
         A node in ``avoid`` is chosen only if it leads or no other is left. With ``any_speed``, slow and suspect nodes
         get their turn too.
         """
         self.avoided = None
-        if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_shunned(leader, now, slot):
+        if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_excluded(leader, now, slot):
             return leader
         self._turn += 1
         nodes = self._known
         if avoid:
             nodes = [node for node in nodes if node not in avoid] or nodes
-        if self._shunned_until:
-            free = [node for node in nodes if not self.is_shunned(node, now, slot)]
+        if self._excluded_until:
+            free = [node for node in nodes if not self.is_excluded(node, now, slot)]
             if not free:
                 return self._first_free(nodes, now, slot)
             nodes = free
@@ -180,23 +180,23 @@ class Nodes:
         first = self._turn % len(nodes)
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
-    def is_shunned(self, node: str, now: float, slot: int | None = None) -> bool:
+    def is_excluded(self, node: str, now: float, slot: int | None = None) -> bool:
         """Whether ``node`` had trouble a short while ago, as a whole or with this slot."""
-        return bool(self._shunned_until) and self._free_at(node, now, slot) > now
+        return bool(self._excluded_until) and self._free_at(node, now, slot) > now
 
     def _free_at(self, node: str, now: float, slot: int | None) -> float:
-        return max(self._shunned_until.get((node, None), now), self._shunned_until.get((node, slot), now), now)
+        return max(self._excluded_until.get((node, None), now), self._excluded_until.get((node, slot), now), now)
 
-    def shun(self, node: str, now: float, seconds: float = SHUN_S, slot: int | None = None) -> None:
+    def exclude(self, node: str, now: float, seconds: float = EXCLUSION_S, slot: int | None = None) -> None:
         """Avoid ``node`` for ``seconds``, because it failed or asked for that. With ``slot``, only for that slot."""
-        self._shunned_until[node, slot] = now + seconds
+        self._excluded_until[node, slot] = now + seconds
 
     def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
         """Record that ``node`` has served a request. If only the leader can serve that request, the node leads."""
-        self._shunned_until.pop((node, None), None)
+        self._excluded_until.pop((node, None), None)
         self.latencies.of_node(node).is_suspect = False
         if slot is not None:
-            self._shunned_until.pop((node, slot), None)
+            self._excluded_until.pop((node, slot), None)
             if at_leader:
                 self.routes.leaders.setdefault(slot, node)  # It may only have relayed, so the table counts for more.
         elif at_leader:
@@ -250,7 +250,7 @@ class Nodes:
         if self.hear_term(headers) and (self._is_direct or address in self._known):
             self._is_direct, self.leader = True, self.admit(address)
             if self.leader is not None and self.elections != elections:
-                self._shunned_until.pop((self.leader, None), None)
+                self._excluded_until.pop((self.leader, None), None)
 
     def hear_members(self, is_voter: Mapping[str, bool]) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.

@@ -262,7 +262,7 @@ class Watching:
 
     def broke(self, reason: str, now: float) -> None:
         """Record that no answer came, or that the stream ended."""
-        self._nodes.shun(self._asked, now)
+        self._nodes.exclude(self._asked, now)
         self._clusters_seen.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
         opened_at, self._opened_at, self._must_wait = self._opened_at, None, True
@@ -289,7 +289,7 @@ class Watching:
             if error.code == "COMPACTED":
                 error.details["oldest"] = _oldest_in(reply)
             return error
-        self._nodes.shun(self._asked, now)
+        self._nodes.exclude(self._asked, now)
         self._retry_after_s = min(error.retry_after_s or 0.0, 1.0) if len(self._nodes) == 1 else 0.0
         self._fail(error, now)
         self._must_wait = True

@@ -49,8 +49,8 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
         clock_ms, visible = view.clock_ms, view.visible
     found: list[tuple[str, Row]] = []
     size_bytes, last = 0, query.after
-    for looked, name in enumerate(_names(query, rows, view)):
-        if looked == PAGE_NAMES_MAX:
+    for examined, name in enumerate(_names(query, rows, view)):
+        if examined == PAGE_NAMES_MAX:
             return Page(found, last, clock_ms)
         if name == last:  # A duplicate: the key was removed and set again.
             continue

@@ -37,7 +37,7 @@ DIAL_S: Final = 0.25
 """The pause between two dials of a notifier, the same as for any member that is down."""
 
 POLL_INTERVAL_S: Final = 0.025
-LOOKS: Final = 40
+SEARCHES: Final = 40
 """A restarted node that misses a member polls this many times before it serves: one second, or four dials of a
 notifier. Polls are counted instead of time, because a node receives nothing while it applies a long log.
 """
@@ -99,12 +99,12 @@ class SuccessorDetector:
 
         A recovery starts from a surviving member, so the wait ends as soon as all members are linked.
         """
-        for _ in range(LOOKS):
+        for _ in range(SEARCHES):
             if self._successor or not self._missed():
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
         if not self._successor:
-            await self._look_into_gossip()
+            await self._search_gossip()
         return not self._successor
 
     def _find(self, successor: str) -> None:
@@ -118,10 +118,10 @@ class SuccessorDetector:
 
     async def _search(self) -> None:
         while True:
-            await asyncio.gather(self._look_into_gossip(), *map(self._ask, self._missed()))
+            await asyncio.gather(self._search_gossip(), *map(self._ask, self._missed()))
             await asyncio.sleep(WATCH_S)
 
-    async def _look_into_gossip(self) -> None:
+    async def _search_gossip(self) -> None:
         ours = self._components.cluster
         claims = [seen for seen in sightings(self._gossip.members()) if seen.is_alive and replaces(seen.cluster, ours)]
         await asyncio.gather(

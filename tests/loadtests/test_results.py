@@ -23,7 +23,7 @@ def outcome(took_ms: float, **options: object) -> results.Outcome:
     window.ended_s = 112
     vars(given).update(dkv_rate="20", **options)
     for at_s in range(100, 113):
-        timeline.looked(at_s, [Condition("<script> killed")] * (at_s == 105), 5)
+        timeline.note_poll(at_s, [Condition("<script> killed")] * (at_s == 105), 5)
         timeline.used(at_s, {"<script>": Usage(at_s / 2, 2**20)})
         for _ in range(20):
             timeline.request(at_s, took_ms, failed=False)

@@ -143,7 +143,7 @@ def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], nam
 def test_a_pause_is_noted_while_a_look_still_waits_for_the_node(make: Make) -> None:
     run = make()
     run.environment.runner, run.environment.web_ui = SimpleNamespace(user_count=0), object()
-    run.cluster.look = lambda: gevent.sleep(3_600)
+    run.cluster.poll = lambda: gevent.sleep(3_600)
     run.cluster.harmed = lambda: [Condition("n1 paused")]
     run.cluster.usage = dict
     run.cluster.follow_health = lambda: None

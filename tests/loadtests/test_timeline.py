@@ -19,7 +19,7 @@ def with_timeline(report: str, timeline: Timeline) -> str:
 def with_faults_at(*seconds: int) -> Timeline:
     timeline = Timeline()
     for at_s in range(100, 110):
-        timeline.looked(at_s, [KILLED] * (at_s in seconds), 5)
+        timeline.note_poll(at_s, [KILLED] * (at_s in seconds), 5)
         timeline.request(at_s + 0.5, 2.0, failed=at_s in seconds)
     return timeline
 
@@ -58,7 +58,7 @@ def test_the_chart_is_added_once_at_the_end_and_only_after_a_run() -> None:
 def test_a_change_of_the_voters_is_an_event_and_an_election_is_none() -> None:
     timeline = Timeline()
     for at_s, voters in enumerate([None, "ab", None, "ab", "abc", "bc"]):
-        timeline.looked(at_s, [], 1, voters)
+        timeline.note_poll(at_s, [], 1, voters)
     assert [(span.condition.label, span.when(0)) for span in timeline.spans] == [
         ("c joins", "4.0 s"),
         ("a leaves", "5.0 s"),
@@ -86,7 +86,7 @@ def test_the_chart_of_a_long_run_is_no_larger_than_that_of_ten_minutes() -> None
     sizes = []
     for seconds in (600, 6_000):
         timeline = Timeline()
-        timeline.looked(0, [], 1)
-        timeline.looked(seconds - 1, [], 1)
+        timeline.note_poll(0, [], 1)
+        timeline.note_poll(seconds - 1, [], 1)
         sizes.append(len(with_timeline(REPORT, timeline)))
     assert sizes[1] < 1.1 * sizes[0]

@@ -14,7 +14,7 @@ from dkv_harness.experiment import copies
 from dkv_harness.faults.world import World
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Assumption, Check, Validity
-from dkv_harness.plan.plan import Operation, Plan
+from dkv_harness.plan.plan import Plan, PlannedOperation
 from dkv_harness.system import Backups, NotApplied, Unrestorable
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
@@ -145,7 +145,7 @@ class BackupTaker:
             for number in itertools.count():
                 if self.clock() >= self.plan.duration_s or len(self._taken) == self.count:
                     return
-                operation = Operation(0.0, 0, "write", f"backup-mark/{number % MARKS}", f"m{number}")
+                operation = PlannedOperation(0.0, 0, "write", f"backup-mark/{number % MARKS}", f"m{number}")
                 await perform(operation, "register", client, actor, Known())
                 await asyncio.sleep(MARK_EVERY_S)
         finally:

@@ -31,7 +31,7 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Validity, Verdict
 from dkv_harness.plan.operations import keys_of
-from dkv_harness.plan.plan import Operation, Plan
+from dkv_harness.plan.plan import Plan, PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.workloads.clients import Clients
@@ -96,7 +96,7 @@ class Run:
         self,
         target: Target,
         plan: Plan,
-        operations: Sequence[Operation],
+        operations: Sequence[PlannedOperation],
         files: RunFiles,
         checker: OnlineChecker,
         watch: Callable[[Progress], None],

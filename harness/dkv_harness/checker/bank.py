@@ -69,7 +69,7 @@ class Bank(Machine):
         moves = [Move.of(each, partial(self._move, *transfer)) for each, transfer in self._transfers.items()]
         settled = -1 if self.model.initials else min((read.returned for read in self._reads), default=-1)
         for read, balances in self._reads.items():
-            moves.append(Move.of(read, partial(self._read, self._row(balances)), only_looks=read.invoked > settled))
+            moves.append(Move.of(read, partial(self._read, self._row(balances)), is_read_only=read.invoked > settled))
         start = self._row(self.model.initials)
         return Orders(_Balances(start, None if self.model.initials else start), moves)
 

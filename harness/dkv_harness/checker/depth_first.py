@@ -41,14 +41,14 @@ class Place(NamedTuple):
 class _Stage(NamedTuple):
     """The stretch of the history that ends with the next return, which is at position ``end``.
 
-    ``due`` is the bit of the returning action. ``changes`` (sorted by deadline) and ``looks`` have the known actions
-    that are open then, as (index, bit).
+    ``due`` is the bit of the returning action. ``changes`` (sorted by deadline) and ``observers`` have the known
+    actions that are open then, as (index, bit).
     """
 
     end: int
     due: int
     changes: tuple[tuple[int, int], ...]
-    looks: tuple[tuple[int, int], ...]
+    observers: tuple[tuple[int, int], ...]
 
 
 class DepthFirst:
@@ -135,19 +135,19 @@ class DepthFirst:
             end, index = self._ends[len(self._stages)]
             before = self._stages[-1] if self._stages else _Stage(0, 0, (), ())
             changes = [pair for pair in before.changes if pair[1] != before.due]
-            looks = [pair for pair in before.looks if pair[1] != before.due]
+            observers = [pair for pair in before.observers if pair[1] != before.due]
             if before.due:
                 self._free.append(before.due)
             while self._begun < len(self._begins):
                 begun = self._begins[self._begun]
                 if problem.actions[begun].operation.invoked > end:
                     break
-                bit = self._free.pop() if self._free else 1 << (len(changes) + len(looks))
+                bit = self._free.pop() if self._free else 1 << (len(changes) + len(observers))
                 self._bit[begun] = bit
-                (looks if problem.kind[begun] in OBSERVERS else changes).append((begun, bit))
+                (observers if problem.kind[begun] in OBSERVERS else changes).append((begun, bit))
                 self._begun += 1
             changes.sort(key=lambda pair: problem.deadline[pair[0]])
-            self._stages.append(_Stage(end, self._bit[index], tuple(changes), tuple(looks)))
+            self._stages.append(_Stage(end, self._bit[index], tuple(changes), tuple(observers)))
         return self._stages[done] if done < len(self._ends) else None
 
     def _settled(self, done: int, state: int, placed: int, used: int) -> Place:
@@ -159,7 +159,7 @@ class DepthFirst:
                 return Place(done, DEAD, 0, 0)
             if not self._problem.stepped and self._mentioned[state] < stage.end:
                 state = DEAD
-            for index, bit in stage.looks:
+            for index, bit in stage.observers:
                 if (need[index] == state) is (kind[index] is SEES):
                     placed |= bit
             if not placed & stage.due:
@@ -196,7 +196,7 @@ class DepthFirst:
         """Yield the actions of unknown outcome whose result an open action may need next (rule 7)."""
         problem, state = self._problem, place.state
         wanted, anything = [], problem.stepped
-        for index, bit in (*stage.looks, *stage.changes):
+        for index, bit in (*stage.observers, *stage.changes):
             if not place.placed & bit and problem.need[index] >= 0:
                 if problem.kind[index] in (SEES, SWAPS):
                     wanted.append(problem.need[index])

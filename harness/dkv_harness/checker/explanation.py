@@ -46,10 +46,10 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
     twice = _two_swaps_from_one(shown_)
     if twice is not None:
         return _two_from_one(key, *twice)
-    looks = [action for action in shown_ if action.kind in OBSERVERS or action.kind in (Kind.SWAPS, Kind.ENDS)]
-    if not looks:
+    observers = [action for action in shown_ if action.kind in OBSERVERS or action.kind in (Kind.SWAPS, Kind.ENDS)]
+    if not observers:
         return f"the answers{_at(key)} contradict each other in every order"
-    culprit = max(looks, key=lambda action: (action.kind in OBSERVERS, action.operation.returned))
+    culprit = max(observers, key=lambda action: (action.kind in OBSERVERS, action.operation.returned))
     others = [action for action in shown_ if action is not culprit]
     rival = _concurrent_holder(culprit, others)
     if rival is not None:
@@ -218,17 +218,19 @@ def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
         done = other.kind is Kind.STEPS and other.known and other.operation.returned < began
         if done and other.gives not in culprit.need:
             gap = interval(other.operation, culprit.operation)
-            asked, look = other.operation.f, culprit.operation.f
-            return f"although the {asked} of {shown(other.gives)} had been acknowledged {gap}before the {look} began"
+            asked, observer = other.operation.f, culprit.operation.f
+            return (
+                f"although the {asked} of {shown(other.gives)} had been acknowledged {gap}before the {observer} began"
+            )
     return None
 
 
 def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
     """Return a clause about an earlier read that found a newer value than the culprit did."""
-    looks = [a for a in others if a.kind is Kind.SEES and a.operation.returned < culprit.operation.invoked]
-    if not looks or culprit.kind is Kind.SEES_NOT:
+    observers = [a for a in others if a.kind is Kind.SEES and a.operation.returned < culprit.operation.invoked]
+    if not observers or culprit.kind is Kind.SEES_NOT:
         return None
-    last = max(looks, key=lambda action: action.operation.returned)
+    last = max(observers, key=lambda action: action.operation.returned)
     gap, told = interval(last.operation, culprit.operation), shown(last.need)
     return f"although {answerer(last.operation)} had returned {told} {gap}before the {culprit.operation.f} began"
 

@@ -157,25 +157,25 @@ class Reduction:
         return [self._makers(action, changes, ends, latest) for action in self._actions]
 
     def _makers(
-        self, look: Action, changes: Sequence[int], ends: Sequence[int], latest: Sequence[int]
+        self, observer: Action, changes: Sequence[int], ends: Sequence[int], latest: Sequence[int]
     ) -> frozenset[int]:
-        """Return the changes that may have produced the state that ``look`` found.
+        """Return the changes that may have produced the state that ``observer`` found.
 
-        If all of them were overwritten before ``look`` began, return the last one, so that the explanation shows the
-        stale value. If ``look`` had to find anything but a certain state, return in that case the last change to that
-        state.
+        If all of them were overwritten before ``observer`` began, return the last one, so that the explanation shows
+        the stale value. If ``observer`` had to find anything but a certain state, return in that case the last change
+        to that state.
         """
-        if look.kind is Kind.SETS:
+        if observer.kind is Kind.SETS:
             return frozenset()
-        before = bisect_left(ends, look.operation.invoked)
+        before = bisect_left(ends, observer.operation.invoked)
         overwritten = latest[before - 1] if before else -1
-        wanted = look.kind in (Kind.SEES, Kind.SWAPS)
+        wanted = observer.kind in (Kind.SEES, Kind.SWAPS)
         possible = [
             index
             for index in changes
-            if self._actions[index] is not look
-            and (self._actions[index].gives == look.need) is wanted
-            and self._actions[index].operation.invoked < look.operation.returned
+            if self._actions[index] is not observer
+            and (self._actions[index].gives == observer.need) is wanted
+            and self._actions[index].operation.invoked < observer.operation.returned
         ]
         found = [index for index in possible if self._done[index] >= overwritten]
         if found:
@@ -184,8 +184,8 @@ class Reduction:
             possible = [
                 index
                 for index in changes
-                if self._actions[index].gives == look.need
-                and self._actions[index].operation.returned < look.operation.invoked
+                if self._actions[index].gives == observer.need
+                and self._actions[index].operation.returned < observer.operation.invoked
             ]
         return frozenset(sorted(possible, key=lambda index: self._actions[index].operation.returned)[-1:])
 
@@ -207,16 +207,16 @@ class Reduction:
             for action in self._actions
         ]
 
-    def _contributors(self, look: Action) -> frozenset[int]:
-        """Return the steps and overwrites that may be part of the state that ``look`` saw."""
-        if look.kind is not Kind.SEES:
+    def _contributors(self, observer: Action) -> frozenset[int]:
+        """Return the steps and overwrites that may be part of the state that ``observer`` saw."""
+        if observer.kind is not Kind.SEES:
             return frozenset()
         return frozenset(
             index
             for index, action in enumerate(self._actions)
             if action.kind is not Kind.SEES
-            and action.operation.invoked < look.operation.returned
-            and self._is_part_of(action, look.need)
+            and action.operation.invoked < observer.operation.returned
+            and self._is_part_of(action, observer.need)
         )
 
     def _is_part_of(self, action: Action, state: object) -> bool:

@@ -41,21 +41,21 @@ class Move:
     """An operation as the search sees it.
 
     ``step`` gives the states that the operation may lead to from a state, and none if it cannot happen there. The
-    operation takes effect before the event at position ``deadline``. ``only_looks`` promises that it never changes the
-    state.
+    operation takes effect before the event at position ``deadline``. ``is_read_only`` promises that it never changes
+    the state.
     """
 
     operation: Operation
     step: Callable[[Any], Iterable[Any]]
     times: Times
     deadline: int
-    only_looks: bool = False
+    is_read_only: bool = False
 
     @classmethod
-    def of(cls, operation: Operation, step: Callable[[Any], Iterable[Any]], *, only_looks: bool = False) -> Move:
+    def of(cls, operation: Operation, step: Callable[[Any], Iterable[Any]], *, is_read_only: bool = False) -> Move:
         """Make the move of an operation: required if it was answered, and optional if its outcome is unknown."""
         times = Times.ONCE if operation.answered else Times.AT_MOST_ONCE
-        return cls(operation, step, times, operation.returned, only_looks)
+        return cls(operation, step, times, operation.returned, is_read_only)
 
 
 Awaited = Callable[[Move, Any, Any], Iterable[Move]]
@@ -149,12 +149,12 @@ class Orders:
         ready = [self._required[place] for place in self._open[at.first] if not at.placed >> place - at.first & 1]
         for move in ready:
             # Placing an observer at once rules out no order of the other required moves.
-            if move.only_looks and self._after(at, move):
+            if move.is_read_only and self._after(at, move):
                 self._offer(cost - 1, self._with(at, move, at.state))
                 if not any(other.deadline < move.operation.invoked for other in self._available(at)):
                     return
         for move in reversed(ready):
-            for state in () if move.only_looks else self._after(at, move):
+            for state in () if move.is_read_only else self._after(at, move):
                 self._offer(cost - 1, self._with(at, move, state))
         if self._optional:
             heappush(self._waiting, (cost + DETOUR, next(self._ticket), True, at))

@@ -399,13 +399,13 @@ class Prospects:
     The search calls ``begin`` and ``end`` at each event. Open actions are held as bit masks, which can be compared with
     the mask of a configuration. Future actions are only counted.
 
-    ``looks`` is the mask of the open observers, and ``unknown`` that of the open actions of unknown outcome.
+    ``observers`` is the mask of the open observers, and ``unknown`` that of the open actions of unknown outcome.
     ``negatives`` counts the open and future actions that need anything but a certain state (SEES_NOT and ENDS).
     """
 
     def __init__(self, problem: Problem) -> None:
         self._problem = problem
-        self.looks = self.unknown = self.negatives = 0
+        self.observers = self.unknown = self.negatives = 0
         self._sees: defaultdict[int, int] = defaultdict(int)  # State → the open SEES that need it.
         self._not: defaultdict[int, int] = defaultdict(int)  # State → the open SEES_NOT that it does not satisfy.
         self._not_all = 0
@@ -415,7 +415,7 @@ class Prospects:
         self._future_makers: defaultdict[int, int] = defaultdict(int)
         self._mentions: defaultdict[int, int] = defaultdict(int)  # State → how many open or future actions name it.
         # The SEES that are due by the horizon: a count of future ones, and a mask of open ones.
-        self._future_looks = self._due_reads = 0
+        self._future_observers = self._due_reads = 0
         self._one_maker = problem.stepped and problem.grows  # Then any overwrite may lead back to any state.
         self._may_strand = not problem.stepped or problem.grows
         for index in range(len(problem.actions)):
@@ -425,7 +425,7 @@ class Prospects:
         problem = self._problem
         kind, need = problem.kind[index], problem.need[index]
         self._future_waiting[need] += self._waits(index)
-        self._future_looks += self._is_due_read(index)
+        self._future_observers += self._is_due_read(index)
         self.negatives += kind is SEES_NOT or kind is ENDS
         if need >= 0:
             self._mentions[need] += 1
@@ -451,15 +451,15 @@ class Prospects:
         kind, need = problem.kind[index], problem.need[index]
         if kind is SEES:
             self._sees[need] |= bit
-            self.looks |= bit
+            self.observers |= bit
         elif kind is SEES_NOT:
             self._not[need] |= bit
             self._not_all |= bit
-            self.looks |= bit
+            self.observers |= bit
         elif not problem.known[index]:
             self.unknown |= bit
         if self._is_due_read(index):
-            self._future_looks -= 1
+            self._future_observers -= 1
             self._due_reads |= bit
         if self._waits(index):
             self._waiting[need] |= bit
@@ -478,7 +478,7 @@ class Prospects:
         elif kind is SEES_NOT:
             self._not[need] &= ~bit
             self._not_all &= ~bit
-        self.looks &= ~bit
+        self.observers &= ~bit
         self._due_reads &= ~bit
         if self._waits(index):
             self._waiting[need] &= ~bit
@@ -513,4 +513,4 @@ class Prospects:
         """
         if self._future_makers.get(0, 0) or self._makers.get(0, 0) & ~mask:
             return False
-        return bool(self._future_looks or self._due_reads & ~mask)
+        return bool(self._future_observers or self._due_reads & ~mask)

@@ -37,7 +37,7 @@ class Condition(NamedTuple):
             raise HistoryError(f"{shown(value)} {self.relation} {shown(self.operand)} cannot be compared") from None
 
 
-class Look(NamedTuple):
+class Observation(NamedTuple):
     """The instruction to check that at least ``least`` and at most ``most`` of the conditions hold.
 
     ``words`` describe, for an explanation, the answer from which that follows.
@@ -56,7 +56,7 @@ class Put(NamedTuple):
     value: Any
 
 
-Program = tuple[Look | Put, ...]
+Program = tuple[Observation | Put, ...]
 
 
 def programs_of(operations: Sequence[Operation], keys: Iterable[str]) -> dict[Operation, list[Program]]:
@@ -74,14 +74,16 @@ def _branches(request: Request, keys: Sequence[str]) -> Iterator[Program]:
     conditions = tuple(Condition(value_of(key), relation, value_of(to)) for key, relation, to in request.compare)
     words = [comparison(each, shown) for each in request.compare]
     if request.succeeded is not False:
-        held = [Look((each,), 1, 1, f"took ‘{told}’ for true") for each, told in zip(conditions, words, strict=True)]
+        held = [
+            Observation((each,), 1, 1, f"took ‘{told}’ for true") for each, told in zip(conditions, words, strict=True)
+        ]
         yield (*held, *(step for command in request.then for step in _steps(command, keys)))
     if request.succeeded is False or (request.succeeded is None and conditions):
-        failed = Look(conditions, 0, len(conditions) - 1, f"took ‘{' and '.join(words) or 'true'}’ for false")
+        failed = Observation(conditions, 0, len(conditions) - 1, f"took ‘{' and '.join(words) or 'true'}’ for false")
         yield (failed, *(step for command in request.otherwise for step in _steps(command, keys)))
 
 
-def _steps(command: Command, keys: Sequence[str]) -> Iterator[Look | Put]:
+def _steps(command: Command, keys: Sequence[str]) -> Iterator[Observation | Put]:
     key, value = value_of(command.key), command.value
     if command.f == "w":
         yield Put(key, value_of(value))
@@ -94,7 +96,7 @@ def _steps(command: Command, keys: Sequence[str]) -> Iterator[Look | Put]:
         under = _under(key, keys)
         if isinstance(value, int):
             words = f"counted {counted(value, 'key')} when it deleted the prefix {shown(key)}"
-            yield Look(tuple(Condition(each, "!=", None) for each in under), value, value, words)
+            yield Observation(tuple(Condition(each, "!=", None) for each in under), value, value, words)
         yield from (Put(each, None) for each in under)
     elif value is UNTOLD:
         return
@@ -106,21 +108,21 @@ def _steps(command: Command, keys: Sequence[str]) -> Iterator[Look | Put]:
         yield _sees(key, "=", value_of(value), reading(key, value))
 
 
-def _sees(key: Any, relation: str, operand: Any, words: str) -> Look:
-    return Look((Condition(key, relation, operand),), 1, 1, words)
+def _sees(key: Any, relation: str, operand: Any, words: str) -> Observation:
+    return Observation((Condition(key, relation, operand),), 1, 1, words)
 
 
 def _under(prefix: str, keys: Sequence[str]) -> list[str]:
     return list(takewhile(lambda key: key.startswith(prefix), keys[bisect_left(keys, prefix) :]))
 
 
-def _page(asked: Mapping[str, Any], items: Sequence[tuple[str, Any]], keys: Sequence[str]) -> Iterator[Look]:
+def _page(asked: Mapping[str, Any], items: Sequence[tuple[str, Any]], keys: Sequence[str]) -> Iterator[Observation]:
     prefix, after, limit = asked.get("prefix") or "", asked.get("after"), asked.get("limit")
     found = dict(items)
     if any(earlier[0] >= later[0] for earlier, later in pairwise(items)):
-        yield Look((), 1, 1, "returned a page whose keys are repeated or out of order")
+        yield Observation((), 1, 1, "returned a page whose keys are repeated or out of order")
     if (limit and len(items) > limit) or any(not key.startswith(prefix) or (after and key <= after) for key in found):
-        yield Look((), 1, 1, "returned a page with keys that were not asked for")
+        yield Observation((), 1, 1, "returned a page with keys that were not asked for")
     for key, value in items:
         yield _sees(key, "=", value_of(value), f"returned a page with {shown(key)} = {shown(value)}")
     for key in _under(prefix, keys):

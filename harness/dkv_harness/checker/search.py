@@ -147,7 +147,7 @@ class Moves:
     An instance serves one return. It computes once what is the same for all configurations, and once for each state
     what depends only on the state.
 
-    ``open_`` has the open changes as (deadline, index), sorted, and ``looks`` the open observers. ``bits`` maps an
+    ``open_`` has the open changes as (deadline, index), sorted, and ``observers`` the open observers. ``bits`` maps an
     action to its bit. ``now`` maps a state to itself, or to DEAD if it has died.
     """
 
@@ -156,13 +156,13 @@ class Moves:
         problem: Problem,
         prospects: Prospects,
         open_: list[tuple[int, int]],
-        looks: list[int],
+        observers: list[int],
         bits: list[int],
         now: list[int],
         goal: int,
         hiding: Hiding,
     ) -> None:
-        self._problem, self._prospects, self._open, self._looks = problem, prospects, open_, looks
+        self._problem, self._prospects, self._open, self._observers = problem, prospects, open_, observers
         self._bits, self._now = bits, now
         self._goal, self._moment = bits[goal], problem.deadline[goal]
         self._rows: dict[int, list[Row]] = {}
@@ -235,7 +235,7 @@ class Moves:
                 break
             if stays.member[index] != cluster:
                 first |= self._bits[index]
-        for index in self._looks:
+        for index in self._observers:
             if problem.kind[index] is SEES and problem.deadline[index] < until and stays.member[index] != cluster:
                 first |= self._bits[index]
         return first
@@ -471,11 +471,11 @@ class Search:
 
     def _undominated(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
         """Drop the dominated configurations (rule 8). None of them may have the bit ``returned``."""
-        unknown, looks = self._prospects.unknown, self._prospects.looks & ~returned
-        told_apart = ~(unknown | looks)
+        unknown, observers = self._prospects.unknown, self._prospects.observers & ~returned
+        told_apart = ~(unknown | observers)
         groups: dict[Configuration, list[int]] = {}
         for state, mask in configurations:
-            groups.setdefault((state, mask & told_apart), []).append((mask & unknown) | (~mask & looks))
+            groups.setdefault((state, mask & told_apart), []).append((mask & unknown) | (~mask & observers))
         if len(groups) == len(configurations):
             return configurations
         kept: set[Configuration] = set()
@@ -486,7 +486,7 @@ class Search:
                 if not any(cheaper & cost == cheaper for cheaper in best):
                     best.append(cost)
             self.steps += len(costs)
-            kept.update((state, base | (cost & unknown) | (~cost & looks)) for cost in best)
+            kept.update((state, base | (cost & unknown) | (~cost & observers)) for cost in best)
         return kept
 
     # ---- placing
@@ -508,12 +508,12 @@ class Search:
         continued first, so that rule 8 can drop the others.
         """
         goal = self._bit[index]
-        unknown, looks = self._prospects.unknown, self._prospects.looks
+        unknown, observers = self._prospects.unknown, self._prospects.observers
         satisfied = self._prospects.satisfied
         moves = Moves(
             self.problem, self._prospects, self._open, self._observers, self._bit, self._now, index, self._hiding()
         )
-        told_apart = ~(unknown | looks)
+        told_apart = ~(unknown | observers)
         seen: dict[tuple[int, int, bool], list[int]] = {}
         held = 0
         waiting: dict[int, list[tuple[int, int, bool]]] = {}
@@ -532,7 +532,7 @@ class Search:
                 if everything & goal:
                     done.add((after, everything ^ goal))
                     continue
-                cost = (everything & unknown) | (~everything & looks)
+                cost = (everything & unknown) | (~everything & observers)
                 free = together < 0 or bool(everything & ~placed & ~together)
                 before = seen.setdefault((after, everything & told_apart, free), [])
                 self.steps += len(before) // COMPARISONS_PER_STEP

@@ -20,7 +20,7 @@ from dkv_harness.checker.actions import Model
 from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.checker.machine import Finding, Machine, Start
 from dkv_harness.checker.orders import Move, Orders, Times
-from dkv_harness.checker.programs import Condition, Look, Program, Put, programs_of
+from dkv_harness.checker.programs import Condition, Observation, Program, Put, programs_of
 from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.checker.words import answerer, described, interval, shown
 from dkv_harness.history.events import EventType
@@ -104,13 +104,18 @@ class Store(Machine):
         def only(places: Sequence[int]) -> Program:
             return tuple(step for place, step in enumerate(program) if isinstance(step, Put) or place in places)
 
-        looks = [place for place, step in enumerate(program) if isinstance(step, Look)]
-        return only(minimize(looks, lambda places: self._refuted({**kept, operation: [only(places)]})))
+        observations = [place for place, step in enumerate(program) if isinstance(step, Observation)]
+        return only(minimize(observations, lambda places: self._refuted({**kept, operation: [only(places)]})))
 
     def _sentence(self, kept: Programs) -> str:
-        culprit = [each for each in kept if each.answered and any(_looks(kept[each]))][-1]
-        keys = {each.key for programs in kept.values() for look in _looks(programs) for each in look.conditions}
-        said = f"{answerer(culprit)} {_described_steps(_looks(kept[culprit]), keys)}"
+        culprit = [each for each in kept if each.answered and any(_observations(kept[each]))][-1]
+        keys = {
+            each.key
+            for programs in kept.values()
+            for observation in _observations(programs)
+            for each in observation.conditions
+        }
+        said = f"{answerer(culprit)} {_described_steps(_observations(kept[culprit]), keys)}"
         others = [each for each in kept if each is not culprit]
         if not keys:
             return said
@@ -128,10 +133,10 @@ def _clause(operation: Operation, program: Program, keys: set[Any], culprit: Ope
     return f"{answerer(operation)} {_described_steps(program, keys) or 'answered'} {when}"
 
 
-def _described_steps(steps: Iterable[Look | Put], keys: set[Any]) -> str:
+def _described_steps(steps: Iterable[Observation | Put], keys: set[Any]) -> str:
     told = []
     for step in steps:
-        if isinstance(step, Look):
+        if isinstance(step, Observation):
             told.append(step.words)
         elif step.key in keys:
             key = shown(step.key)
@@ -139,8 +144,8 @@ def _described_steps(steps: Iterable[Look | Put], keys: set[Any]) -> str:
     return " and ".join(dict.fromkeys(told))
 
 
-def _looks(programs: Iterable[Program]) -> Iterator[Look]:
-    return (step for program in programs for step in program if isinstance(step, Look))
+def _observations(programs: Iterable[Program]) -> Iterator[Observation]:
+    return (step for program in programs for step in program if isinstance(step, Observation))
 
 
 def _needs(program: Program) -> Iterator[Put]:
@@ -163,7 +168,9 @@ class _Layout:
         self._named: set[tuple[Any, Any]] = set()
         self._bounds: dict[Any, list[Condition]] = defaultdict(list)
         self._stand_ins: dict[tuple[Any, ...], Any] = {}
-        for condition in (each for its in programs.values() for look in _looks(its) for each in look.conditions):
+        for condition in (
+            each for its in programs.values() for observation in _observations(its) for each in observation.conditions
+        ):
             self.slots.setdefault(condition.key, len(self.slots))
             if condition.relation in ("=", "!="):
                 self._named.add((condition.key, condition.operand))
@@ -178,9 +185,9 @@ class _Layout:
     def step(self, programs: Sequence[Program]) -> Callable[[State], Iterator[State]]:
         reduced = [
             [
-                step if isinstance(step, Look) else Put(step.key, self.value(*step))
+                step if isinstance(step, Observation) else Put(step.key, self.value(*step))
                 for step in program
-                if isinstance(step, Look) or step.key in self.slots
+                if isinstance(step, Observation) or step.key in self.slots
             ]
             for program in programs
         ]
@@ -214,7 +221,7 @@ def _search(model: Start, kept: Programs, excused: Programs) -> Orders:
         if operation in excused:
             move = Move(operation, layout.step(blind), Times.ANY, operation.returned)
         else:
-            move = Move.of(operation, layout.step(programs), only_looks=not puts)
+            move = Move.of(operation, layout.step(programs), is_read_only=not puts)
         if puts or move.times is Times.ONCE:
             moves.append(move)
         writes[move] = [put.key for put in puts]

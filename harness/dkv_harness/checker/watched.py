@@ -66,9 +66,9 @@ class Watched(Machine):
 
     def search(self) -> Orders:
         moves = [
-            Move.of(each, partial(self._run, each), only_looks=each.f in ("read", "get")) for each in self._programs
+            Move.of(each, partial(self._run, each), is_read_only=each.f in ("read", "get")) for each in self._programs
         ]
-        moves += [Move.of(each, partial(self._hear, each), only_looks=True) for each in self._reached]
+        moves += [Move.of(each, partial(self._hear, each), is_read_only=True) for each in self._reached]
         return Orders((self.model.initial, 0), moves)
 
     def explain(self) -> Finding:

@@ -61,18 +61,18 @@ def linearizable(model: Model, actions: Sequence[Action]) -> bool:
     following = {action.need: action for action in swaps}
     if len(following) < len(swaps):
         return False  # Two cas started from a value that occurred once.
-    looks: dict[Any, list[Action]] = {}
+    observers: dict[Any, list[Action]] = {}
     for action in actions:
         if action.kind is Kind.SEES:
-            looks.setdefault(action.need, []).append(action)
+            observers.setdefault(action.need, []).append(action)
     beginning = _Cluster(BEGINNING, BEGINNING - 1)
     clusters = [beginning]
-    placed = _fill(beginning, model.initial, 0, following, looks)
+    placed = _fill(beginning, model.initial, 0, following, observers)
     for action in happened:
         if action.kind is Kind.SETS:
             cluster = _Cluster(action.operation.returned, action.operation.invoked)
             cluster.add(action, 0)
-            placed += _fill(cluster, action.gives, 1, following, looks)
+            placed += _fill(cluster, action.gives, 1, following, observers)
             clusters.append(cluster)
     if placed < len(swaps):
         return False  # Some cas form a cycle, in which each needs another's value first.
@@ -96,13 +96,13 @@ def _happened(initial: Any, makers: dict[Any, Action], actions: Sequence[Action]
 
 
 def _fill(
-    cluster: _Cluster, value: Any, rank: int, following: dict[Any, Action], looks: dict[Any, list[Action]]
+    cluster: _Cluster, value: Any, rank: int, following: dict[Any, Action], observers: dict[Any, list[Action]]
 ) -> int:
     """Add the reads of ``value``, the cas from it, the reads of its result, and so on. Return the number of cas."""
     swaps = 0
     while True:
-        for look in looks.get(value, ()):
-            cluster.add(look, rank)
+        for observer in observers.get(value, ()):
+            cluster.add(observer, rank)
         swap = following.get(value)
         if swap is None:
             return swaps

@@ -21,7 +21,7 @@ from dkv_harness.history.files import Writer
 from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Verdict
 from dkv_harness.history.text import NoText, clean
 from dkv_harness.plan import plan as plans
-from dkv_harness.plan.plan import Operation, Plan
+from dkv_harness.plan.plan import Plan, PlannedOperation
 
 MANIFEST, PLAN, OPERATIONS = "manifest.json", "plan.json", "operations.jsonl"
 HISTORY, FAULTS, NODES, VERDICT, CLUSTER = "history.jsonl", "faults.jsonl", "nodes.jsonl", "verdict.json", "cluster"
@@ -83,7 +83,7 @@ class RunFiles:
     most a torn last line.
     """
 
-    def __init__(self, path: Path, manifest: Manifest, plan: Plan, operations: list[Operation]) -> None:
+    def __init__(self, path: Path, manifest: Manifest, plan: Plan, operations: list[PlannedOperation]) -> None:
         self.path = path
         try:
             path.mkdir(parents=True, exist_ok=True)
@@ -137,7 +137,7 @@ class RunFiles:
         self._logs.close()
 
 
-def load_plan(path: Path) -> tuple[Plan, list[Operation]]:
+def load_plan(path: Path) -> tuple[Plan, list[PlannedOperation]]:
     """Load the plan and the exact list of operations from a run's directory. Raises UsageError."""
     try:
         plan = plans.from_json((path / PLAN).read_bytes())

@@ -29,7 +29,7 @@ from dkv_harness.faults.fault import Family
 from dkv_harness.faults.membership import agreed_voters
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, NodeSample, Validity
-from dkv_harness.plan.plan import Operation, Plan
+from dkv_harness.plan.plan import Plan, PlannedOperation
 from dkv_harness.systems import registry
 from dkv_harness.workloads import list_append
 from dkv_harness.workloads.node_reads import NodeReads
@@ -163,7 +163,7 @@ class FinalPhase:
             while self._clock() < give_up:
                 attempt += 1
                 value = 1 if f == "increment" else f"healed{attempt}"
-                operation = Operation(0.0, 0, f, HEALED_KEY, value)
+                operation = PlannedOperation(0.0, 0, f, HEALED_KEY, value)
                 if await perform(operation, self._plan.model, client, actor, self._reads.known) is EventType.OK:
                     return self._clock() - began
                 await asyncio.sleep(POLL_S)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from dkv_harness.history.records import LOG_LOOK_S, LOG_NAMES, LogSizes
+from dkv_harness.history.records import LOG_NAMES, LOG_POLL_S, LogSizes
 
 
 class LogFollower:
@@ -28,7 +28,7 @@ class LogFollower:
         """Poll until cancelled. Returns at once for a system without processes."""
         while self._nodes.is_dir():
             self.poll()
-            await asyncio.sleep(LOG_LOOK_S)
+            await asyncio.sleep(LOG_POLL_S)
 
     def poll(self) -> None:
         """Record the sizes that have changed, if any has."""

@@ -91,7 +91,7 @@ MESSAGES = "messages.log"
 """The log of the messages that a Maelstrom program sent and received. A line has a time of day and a message."""
 LOG_NAMES = ("stderr.log", "stdout.log", MESSAGES)
 """The files in a node's folder whose lines the reports show."""
-LOG_LOOK_S = 0.02
+LOG_POLL_S = 0.02
 """How often the sizes of the logs are polled. That is the precision for a log line without a time of its own."""
 
 

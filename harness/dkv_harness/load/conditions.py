@@ -18,7 +18,7 @@ from dkv_harness.cluster.status import NO_LEADER
 from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.targets import Access
-from dkv_harness.load.timeline import Condition, Look, Usage
+from dkv_harness.load.timeline import Condition, Poll, Usage
 
 STATUS_S = 1.0
 """A node that takes longer is shown as silent; the others would soon elect without it."""
@@ -38,7 +38,7 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
     return [*map(Condition, states_told + stopping)]
 
 
-def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
+def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
     """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say.
 
     ``known_pids`` gathers the processes that were there at first or have answered since. Any other is starting."""
@@ -46,7 +46,7 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
         broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir)
         serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
     except HarnessError:
-        return Look([Condition("the testbed does not answer")])
+        return Poll([Condition("the testbed does not answer")])
     faults = broken.sentences()
     known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:
@@ -62,10 +62,10 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Look:
     troubles = [(name, trouble.code) for name, trouble in survey.troubles if name in survey.voters]
     faults += [f"{name}: {code}" for name, code in troubles if code != NO_LEADER]
     leader = survey.leader.name if survey.leader else None
-    return Look([_leading(leader), *map(Condition, faults)], survey.voters if leader else None)
+    return Poll([_leading(leader), *map(Condition, faults)], survey.voters if leader else None)
 
 
-def of_nodes(addresses: Sequence[str], access: Access) -> Look:
+def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
     """Poll ``/status`` of a cluster that the testbed does not run. That shows the effects of faults, not their
     causes."""
 
@@ -79,11 +79,11 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Look:
         told = dict(zip(addresses, pool.map(status, addresses), strict=True))
     faults = [f"{address} does not answer" for address, body in told.items() if not body]
     if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in told.values()):
-        return Look([Condition("the token may not read /status", is_fault=False), *map(Condition, faults)])
+        return Poll([Condition("the token may not read /status", is_fault=False), *map(Condition, faults)])
     faults += [f"{address}: {each['code']}" for address, body in told.items() for each in body.get("troubles", ())]
     leaders = [(body["term"], address) for address, body in told.items() if body.get("role") == "leader"]
     leader = max(leaders)[1] if leaders else None
-    return Look([_leading(leader), *map(Condition, faults)], told[leader].get("voters") if leader else None)
+    return Poll([_leading(leader), *map(Condition, faults)], told[leader].get("voters") if leader else None)
 
 
 def _leading(name: str | None) -> Condition:

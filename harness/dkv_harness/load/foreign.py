@@ -21,7 +21,7 @@ from dkv_harness.experiment.target import adapted_target
 from dkv_harness.load.asyncio_loop import wait
 from dkv_harness.load.health import CHECK_S
 from dkv_harness.load.targets import NoCluster
-from dkv_harness.load.timeline import Condition, Look
+from dkv_harness.load.timeline import Condition, Poll
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import AdaptedSystem
@@ -133,14 +133,14 @@ class Foreign:
             return "UNKNOWN_OUTCOME"
         return None
 
-    def conditions(self) -> Look:
+    def conditions(self) -> Poll:
         """The leader and the silent nodes, for the chart."""
         told = self._statuses()
         if self.run_dir:  # The testbed knows why a node is silent, and has a name for each.
             told = {node.name: told[node.address] for node in self.nodes if told[node.address]}
         leaders = [address for address, status in told.items() if status and status.role == Role.LEADER]
         silent = [Condition(f"{address} does not answer") for address, status in told.items() if status is None]
-        return Look([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
+        return Poll([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
 
     def _statuses(self) -> dict[str, Status | None]:
         return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}

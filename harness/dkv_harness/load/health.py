@@ -19,8 +19,8 @@ of an outage.
 ANSWER_S = 1.0
 """A node that takes longer is silent; the others would soon elect without it."""
 NOT_READY_S, SILENT_S = 60.0, 600.0
-"""For how long a node is shunned, unless a check ends that. If all are shunned, ``Nodes`` asks the one whose time is up
-first. So during an election users ask the nodes that answer, and do not wait at the one that hangs."""
+"""For how long a node is excluded, unless a check ends that. If all are excluded, ``Nodes`` asks the one whose time is
+up first. So during an election users ask the nodes that answer, and do not wait at the one that hangs."""
 NOT_READY_CODES = ("NO_LEADER", "NOT_READY", "SHUTTING_DOWN")
 
 
@@ -46,16 +46,16 @@ class Health:
         if status in (0, 503):
             self._avoid(node, status)
         elif self._avoided_s.pop(node, None):
-            self._nodes().shun(node, time.monotonic(), 0)
+            self._nodes().exclude(node, time.monotonic(), 0)
 
     def renew(self) -> None:
         """Tell a new ``Nodes`` which nodes are avoided."""
         for node, seconds in self._avoided_s.items():
-            self._nodes().shun(node, time.monotonic(), seconds)
+            self._nodes().exclude(node, time.monotonic(), seconds)
 
     def _avoid(self, node: str, status: int) -> None:
         self._avoided_s[node] = NOT_READY_S if status else SILENT_S
-        self._nodes().shun(node, time.monotonic(), self._avoided_s[node])
+        self._nodes().exclude(node, time.monotonic(), self._avoided_s[node])
 
     def watch(self, access: Access) -> None:
         """Check each node in a greenlet of its own, until this one is killed."""

@@ -23,7 +23,7 @@ from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted_client import AdaptedClient
@@ -83,7 +83,7 @@ async def record_and_judge(make_client: Callable[[float], Client], wait_for_end:
         client, actor, until_s = make_client(TIMEOUTS_S[0]), recorder.actor(), time.monotonic() + UNREAD_S
         while unread and time.monotonic() < until_s:
             key = unread.pop()
-            if await perform(Operation(0.0, 0, "read", key, ""), WORKLOAD, client, actor, known) is EventType.OK:
+            if await perform(PlannedOperation(0.0, 0, "read", key, ""), WORKLOAD, client, actor, known) is EventType.OK:
                 until_s = time.monotonic() + UNREAD_S
             else:
                 unread.append(key)

@@ -33,7 +33,7 @@ from dkv_harness.load.rates import Rates
 from dkv_harness.load.records import Records
 from dkv_harness.load.requirement import missed_so_far, verdict_lines
 from dkv_harness.load.targets import Access, NoCluster
-from dkv_harness.load.timeline import Look, Timeline
+from dkv_harness.load.timeline import Poll, Timeline
 from dkv_harness.load.under_load import UnderLoad
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
@@ -44,7 +44,7 @@ from dkv_harness.workloads.zipf import Zipf
 
 events: Any = locust.events
 """Locust's events, as ``Any`` because its hooks have no types."""
-LOOK_S = 0.25
+POLL_S = 0.25
 """The interval of polls of the cluster for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
 """The interval of polls of the nodes' processes. A poll costs a millisecond."""
@@ -275,28 +275,28 @@ class Run:
 
     def _follow_edits(self) -> None:
         while True:
-            sleep(LOOK_S)
+            sleep(POLL_S)
             for sentence in self._edits.follow():
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
 
     def _poll_cluster(self) -> None:
         """Poll the cluster for the timeline. A poll waits a second for a silent node, which would date a pause after
         its effect. So the processes are polled on their own, and noted together with the newest poll of the nodes."""
-        look = Look(())
+        poll = Poll(())
 
         def note() -> None:
             harmed = self.cluster.harmed()
             users = self.environment.runner.user_count + self._added_before + self.window.counts["added"]
-            self.timeline.looked(time.time(), [*look.conditions, *harmed], users, look.voters)
+            self.timeline.note_poll(time.time(), [*poll.conditions, *harmed], users, poll.voters)
 
         def keep_polling() -> None:
-            nonlocal look
+            nonlocal poll
             while True:
-                look = self.cluster.look()
+                poll = self.cluster.poll()
                 note()
-                sleep(LOOK_S)
+                sleep(POLL_S)
 
-        self.timeline.looked(time.time(), (), 0)  # The chart begins now, however long the first look takes.
+        self.timeline.note_poll(time.time(), (), 0)  # The chart begins now, however long the first poll takes.
         self._tasks.spawn(keep_polling)
         while True:
             sleep(PROCESSES_S)

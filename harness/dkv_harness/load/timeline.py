@@ -45,7 +45,7 @@ class Condition(NamedTuple):
     is_fault: bool = True
 
 
-class Look(NamedTuple):
+class Poll(NamedTuple):
     """The result of one poll of the cluster. ``voters`` is None if no leader has named them."""
 
     conditions: Sequence[Condition]
@@ -143,12 +143,12 @@ class Timeline:
             self._failed[at_s] += failed
             self._packed[at_s].extend(packed)
 
-    def looked(
+    def note_poll(
         self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
     ) -> None:
         """Note a poll: these conditions hold now, and no others. A change of the voters is a span without length."""
         for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
-            self.users[at_s] = users  # A look can take longer than a second.
+            self.users[at_s] = users  # A poll can take longer than a second.
         self.users[int(now_s)] = users
         for span in self._open.values():
             span.to_s = now_s

@@ -28,7 +28,7 @@ from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
 from dkv_harness.load.temporary import Temporary
-from dkv_harness.load.timeline import Condition, Look, Usage
+from dkv_harness.load.timeline import Condition, Poll, Usage
 from dkv_harness.measures import wording
 
 FOLLOW_S = 1.0
@@ -199,7 +199,7 @@ class UnderLoad:
         except DkvError as error:
             return str(error)
 
-    def look(self) -> Look:
+    def poll(self) -> Poll:
         """Poll the cluster for its leader and its faults."""
         if self.foreign is not None:
             return self.foreign.conditions()
@@ -211,7 +211,7 @@ class UnderLoad:
         )
 
     def harmed(self) -> list[Condition]:
-        """What has happened to the nodes' processes, if the testbed runs them. Unlike ``look`` it waits for no node."""
+        """What has happened to the nodes' processes, if the testbed runs them. Unlike ``poll`` it waits for no node."""
         return conditions.of_processes(own) if (own := self._run_dir) else []
 
     def usage(self) -> dict[str, Usage]:

@@ -117,7 +117,7 @@ class KvUser(FastHttpUser):
         that follow a handshake, which it would later take for the node's hanging up."""
         nodes = self.run_of.nodes
         for node in nodes.known:
-            if not nodes.is_shunned(node, time.monotonic()):
+            if not nodes.is_excluded(node, time.monotonic()):
                 self._connect(node).exchange("GET", "/readyz", b"")
 
     @tag("get", "read")

@@ -24,7 +24,7 @@ from dkv_harness.faults.process import Pause
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
-from dkv_harness.plan.plan import DEFAULTS_EVERY, Operation, Plan, described
+from dkv_harness.plan.plan import DEFAULTS_EVERY, Plan, PlannedOperation, described
 
 if TYPE_CHECKING:
     import random
@@ -284,7 +284,7 @@ def draw(
     without: Collection[str] = (),
     lasting_s: float | None = None,
     default_clients: bool = False,
-) -> tuple[Plan, list[Operation]]:
+) -> tuple[Plan, list[PlannedOperation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
     ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings`` replace

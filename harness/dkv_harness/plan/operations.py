@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.fault import milli
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 
 if TYPE_CHECKING:
     import random
@@ -116,7 +116,7 @@ class _Slot:
     left: int
 
 
-def operations(rng: random.Random, mix: Mix, clients: int, rate: float, duration_s: float) -> list[Operation]:
+def operations(rng: random.Random, mix: Mix, clients: int, rate: float, duration_s: float) -> list[PlannedOperation]:
     """Draw the operations in the order of time: ``rate`` per second over all clients, evenly spaced with jitter."""
     count = int(rate * duration_s)
     fresh = _fresh_keys(mix)
@@ -132,7 +132,7 @@ def operations(rng: random.Random, mix: Mix, clients: int, rate: float, duration
         slot = _take(rng, slots[client // KEY_CLIENTS_MAX], fresh)
         (f,) = rng.choices(names, weights)
         time_s = milli((number + rng.random()) / rate)
-        drawn.append(Operation(time_s, client, f, slot.key, _value(f, number)))
+        drawn.append(PlannedOperation(time_s, client, f, slot.key, _value(f, number)))
     return drawn
 
 
@@ -166,6 +166,6 @@ def clients_for(rate: float) -> int:
     return min(CLIENTS[1], max(CLIENTS[0], math.ceil(rate / CLIENT_RATE)))
 
 
-def keys_of(drawn: Sequence[Operation]) -> list[str]:
+def keys_of(drawn: Sequence[PlannedOperation]) -> list[str]:
     """Return all keys, in the order of first use."""
     return list(dict.fromkeys(operation.key for operation in drawn))

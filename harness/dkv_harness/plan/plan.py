@@ -23,7 +23,7 @@ DEFAULTS_EVERY = "default_clients_every"
 """The key in a plan's mix that ``Plan.has_defaults`` reads."""
 
 
-class Operation(msgspec.Struct, frozen=True, array_like=True):
+class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):
     """A planned operation, which is a line of operations.jsonl: ``[0.013, 2, "write", "k4", "v7"]``.
 
     ``time_s`` is when it should begin. ``value`` is what is written, appended or added, the amount of an increment, or
@@ -118,15 +118,15 @@ def _numbers(told: Any) -> Any:
     return told
 
 
-def to_lines(operations: Sequence[Operation]) -> bytes:
+def to_lines(operations: Sequence[PlannedOperation]) -> bytes:
     """Encode the content of operations.jsonl."""
     return msgspec.json.Encoder().encode_lines(operations)
 
 
-def from_lines(data: bytes, expected: Operations) -> list[Operation]:
+def from_lines(data: bytes, expected: Operations) -> list[PlannedOperation]:
     """Decode operations.jsonl in any encoding. Raises UsageError if it does not match the plan's digest."""
     try:
-        operations = msgspec.json.Decoder(Operation, strict=False).decode_lines(clean(data))
+        operations = msgspec.json.Decoder(PlannedOperation, strict=False).decode_lines(clean(data))
     except (msgspec.DecodeError, NoText) as error:
         raise UsageError(f"operations.jsonl cannot be read: {error}") from None
     if digest(data) != expected.sha256 != digest(to_lines(operations)):
@@ -134,7 +134,7 @@ def from_lines(data: bytes, expected: Operations) -> list[Operation]:
     return operations
 
 
-def described(operations: Sequence[Operation]) -> Operations:
+def described(operations: Sequence[PlannedOperation]) -> Operations:
     """Return the number and the digest of the operations."""
     return Operations(count=len(operations), sha256=digest(to_lines(operations)))
 
@@ -147,7 +147,7 @@ def digest(data: bytes) -> str:
 # Faults keep their numbers, and so their random streams. The remaining operations keep their times.
 
 
-Pair = tuple[Plan, list[Operation]]
+Pair = tuple[Plan, list[PlannedOperation]]
 QUIET_S = 0.5
 
 
@@ -189,7 +189,7 @@ def with_clients(pair: Pair, clients: Collection[int]) -> Pair:
     return _with_operations(msgspec.structs.replace(plan, clients=len(clients), rate=rate), kept)
 
 
-def clients_of(operations: Sequence[Operation]) -> list[int]:
+def clients_of(operations: Sequence[PlannedOperation]) -> list[int]:
     """Return the clients that have at least one operation."""
     return sorted({operation.client for operation in operations})
 
@@ -201,5 +201,5 @@ def _ended(fault: Fault, end_s: float) -> Fault:
     return msgspec.structs.replace(fault, duration_s=min(fault.duration_s, left_s), parameters=parameters)
 
 
-def _with_operations(plan: Plan, operations: list[Operation]) -> Pair:
+def _with_operations(plan: Plan, operations: list[PlannedOperation]) -> Pair:
     return msgspec.structs.replace(plan, operations=described(operations)), operations

@@ -1,6 +1,6 @@
 """Extracts the nodes' log lines around one moment of a run, each with its time on the run's clock.
 
-The testbed polls the sizes of the logs (``LogSizes``; a poll is a ``look`` in the code). A line gets the time of the
+The testbed polls the sizes of the logs (``LogSizes``). A line gets the time of the
 poll that first saw it. The line's own timestamp is more exact, and is used if it lies between that poll and the
 previous one, so a wrong clock cannot misplace a line.
 
@@ -63,17 +63,17 @@ class Excerpt:
     gaps: tuple[str, ...] = ()
 
 
-def excerpt(looks: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
+def excerpt(polls: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
     """Select all lines if they fit the byte budget, and otherwise those nearest to ``moment_s``.
 
     The files share the budget equally, and what small files do not need goes to the large ones.
     """
     growths: dict[str, list[LogSizes]] = {}
-    for look in looks:
-        for name in filter(_FILE.fullmatch, look.sizes):
-            if name in growths and look.sizes[name] < growths[name][-1].sizes[name]:
+    for poll in polls:
+        for name in filter(_FILE.fullmatch, poll.sizes):
+            if name in growths and poll.sizes[name] < growths[name][-1].sizes[name]:
                 del growths[name]  # The file has shrunk, so it was started anew.
-            growths.setdefault(name, []).append(look)
+            growths.setdefault(name, []).append(poll)
     files = sorted((_File(name, its, read) for name, its in growths.items()), key=lambda file: file.sizes[-1])
     lines, gaps = list[Line](), list[str]()
     for is_message, left in ((False, LOG_BYTES_MAX), (True, MESSAGE_BYTES_MAX)):
@@ -89,15 +89,15 @@ def excerpt(looks: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
 class _File:
     """One log file, with the polls at which it had grown."""
 
-    def __init__(self, name: str, looks: Sequence[LogSizes], read: Read) -> None:
-        self._name, self._looks, self._read = name, looks, read
+    def __init__(self, name: str, polls: Sequence[LogSizes], read: Read) -> None:
+        self._name, self._polls, self._read = name, polls, read
         self._node, _, kind = name.partition("/")
         self.has_messages = kind == MESSAGES
-        self.sizes = [look.sizes[name] for look in looks]
+        self.sizes = [poll.sizes[name] for poll in polls]
 
     def around(self, moment_s: float, bytes_max: int) -> tuple[list[Line], str]:
         """Return the lines around the moment that fit in ``bytes_max``, and a sentence if some are left out."""
-        earlier = bisect.bisect_right(self._looks, moment_s, key=lambda look: look.time_s)
+        earlier = bisect.bisect_right(self._polls, moment_s, key=lambda poll: poll.time_s)
         middle = self.sizes[earlier - 1] if earlier else 0
         start, end = max(0, middle - READ_BYTES_MAX), min(self.sizes[-1], middle + READ_BYTES_MAX)
         data = self._read(self._name, start, end) if start < end else b""
@@ -115,20 +115,20 @@ class _File:
 
     def _line(self, end: int, raw: bytes) -> Line:
         """Decode a line and give it a time. ``end`` is the file offset just after its last character."""
-        look = self._looks[bisect.bisect_left(self.sizes, end)]
+        poll = self._polls[bisect.bisect_left(self.sizes, end)]
         text = _COLOUR.sub("", raw.decode(errors="backslashreplace")).rstrip()
-        time_s = _time_s(text, look)
+        time_s = _time_s(text, poll)
         if self.has_messages:
             return Line(time_s, self._node, shortened(text.partition(" ")[2], MESSAGE_CHARS_MAX), True)
         return Line(time_s, self._node, shortened(readable(text, self._node), LINE_CHARS_MAX))
 
 
-def _time_s(text: str, look: LogSizes) -> float:
+def _time_s(text: str, poll: LogSizes) -> float:
     if stamp := _STAMP.search(text, 0, _STAMP_CHARS):
-        age_s = (look.wall_s - float(stamp[1].replace(",", "."))) % 60
-        if age_s <= look.waited_s + BUFFERED_S:
-            return look.time_s - age_s
-    return look.time_s
+        age_s = (poll.wall_s - float(stamp[1].replace(",", "."))) % 60
+        if age_s <= poll.waited_s + BUFFERED_S:
+            return poll.time_s - age_s
+    return poll.time_s
 
 
 def _in_order(newest_first: Iterable[Line]) -> Iterator[Line]:

@@ -183,8 +183,8 @@ def _thinned(these: Sequence[NodeSample]) -> Iterable[NodeSample]:
     if stride <= 1:
         return these
     kept, before = list[NodeSample](), dict[str, tuple[object, ...]]()
-    for count, look in enumerate(statistics.rounds(these)):
-        for sample in look:
+    for count, poll in enumerate(statistics.rounds(these)):
+        for sample in poll:
             state = (sample.process, sample.role, sample.term, sample.leader, sample.voters)
             if count % stride == 0 or before.get(sample.node) != state:
                 kept.append(sample)

@@ -153,10 +153,10 @@ def removals(samples: Iterable[NodeSample]) -> Mapping[str, float]:
     """Map each node that is missing from the last round to the time of the round in which it last disappeared."""
     gone: dict[str, float] = {}
     present: set[str] = set()
-    for look in rounds(samples):
-        names = {sample.node for sample in look}
+    for poll in rounds(samples):
+        names = {sample.node for sample in poll}
         gone = {node: time_s for node, time_s in gone.items() if node not in names}
-        gone |= dict.fromkeys(present - names, look[0].time_s)
+        gone |= dict.fromkeys(present - names, poll[0].time_s)
         present = names
     return gone
 
@@ -176,12 +176,12 @@ def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
         return ()
     gaps: list[Gap] = []
     since: float | None = None
-    for look in rounds(samples):
-        leads = leader_of(look) is not None
+    for poll in rounds(samples):
+        leads = leader_of(poll) is not None
         if not leads and since is None:
-            since = look[0].time_s
+            since = poll[0].time_s
         elif leads and since is not None:
-            gaps.append(Gap(since, look[0].time_s))
+            gaps.append(Gap(since, poll[0].time_s))
             since = None
     if since is not None:
         gaps.append(Gap(since, max(since, end_s)))

@@ -14,7 +14,7 @@ import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import LOG_LOOK_S, Check, Validity
+from dkv_harness.history.records import LOG_POLL_S, Check, Validity
 from dkv_harness.report import statistics, summary
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
@@ -181,7 +181,7 @@ def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messag
     Log lines get a margin of one poll, because they may be seen that long after they were written. Messages have their
     own times.
     """
-    until_s = moment_s + (0 if are_messages else LOG_LOOK_S)
+    until_s = moment_s + (0 if are_messages else LOG_POLL_S)
     earlier = [line for line in recording.logs.lines if line.is_message is are_messages and line.time_s <= until_s]
     lines = []
     for node in sorted({line.node for line in earlier}, key=by_number):

@@ -69,11 +69,11 @@ def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[
 
 @dataclass
 class CrashInjector:
-    """Carries out crashes. ``look`` polls all nodes. ``elect`` asks a leader to hand over, and does not wait."""
+    """Carries out crashes. ``poll`` polls all nodes. ``elect`` asks a leader to hand over, and does not wait."""
 
     world: World
     reads: NodeReads
-    look: Callable[[], Awaitable[Sequence[NodeSample]]]
+    poll: Callable[[], Awaitable[Sequence[NodeSample]]]
     elect: Callable[[str, str], Awaitable[None]]
     current: Finding | None = None
     """The finding so far of the crash that is under way, or that of the last crash."""
@@ -99,7 +99,7 @@ class CrashInjector:
         """Wait until all nodes vote and follow one leader, as every crash requires. Return False after HEALTHY_S."""
 
         async def healthy() -> bool:
-            return assumptions.healthy("", await self.look()).held
+            return assumptions.healthy("", await self.poll()).held
 
         return await self._until(healthy, HEALTHY_S)
 

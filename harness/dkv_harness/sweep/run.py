@@ -39,8 +39,8 @@ class Sweep:
     ) -> None:
         self._experiment, self._crashes, self._tell = experiment, crashes, tell
         self.findings: list[Finding] = []
-        look = partial(experiment.observer.poll, digests=False)
-        self._injector = CrashInjector(experiment.world, experiment.node_reads(READ_S), look, elect)
+        poll = partial(experiment.observer.poll, digests=False)
+        self._injector = CrashInjector(experiment.world, experiment.node_reads(READ_S), poll, elect)
 
     async def run(self) -> Verdict:
         """Start the cluster, run all crashes and return the verdict. Raises HarnessError if it does not start."""

@@ -9,7 +9,7 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Transaction, Transactor
 from dkv_harness.systems.dkv_txn import TxnClient
@@ -23,7 +23,7 @@ ATTEMPTS_MAX = 3
 INSUFFICIENT_FUNDS = "INSUFFICIENT_FUNDS"
 
 
-def draw(operation: Operation) -> dict[str, Any]:
+def draw(operation: PlannedOperation) -> dict[str, Any]:
     """Draw a transfer, in the form that the history records. A replay draws the same."""
     rng = random.Random(repr(operation))
     source, target = rng.sample(ACCOUNTS, 2)

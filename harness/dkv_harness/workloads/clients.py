@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from dkv_harness.history.events import EventType
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
@@ -51,16 +51,16 @@ class Clients:
     own_client: Callable[[int], Client | None] = lambda _: None
     """Makes a special client for the given client number, or returns None to have ``client`` make it."""
 
-    async def run(self, operations: Sequence[Operation]) -> None:
+    async def run(self, operations: Sequence[PlannedOperation]) -> None:
         """Run all clients until each has finished its operations or ``end_s`` is reached."""
-        lists: dict[int, list[Operation]] = {}
+        lists: dict[int, list[PlannedOperation]] = {}
         for operation in operations:
             lists.setdefault(operation.client, []).append(operation)
         async with asyncio.TaskGroup() as group:
             for mine in lists.values():
                 group.create_task(self._work(mine))
 
-    async def _work(self, operations: Sequence[Operation]) -> None:
+    async def _work(self, operations: Sequence[PlannedOperation]) -> None:
         number = operations[0].client
         has_short_timeout = number % SHORT_TIMEOUT_EVERY == SHORT_TIMEOUT_EVERY - 1
         timeout_s = min(SHORT_TIMEOUT_S, self.timeout_s) if has_short_timeout else self.timeout_s

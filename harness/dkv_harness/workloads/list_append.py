@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client
 from dkv_harness.systems.adapter import Transaction, Transactor
 
@@ -28,7 +28,7 @@ Step = list[Any]
 """``["r", key, the list or None]`` or ``["append", key, element]``, as a history writes it."""
 
 
-def draw(operation: Operation) -> list[Step]:
+def draw(operation: PlannedOperation) -> list[Step]:
     """Draw the steps of a transaction. A replay draws the same.
 
     A plan's read reads all lists. Any other transaction appends at least once.

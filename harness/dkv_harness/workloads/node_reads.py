@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
@@ -105,5 +105,5 @@ class NodeReads:
             await client.close()
 
     async def _read(self, key: str, client: Client, actor: Actor) -> bool:
-        operation = Operation(0.0, 0, "read", key)
+        operation = PlannedOperation(0.0, 0, "read", key)
         return await perform(operation, self.workload, client, actor, self.known) is EventType.OK

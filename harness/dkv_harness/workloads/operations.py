@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dkv_harness.history.events import EventType
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.dkv_txn import PARTS, TxnClient
 from dkv_harness.workloads import bank, list_append, transactions
@@ -53,7 +53,7 @@ class Call:
         self.invoked, self.run, self.effect = invoked, run, effect
 
 
-async def perform(operation: Operation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
+async def perform(operation: PlannedOperation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
     """Run one operation, record it, and return how it ended. Only ``NotApplied`` and ``Unknown`` are caught."""
     f, key = operation.f, operation.key
     if workload == "store":
@@ -79,7 +79,7 @@ async def perform(operation: Operation, workload: str, client: Client, actor: Ac
     return actor.end(EventType.OK, f, key, value, client.node)
 
 
-def _call(f: str, operation: Operation, workload: str, client: Client, known: Known) -> Call:
+def _call(f: str, operation: PlannedOperation, workload: str, client: Client, known: Known) -> Call:
     key, value = operation.key, operation.value
     if f == "read":
         return Call(None, lambda: _read(client, key, workload, known), effect=False)
@@ -100,19 +100,19 @@ def stored_keys(key: str, workload: str) -> list[str]:
     return [f"{key}/{name}" for name in names.get(workload, ())] or [key]
 
 
-def _list_append_call(operation: Operation, client: Client) -> Call:
+def _list_append_call(operation: PlannedOperation, client: Client) -> Call:
     steps = list_append.draw(operation)
     return Call(steps, lambda: list_append.transact(client, steps), effect=list_append.mutates(steps))
 
 
-def _bank_call(operation: Operation, client: Client) -> Call:
+def _bank_call(operation: PlannedOperation, client: Client) -> Call:
     if operation.f == "read":
         return Call(None, lambda: bank.balances(client, operation.key), effect=False)
     asked = bank.draw(operation)
     return Call(asked, lambda: bank.transfer(client, operation.key, asked))
 
 
-def _store_call(operation: Operation, client: Client, known: Known) -> tuple[str, Call]:
+def _store_call(operation: PlannedOperation, client: Client, known: Known) -> tuple[str, Call]:
     assert isinstance(client, TxnClient), "the store workload is planned only for a system with transactions"
     f, asked, revisions = transactions.draw(operation, known.versions)
 

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
@@ -51,7 +51,7 @@ class RandomClients:
         try:
             while not over.is_set():
                 number, (f,) = next(self._numbers), rng.choices([*self.shares], [*self.shares.values()])
-                operation = Operation(0.0, process, f, self.key(number, rng), f"v{number}")
+                operation = PlannedOperation(0.0, process, f, self.key(number, rng), f"v{number}")
                 await perform(operation, WORKLOAD, client, actor, self.known)
                 await asyncio.sleep(self.pause_s)
         finally:

@@ -10,14 +10,14 @@ import random
 from collections.abc import Mapping
 from typing import Any
 
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Version
 
 NAMES = ("a/1", "a/2", "b/1", "b/2")
 PREFIXES = ("", "a/", "b/")
 
 
-def draw(operation: Operation, seen: Mapping[str, Version]) -> tuple[str, Any, dict[str, int]]:
+def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str, Any, dict[str, int]]:
     """Draw a request. Return the history's ``f`` and ``value``, and the revisions to compare instead of values, by key.
 
     A value is written to a key once, so comparing its revision for equality means the same as comparing the value.

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dkv.client.nodes import NODES_MAX, SHUN_S, Nodes, parse_address, parse_addresses
+from dkv.client.nodes import EXCLUSION_S, NODES_MAX, Nodes, parse_address, parse_addresses
 from dkv.errors import LeaderHint, WrongCluster
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
@@ -102,15 +102,15 @@ def test_clients_begin_anywhere() -> None:
     assert first == {A, B, C}
 
 
-def test_shunned_nodes_come_last_and_come_back() -> None:
+def test_excluded_nodes_come_last_and_come_back() -> None:
     nodes = make()
-    nodes.shun(A, 0.0)
-    nodes.shun(B, 0.5)
+    nodes.exclude(A, 0.0)
+    nodes.exclude(B, 0.5)
     assert [nodes.choose(0.6, at_leader=False) for _ in range(3)] == [C, C, C]
-    nodes.shun(C, 0.7)
+    nodes.exclude(C, 0.7)
     assert nodes.choose(0.8, at_leader=False) == A, "the one whose time is up first"
-    assert nodes.is_shunned(A, 0.9)
-    assert not nodes.is_shunned(A, SHUN_S)
+    assert nodes.is_excluded(A, 0.9)
+    assert not nodes.is_excluded(A, EXCLUSION_S)
     nodes.answered(C, at_leader=False)
     assert nodes.choose(0.9, at_leader=False) == C
 
@@ -122,7 +122,7 @@ def test_the_leader_serves_what_only_it_can() -> None:
     assert {nodes.choose(0.0, at_leader=False) for _ in range(3)} == {A, B, C}
     nodes.forget_leader(A)
     assert nodes.leader == B
-    nodes.shun(B, 0.0)
+    nodes.exclude(B, 0.0)
     assert nodes.choose(0.5, at_leader=True) != B
     nodes.forget_leader(B)
     assert nodes.leader is None

@@ -8,7 +8,7 @@ import pytest
 from dkv_harness.checker.checker import Checker, check, explanations, fed
 from dkv_harness.history.operations import HistoryError, pair
 from dkv_harness.history.records import Validity
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Version
 from dkv_harness.workloads import transactions
 
@@ -80,7 +80,7 @@ def workload(seed, size, **how):
 
     def drawn(rng):
         f = rng.choices(("txn", "write", "read", "scan", "delete-prefix"), (10, 2, 4, 3, 1))[0]
-        return transactions.draw(Operation(seed, 0, f, "k", f"v{next(numbers)}"), seen)[:2]
+        return transactions.draw(PlannedOperation(seed, 0, f, "k", f"v{next(numbers)}"), seen)[:2]
 
     def watched(state, f, value):
         seen.update((key, Version(held, 1)) for key, held in state.items())

@@ -15,7 +15,7 @@ from dkv_harness.faults.catalog import KINDS, chosen, possible
 from dkv_harness.faults.fault import ClusterShape, Family, Fault
 from dkv_harness.plan import drawing
 from dkv_harness.plan.drawing import draw
-from dkv_harness.plan.plan import Operation, Plan, from_json, from_lines, to_json, to_lines
+from dkv_harness.plan.plan import Plan, PlannedOperation, from_json, from_lines, to_json, to_lines
 from dkv_harness.system import Ability
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -23,7 +23,9 @@ from hypothesis import strategies as st
 ALL = tuple(Ability)
 
 
-def drawn(seed: int, nodes: int = 5, duration_s: float = 30.0, words: str = "all") -> tuple[Plan, list[Operation]]:
+def drawn(
+    seed: int, nodes: int = 5, duration_s: float = 30.0, words: str = "all"
+) -> tuple[Plan, list[PlannedOperation]]:
     return draw(
         seed=seed,
         duration_s=duration_s,

@@ -8,10 +8,10 @@ from collections import Counter, defaultdict
 import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.plan import operations as workloads
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 
 
-def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int = 1) -> list[Operation]:
+def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int = 1) -> list[PlannedOperation]:
     rng = random.Random(seed)
     return workloads.operations(rng, workloads.draw_mix(rng, workload), clients, rate, duration_s)
 

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown, Version
 from dkv_harness.workloads.clients import SHORT_TIMEOUT_S, Clients
 from dkv_harness.workloads.large_writes import APART_S, KEY, TIMEOUT_S, press
@@ -45,7 +45,7 @@ class Slow:
         self.closed.append(True)
 
 
-def worked(takes_s: float, operations: list[Operation], end_s: float) -> tuple[list[Event], Clients, list[bool]]:
+def worked(takes_s: float, operations: list[PlannedOperation], end_s: float) -> tuple[list[Event], Clients, list[bool]]:
     events: list[Event] = []
     closed: list[bool] = []
 
@@ -58,8 +58,8 @@ def worked(takes_s: float, operations: list[Operation], end_s: float) -> tuple[l
     return events, run(body()), closed
 
 
-def every(seconds: float, count: int, client: int = 0) -> list[Operation]:
-    return [Operation(seconds * number, client, "write", "k", f"v{client}.{number}") for number in range(count)]
+def every(seconds: float, count: int, client: int = 0) -> list[PlannedOperation]:
+    return [PlannedOperation(seconds * number, client, "write", "k", f"v{client}.{number}") for number in range(count)]
 
 
 def test_operations_begin_at_their_times() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import Operation
+from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION, Known, perform
 from dkv_harness.workloads.recorder import Recorder
@@ -64,7 +64,7 @@ def told(
     clock = iter(range(1000))
     recorder = Recorder(lambda: float(next(clock)), (events.append,))
     actor = recorder.actor()
-    operation = Operation(0.0, 0, f, "k", value)
+    operation = PlannedOperation(0.0, 0, f, "k", value)
     end = run(perform(operation, workload, store, actor, known or Known()))
     run(perform(operation, workload, Store(), actor, Known()))  # who acts next
     return events, end

@@ -14,7 +14,7 @@ from itertools import groupby, pairwise
 from typing import Any
 
 from dkv_harness.checker.actions import Model, value_of
-from dkv_harness.checker.programs import Look, Program, Put, programs_of
+from dkv_harness.checker.programs import Observation, Program, Put, programs_of
 from dkv_harness.checker.transactions import READS, appends_only, is_transactional
 from dkv_harness.checker.words import answerer, reading, shown
 from dkv_harness.history.events import EventType
@@ -175,8 +175,8 @@ class _Registers:
                     raise BadRead(INTERNAL, step.words, transaction.operation)
         return Ledger(list(self._transactions), exact=self._exact)
 
-    def _read(self, reader: Transaction, look: Look) -> Read:
-        (condition,), wanted = look.conditions, bool(look.least)
+    def _read(self, reader: Transaction, observer: Observation) -> Read:
+        (condition,), wanted = observer.conditions, bool(observer.least)
         key, writers = condition.key, self._writers[condition.key]
         if wanted and condition.relation == "=":
             values = [condition.operand]
@@ -188,14 +188,14 @@ class _Registers:
         if self._compared > SOURCES_MAX:
             raise HistoryError("too many writes may be the source of each read: write each value once")
         if sources or not reader.certain:
-            return Read(key, sources, look.words)
+            return Read(key, sources, observer.words)
         for other, programs in self._programs.items():
             puts = (step for program in programs for step in program if isinstance(step, Put) and step.key == key)
             if other is not reader.operation and any(condition.holds(put.value) is wanted for put in puts):
                 raise BadRead(
-                    ABORTED if other.type is EventType.FAIL else INTERMEDIATE, look.words, reader.operation, other
+                    ABORTED if other.type is EventType.FAIL else INTERMEDIATE, observer.words, reader.operation, other
                 )
-        raise BadRead(GARBAGE, look.words, reader.operation)
+        raise BadRead(GARBAGE, observer.words, reader.operation)
 
 
 def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:

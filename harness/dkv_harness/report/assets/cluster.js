@@ -76,7 +76,7 @@ const termInk = (term) => colour.term[term % TERM_COLOURS];
 
 const seenNodes = told.nodes.filter((node) => nodes.get(node).samples.length);
 
-/** Who leads, joined over the looks: [{begin, end, node, term}]. */
+/** Who leads, joined over the polls: [{begin, end, node, term}]. */
 const reigns = (() => {
   const found = [];
   for (const [node, { stretches }] of nodes) {
