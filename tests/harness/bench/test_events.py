@@ -39,7 +39,7 @@ class Store:
 
     async def read(self, times: int = 1) -> None:
         for _ in range(times):
-            await self.policy.do(lambda connection: connection.read("k"))
+            await self.policy.do(lambda connection: connection.read("k"), is_write=False)
 
 
 class StoreConnection(Connection):
@@ -76,6 +76,31 @@ async def store(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Store]:
 async def test_healthy_nodes_take_turns(store: Store) -> None:
     await store.read(300)
     assert (store.reads, len(store.connections)) == ({1: 100, 2: 100, 3: 100}, 3 * policy.CONNECTIONS_MIN)
+
+
+@pytest.mark.asyncio
+async def test_two_nodes_share_the_reads_between_which_writes_come(store: Store) -> None:
+    store.refusing.add(3)
+    await store.read(3)
+    store.reads.clear()
+    for _ in range(10):
+        await store.policy.do(lambda connection: connection.write("k", "v"), is_write=True)
+        await store.read()
+    assert store.reads == {1: 5, 2: 5}
+
+
+@pytest.mark.asyncio
+async def test_a_node_that_joins_gets_requests_once_it_serves(store: Store) -> None:
+    store.refusing.add(4)
+    store.policy.add(Node(4, "", 0))
+    await asyncio.sleep(2 * policy.PROBE_EVERY_S)
+    await store.read(12)
+    assert store.reads[4] == 0
+    store.refusing.clear()
+    async with asyncio.timeout(30):
+        while not store.reads[4]:
+            await asyncio.sleep(0.01)
+            await store.read()
 
 
 @pytest.mark.parametrize("fault", ["silent", "refusing"])

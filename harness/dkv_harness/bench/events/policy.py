@@ -7,7 +7,7 @@ columns of the table is a difference between the servers. ``DESCRIPTION`` states
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
@@ -44,17 +44,23 @@ class CommonPolicy:
 
     def __init__(self, nodes: Sequence[Node], connect: Callable[[Node], Awaitable[Connection]]) -> None:
         self._connect = connect
-        self._healthy = deque(nodes)
+        self._healthy = list(nodes)
+        self._turns = Counter[bool]()
         self._has_healthy = asyncio.Event()
         self._idle = {node: deque[Connection]() for node in nodes}
-        self._slots = {node: asyncio.Semaphore(ATTEMPTS_MAX) for node in nodes}
-        self._dialling = {node: asyncio.Semaphore(DIALLING_MAX) for node in nodes}
+        self._slots = defaultdict[Node, asyncio.Semaphore](lambda: asyncio.Semaphore(ATTEMPTS_MAX))
+        self._dialling = defaultdict[Node, asyncio.Semaphore](lambda: asyncio.Semaphore(DIALLING_MAX))
         self._tasks: set[asyncio.Task[Any]] = set()
 
     async def open(self) -> None:
         """Open the first connections. Raises what an adapter's ``connect`` raises."""
         for node, idle in self._idle.items():
             idle += await asyncio.gather(*(self._connect(node) for _ in range(CONNECTIONS_MIN)))
+
+    def add(self, node: Node) -> None:
+        """Learn of a node that joins. It gets requests once it has acknowledged a probe."""
+        self._idle[node] = deque()
+        self._spawn(self._probe_until_healthy(node))
 
     async def close(self) -> None:
         """End the probes and late exchanges, and close every connection."""
@@ -65,13 +71,13 @@ class CommonPolicy:
             while idle:
                 idle.pop().close()
 
-    async def do(self, operation: Operation) -> None:
+    async def do(self, operation: Operation, *, is_write: bool) -> None:
         """Repeat the operation until a node acknowledges it. Raises Unknown after ``TIMEOUT_S``."""
         code = "TIMEOUT"
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 while True:
-                    node = await self._next_node()
+                    node = await self._next_node(is_write)
                     async with self._slots[node]:
                         if node not in self._healthy:
                             continue
@@ -84,12 +90,13 @@ class CommonPolicy:
         except TimeoutError:
             raise Unknown(code) from None
 
-    async def _next_node(self) -> Node:
+    async def _next_node(self, is_write: bool) -> Node:
+        """Writes and reads take turns of their own. They alternate, so of two nodes one would else get every write."""
         while not self._healthy:
             self._has_healthy.clear()
             await self._has_healthy.wait()
-        self._healthy.rotate(-1)
-        return self._healthy[-1]
+        self._turns[is_write] += 1
+        return self._healthy[(self._turns[is_write] - 1) % len(self._healthy)]
 
     async def _attempt(self, node: Node, operation: Operation) -> str:
         """Returns the code of the failure, or "" for success.

@@ -136,7 +136,7 @@ class EventRounds:
         runner.files.describe(f"{name}, {NODES} nodes", configuration)
         try:
             await target.system.start()
-            async with steady_load.running(_job(name, target)) as requests:
+            async with steady_load.running(_job(name, target), lambda: _members(target)) as requests:
                 driver = await self._drive(target, lambda told: runner.progress.say(f"{name}: {told}"))
         finally:
             if kernel is not None:
@@ -200,10 +200,16 @@ class EventRounds:
 
 
 def _job(name: str, target: Target) -> Job:
-    system, warm_s = target.system, JIT_WARM_S if name in WITH_JIT else WARM_S
-    if isinstance(system, AdaptedSystem):
-        return Job(CONNECTIONS_OF.get(name, name), system.layout, Via.COMMON, warm_s)
-    assert isinstance(system, DkvSystem), f"{name} has no adapter, so it is a build of dkv"
-    addresses = (node.rest.rpartition(":") for node in system.roster.nodes)
-    nodes = [Node(number, host, int(port)) for number, (host, _, port) in enumerate(addresses, 1)]
+    nodes, warm_s = _members(target), JIT_WARM_S if name in WITH_JIT else WARM_S
+    if isinstance(target.system, AdaptedSystem):
+        return Job(CONNECTIONS_OF.get(name, name), nodes, Via.COMMON, warm_s)
     return Job(registry.DKV, nodes, next((via for via in Via if SYSTEM_OF[via] == name), Via.COMMON), warm_s)
+
+
+def _members(target: Target) -> Sequence[Node]:
+    system = target.system
+    if isinstance(system, AdaptedSystem):
+        return system.layout
+    assert isinstance(system, DkvSystem), "a system without an adapter is a build of dkv"
+    addresses = {int(node.name.removeprefix("n")): node.rest.rpartition(":") for node in system.roster.nodes}
+    return [Node(number, host, int(port)) for number, (host, _, port) in addresses.items()]

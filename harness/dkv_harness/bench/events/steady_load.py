@@ -2,7 +2,7 @@
 
 It runs in a process of its own, so that the threads that carry out events and relay packets do not delay it. The
 process reads a ``Job`` as one line of JSON, prints a line when it is warm, and makes load until its standard input
-closes. Then it prints every request.
+closes. Each further line is a ``Node`` that joins. At the end the process prints every request.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ FILLERS = 16
 """Sets in flight while the keys are written before the load."""
 THREADS_MAX = 1_024
 """That share one ``Client``. Further calls wait for a thread, which their latency contains."""
+MEMBERS_POLL_S = 0.25
+"""How often the testbed's nodes are compared with those that the generator knows."""
 
 
 class Via(StrEnum):
@@ -63,8 +65,11 @@ class Job(msgspec.Struct, frozen=True):
 
 
 @asynccontextmanager
-async def running(job: Job) -> AsyncIterator[list[Request]]:
-    """Make the load during the block. The list that is yielded is filled when the block ends. Raises HarnessError."""
+async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncIterator[list[Request]]:
+    """Make the load during the block. The list that is yielded is filled when the block ends. Raises HarnessError.
+
+    ``members`` returns the nodes of the moment. Without a node that has joined, the load would miss that node's faults.
+    """
     async with started(module_command(__name__)) as process:
         assert process.stdin is not None, "the pipe was asked for"
         assert process.stdout is not None, "the pipe was asked for"
@@ -76,9 +81,21 @@ async def running(job: Job) -> AsyncIterator[list[Request]]:
         if not is_warm:
             await finish(NAME, process)  # It has died, and this raises with its last words.
         requests: list[Request] = []
-        yield requests
+        announcing = asyncio.create_task(_announce_joins(process.stdin, set(job.nodes), members))
+        try:
+            yield requests
+        finally:
+            announcing.cancel()
         process.stdin.close()
         requests += msgspec.json.decode(await finish(NAME, process), type=list[Request])
+
+
+async def _announce_joins(to: asyncio.StreamWriter, known: set[Node], members: Callable[[], Sequence[Node]]) -> None:
+    while True:
+        for node in set(members()) - known:
+            known.add(node)
+            to.write(msgspec.json.encode(node) + b"\n")
+        await asyncio.sleep(MEMBERS_POLL_S)
 
 
 class DkvConnection(HttpConnection):
@@ -102,7 +119,8 @@ Send = Callable[[str, bool], Awaitable[object]]
 
 
 @asynccontextmanager
-async def _sender(job: Job) -> AsyncIterator[Send]:
+async def _sender(job: Job, on_join: list[Callable[[Node], None]]) -> AsyncIterator[Send]:
+    """The common policy adds itself to ``on_join``. dkv's clients learn the members by themselves."""
     addresses = [node.address for node in job.nodes]
     if job.via is Via.ASYNC_CLIENT:
         async with AsyncClient(addresses) as client:
@@ -120,7 +138,10 @@ async def _sender(job: Job) -> AsyncIterator[Send]:
         policy = CommonPolicy(job.nodes, connect)
         try:
             await policy.open()
-            yield lambda name, is_write: policy.do(lambda to: to.write(name, VALUE) if is_write else to.read(name))
+            on_join.append(policy.add)
+            yield lambda name, is_write: policy.do(
+                lambda to: to.write(name, VALUE) if is_write else to.read(name), is_write=is_write
+            )
         finally:
             await policy.close()
 
@@ -154,6 +175,7 @@ async def offer(send: Send, until: Awaitable[object]) -> list[Request]:
 
 async def _work(job: Job) -> list[Request]:
     names = map(key, range(KEYS))
+    on_join: list[Callable[[Node], None]] = []
 
     async def fill() -> None:
         for name in names:
@@ -162,9 +184,11 @@ async def _work(job: Job) -> list[Request]:
     async def until_input_closes() -> None:
         await asyncio.sleep(job.warm_s)
         print("warm", flush=True)
-        await asyncio.to_thread(sys.stdin.buffer.read)
+        while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+            for add in on_join:
+                add(msgspec.json.decode(line, type=Node))
 
-    async with _sender(job) as send:
+    async with _sender(job, on_join) as send:
         await asyncio.gather(*(fill() for _ in range(FILLERS)))
         gc.freeze()  # A full collection over the imported modules would be a stall of the generator's own.
         return await offer(send, until_input_closes())
