@@ -472,6 +472,7 @@ def _speed(components: Components) -> dict[str, Any]:
         "majority_round_trip_s": round(trip_s, 6) if math.isfinite(trip_s) else None,
         "cpu_wait_s": round(delays.cpu_wait_s, 6),
         "transfers": slow_leader.handovers,
+        "avoided": slow_leader.is_avoided(),
     }
 
 

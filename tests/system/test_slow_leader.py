@@ -31,6 +31,7 @@ def test_it_hands_over_says_why_and_stays_once_an_operator_has_chosen_it(start):
         assert leading(nodes) is not slow
         assert "handed group 1 over" in slow.output()
         eventually(lambda: speed_after_a_write(client, slow)["slow"], "disk")
+        assert speed_after_a_write(client, slow)["avoided"]
         assert "slow" in [trouble["code"] for trouble in slow.ask("GET", "/status").json["troubles"]]
         client.transfer(slow.ready["id"])
         assert [speed_after_a_write(client, slow)["transfers"] for _ in range(5)] == [1] * 5

@@ -53,6 +53,12 @@ class Peer(msgspec.Struct, frozen=True):
     rtt_s: float | None = None
 
 
+class Speed(msgspec.Struct, frozen=True):
+    """``avoided``: whether the balancer gives the node no leadership, because it is slow or was a moment ago."""
+
+    avoided: bool = False
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """What a node says of itself. In a sharded cluster the role, the term and the indexes are those of group 1."""
 
@@ -76,6 +82,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     peers: dict[str, Peer] = {}
     troubles: tuple[Trouble, ...] = ()
     damage: Damage | None = None
+    speed: Speed = Speed()
     pid: int = 0
     identity: str = ""
     cluster: str = ""

@@ -58,16 +58,18 @@ def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_
     """Check a sharded cluster at rest: prepared transactions, slot owners, placement and equal replicas.
 
     ``after_s`` is the time since everything was healed. Zones take precedence over an even spread, so with
-    ``has_zones`` replicas and leaderships need not be even across the nodes.
+    ``has_zones`` replicas and leaderships need not be even across the nodes. Nor need leaderships be while the
+    balancer avoids a node that was slow, which lasts for up to ten minutes.
     """
     replicas: dict[int, dict[str, ReplicaSample]] = {group.id: {} for group in table.groups}
     for sample in samples:
         for replica in sample.replicas:
             replicas.setdefault(replica.group, {})[sample.node] = replica
+    avoids = any(sample.avoided for sample in samples)
     found = {
         PREPARED: _prepared(replicas),
         OWNERS: _owners(table, replicas),
-        PLACEMENT: [*_misplaced(table, replicas)] or _uneven(table, replicas, has_zones=has_zones),
+        PLACEMENT: [*_misplaced(table, replicas)] or _uneven(table, replicas, has_zones=has_zones, avoids=avoids),
         REPLICAS: _unequal(replicas),
     }
     return [_check(name, list(dict.fromkeys(flaws)), after_s) for name, flaws in found.items()]
@@ -115,7 +117,7 @@ def _misplaced(table: Table, replicas: Replicas) -> Iterator[str]:
             yield f"group {group.id} has {counted(len(group.replicas), 'replica')} and should have {wanted}"
 
 
-def _uneven(table: Table, replicas: Replicas, *, has_zones: bool) -> Iterator[str]:
+def _uneven(table: Table, replicas: Replicas, *, has_zones: bool, avoids: bool) -> Iterator[str]:
     if not table.balance:
         return
     sharing = [group.id for group in table.groups if not table.per_node or group.id <= len(table.groups[0].replicas)]
@@ -125,7 +127,9 @@ def _uneven(table: Table, replicas: Replicas, *, has_zones: bool) -> Iterator[st
     led = Counter(node for node, replica in _leaders(replicas) if replica.group in sharing)
     counts = {"slot": {f"group {group}": table.slots.count(group) for group in sharing}}
     if not has_zones:
-        counts |= {"replica": held, "leadership": {name: led[name] for name in held}}
+        counts["replica"] = held
+    if not has_zones and not avoids:
+        counts["leadership"] = {name: led[name] for name in held}
     for what, count in counts.items():
         least, most = min(count, key=count.__getitem__), max(count, key=count.__getitem__)
         if count[most] - count[least] > 1:

@@ -446,6 +446,7 @@ def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) 
         settled=status.phase == "idle",
         pid=status.pid,
         identity=status.identity,
+        avoided=status.speed.avoided,
         replicas=tuple(_replica_sample(replica, digests.get(replica.id)) for replica in status.groups),
     )
 

@@ -50,6 +50,13 @@ def test_evenness_is_counted_and_not_believed() -> None:
     assert said not in flaws(at_rest(replace(uneven, balance=False), samples(), 60))
 
 
+def test_leaderships_need_not_be_even_while_the_balancer_avoids_a_node() -> None:
+    n1, n2, _, _, n5 = samples(("n2", 4), role="leader")
+    n3, n4 = samples(("n4", 4), role="follower")[2:4]
+    assert flaws(at_rest(TABLE, [n1, n2, n3, n4, n5], 60)).endswith("n2 has 2 leaderships and n4 has 0")
+    assert flaws(at_rest(TABLE, [n1, n2, n3, replace(n4, avoided=True), n5], 60)) == ""
+
+
 @pytest.mark.parametrize(
     ("version", "group", "epoch", "said"),
     [
