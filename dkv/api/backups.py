@@ -42,7 +42,8 @@ class Download(asyncio.Protocol):
         self._transport = transport
         self._writable.set()
         transport.set_protocol(self)
-        transport.set_write_buffer_limits(high=0)
+        if not transport.is_closing():
+            transport.set_write_buffer_limits(high=0)
 
     def eof_received(self) -> bool:
         """Keep the connection: a client that has closed its side may still read. If it is gone, the next write

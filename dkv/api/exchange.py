@@ -308,7 +308,7 @@ class StreamedExchange(Exchange):
 
     def _invite_body(self) -> None:
         transport = self.request.transport
-        if transport is not None:
+        if transport is not None and not transport.is_closing():
             transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 

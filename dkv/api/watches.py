@@ -66,7 +66,8 @@ class Stream(asyncio.Protocol):
         self.cohort: Cohort | None = None
 
     def write(self, data: bytes) -> bool:
-        self._transport.write(data)
+        if not self._transport.is_closing():  # After a reset, ``connection_lost`` comes a turn of the loop later.
+            self._transport.write(data)
         return self._is_reading
 
     def end(self, data: bytes) -> None:

@@ -144,7 +144,8 @@ class Link(asyncio.Protocol):
         This is a half-close, because a close with unread acknowledgements is a reset, which destroys data in flight.
         """
         self.ended = self.ended or why
-        self._transport.write_eof()
+        if not self._transport.is_closing():
+            self._transport.write_eof()
 
     def abort(self, why: str) -> None:
         """Close now; what is queued is lost. ``link_lost`` follows from the loop, never from within this call."""

@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
+from contextlib import suppress
 from typing import Any, cast
 
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.handshake import MESSAGE_BYTES_MAX, NONCE_BYTES, Acceptor, Dialler, HandshakeRefused
 from dkv.net.peers import split_address
+from dkv.runtime import transports
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.tls import NoTls, between_nodes
 
@@ -47,7 +49,8 @@ async def _hello(caller: socket.socket, me: str, tls: Certificates | None) -> tu
             while data := await reader.read(MESSAGE_BYTES_MAX):
                 handshake.feed(data)
     except HandshakeRefused as refused:
-        writer.write(refused.reply)
+        with suppress(ConnectionResetError):
+            transports.write(writer, refused.reply)
     except (OSError, TimeoutError):
         pass
     writer.close()
@@ -73,12 +76,12 @@ async def prove(
     try:
         handshake = Dialler(cluster, secret, me, secrets.token_bytes(NONCE_BYTES), expected=expected)
         handshake.certificate = lambda: writer.get_extra_info("peercert")
-        writer.write(handshake.hello())
+        transports.write(writer, handshake.hello())
         while handshake.peer is None:
             data = await reader.read(MESSAGE_BYTES_MAX)
             if not data:
                 raise ConnectionResetError(f"{address} closed the connection")
-            writer.write(handshake.feed(data))
+            transports.write(writer, handshake.feed(data))
     except NoTls:
         if tls is None or not tls.plain_peers:
             raise

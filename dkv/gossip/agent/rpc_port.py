@@ -17,6 +17,7 @@ from dkv.gossip.kernel import Kernel, KernelEvent
 from dkv.gossip.rpc.session import PendingJoin, RpcSession
 from dkv.gossip.rpc.subscriptions import LogLine, LogTail
 from dkv.gossip.wire.particulars import Address
+from dkv.runtime import transports
 from dkv.runtime.clock import Clock
 
 SESSIONS_MAX: Final = 64
@@ -181,7 +182,7 @@ class _Connection:
             self.news.clear()
             closed = self.session.closed
             while data := self.session.data_to_send():
-                self._writer.write(data)
+                transports.write(self._writer, data)
                 await self._writer.drain()
             self._written.set()
             if closed:

@@ -19,6 +19,7 @@ from dkv.gossip.wire.packets import Envelope
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.streams import StreamMessage, encode_stream
 from dkv.protocol.addresses import is_wildcard
+from dkv.runtime import transports
 
 DIALS_MAX: Final = 64
 """The most outgoing connections at a time; others wait within their deadlines. An operator may name this many addresses
@@ -77,7 +78,7 @@ class Dialling:
         try:
             self._tally.streams_opened += 1
             self._tally.stream_bytes_sent += len(data)
-            writer.write(data)
+            transports.write(writer, data)
             answer = await self._reception.read(reader, envelope, dialling=True)
             if self._links is not None:
                 await self._links.pass_in(name, len(data))
@@ -135,13 +136,13 @@ class Listening:
             del self._writers[oldest]
             oldest.transport.abort()
             self._tally.refused["busy"] += 1
+        writer.transport.set_write_buffer_limits(0)  # ``drain`` then returns only when everything is written.
         self._writers[writer] = None
         self._tally.streams_accepted += 1
         self._spawn(self._serve(reader, writer))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         source = source_address(*(writer.get_extra_info("peername") or ("?", 0))[:2])
-        writer.transport.set_write_buffer_limits(0)  # ``drain`` then returns only when everything is written.
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._exchange(reader, writer, source)
@@ -178,5 +179,5 @@ class Listening:
         if self._links is not None:
             await self._links.pass_out(name, len(data))
         self._tally.stream_bytes_sent += len(data)
-        writer.write(data)
+        transports.write(writer, data)
         await writer.drain()

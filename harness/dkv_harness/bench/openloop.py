@@ -81,7 +81,8 @@ class Link(asyncio.Protocol):
     def send(self, request: bytes) -> None:
         """Send one request. The link must be connected."""
         assert self._transport is not None, "a lost connection was told of"
-        self._transport.write(request)
+        if not self._transport.is_closing():  # Else ``connection_lost`` is about to fail the request.
+            self._transport.write(request)
 
     def close(self) -> None:
         """Abort the connection. ``on_reply`` is then told only of the loss."""

@@ -12,6 +12,7 @@ from typing import Any, Self
 import msgspec
 
 from dkv.client.http1 import ReplyReader
+from dkv.runtime import transports
 from dkv_harness.systems.adapter import Connection
 
 READ_BYTES = 1 << 16
@@ -35,12 +36,8 @@ class TcpConnection(Connection):
         return not (self.reader.at_eof() or self.writer.is_closing())
 
     def send(self, data: bytes) -> None:
-        """Queue bytes for sending, without waiting. On a closed connection, raises OSError, not uvloop's
-        RuntimeError.
-        """
-        if self.writer.is_closing():
-            raise ConnectionResetError("the connection is closed")
-        self.writer.write(data)
+        """Queue bytes for sending, without waiting. Raises OSError if the connection is closed."""
+        transports.write(self.writer, data)
 
     def close(self) -> None:
         self.writer.transport.abort()

@@ -13,6 +13,7 @@ from contextlib import ExitStack, closing, suppress
 from dkv.client import AsyncClient, DkvError, Outcome
 from dkv.client.http1 import ReplyStream, Target, encoded
 from dkv.client.protocol import Reply, Request, parse_answer, parse_refusal
+from dkv.runtime import transports
 from dkv_harness.checker.pipelines import Step
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
@@ -47,9 +48,9 @@ class DkvPipeliner:
                 )
                 with ExitStack() as stack, closing(ReplyStream()) as stream:
                     stack.callback(writer.transport.abort)  # An orderly end of TLS would wait for a paused node.
-                    writer.write(data[:cut])
+                    transports.write(writer, data[:cut])
                     await asyncio.sleep(rng.choice((0, 0.001)))
-                    writer.write(data[cut:])
+                    transports.write(writer, data[cut:])
                     awaited = deque(steps)
                     while awaited and stream.keeps_alive:
                         for reply in stream.feed(await reader.read(READ_BYTES), len(awaited)):
