@@ -56,6 +56,7 @@ def test_the_pacer_gives_turns_by_class_and_not_to_whichever_user_was_last(monke
             pacer.turn(name)
             sent[name] += 1
 
+    gevent.get_hub().loop.update_now()  # Else the timeout counts from the last test that ran the hub.
     users = [gevent.spawn(user, name) for name in "ab"]
     pacer.set_rate(100, {"a": 3, "b": 1})
     try:

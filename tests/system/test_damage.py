@@ -173,7 +173,7 @@ def test_an_idle_node_whose_directory_is_swapped_stops_and_changes_nothing(start
     link.symlink_to(volume)
     link.rename(directory)
     assert early.wait() == NodeExit.BROKEN
-    assert "was covered by a mount" in early.output().splitlines()[-1]
+    assert "was covered by a mount" in early.output()  # The diagnosis may overtake lines in the queue of the log.
     assert contents_of(volume) == before
     assert_whole(start("n1"))
 
