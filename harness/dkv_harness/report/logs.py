@@ -1,8 +1,8 @@
 """Extracts the nodes' log lines around one moment of a run, each with its time on the run's clock.
 
-The testbed polls the sizes of the logs (``LogSizes``). A line gets the time of the
-poll that first saw it. The line's own timestamp is more exact, and is used if it lies between that poll and the
-previous one, so a wrong clock cannot misplace a line.
+The testbed polls the sizes of the logs (``LogSizes``). A line gets the time of the poll that first saw it. The line's
+own timestamp is more exact, and is used if it lies between that poll and the previous one, so a wrong clock cannot
+misplace a line.
 
 Invariants: the lines of one file keep their order, and an excerpt has a bounded size however much was logged.
 """

@@ -91,7 +91,7 @@ async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncItera
 
 
 async def _announce_joins(to: asyncio.StreamWriter, known: set[Node], members: Callable[[], Sequence[Node]]) -> None:
-    while True:
+    while not to.is_closing():
         for node in set(members()) - known:
             known.add(node)
             to.write(msgspec.json.encode(node) + b"\n")
