@@ -5,15 +5,15 @@ The format is a prologue, a header, blocks and a footer::
   "dkv-ckpt" version:u32 | header record | block record ... | footer
   record = length:u32 crc:u32 bytes
 
-Each record has a CRC-32, so a flipped bit is found where it is. The footer holds the file's length and a hash of
-everything before it, so a short, torn or patched file is refused. A snapshot is the same bytes, and nothing in them is
-trusted before it is checked.
+Each record has a CRC-32, so a flipped bit is detected in the record that it hit. The footer holds the file's length and
+a hash of everything before it, so a short, torn or patched file is refused. A snapshot is such a file sent over the
+network, and none of its bytes are trusted before they are checked.
 
 A file is written under another name, fsynced, renamed, and the rename is fsynced (``PartFile``). So a file with the
 final name is complete, or was damaged since. ``recovery`` chooses among the complete ones.
 
-Invariant: a checkpoint of another cluster is never loaded, overwritten or deleted. It is ignored until its name is
-needed, and then renamed to ``foreign-checkpoint-…``.
+Invariant: a checkpoint of another cluster is never loaded, overwritten or deleted. It is ignored until a new checkpoint
+needs its file name, and is then renamed to ``foreign-checkpoint-…``.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ from dkv.runtime.files import OS_FILES, Files
 MAGIC = b"dkv-ckpt"
 FORMAT = 1
 FORMAT_OF_SEED = 2
-"""The format of a restored cluster's first checkpoint, whose blocks older versions cannot load. Its hash is XXH3,
-because BLAKE2b, the hash of ``FORMAT``, would take as long as all the rest of a restore.
+"""The format of a *seed*: the first checkpoint of a restored cluster, whose blocks older versions cannot load. Its hash
+is XXH3, because BLAKE2b, the hash of ``FORMAT``, would take as long as all the rest of a restore.
 """
 RECORD_BYTES_MAX = 16 * 1024 * 1024
 """The size limit of a record. Blocks are meant to have 128 KiB, and a header holds two entries of at most 4 MiB. A
@@ -53,7 +53,7 @@ PROLOGUE = struct.Struct("<8sI")
 RECORD = struct.Struct("<II")
 _FOOTER = struct.Struct("<IQQ32s")
 _FOOTER_MARK = 0xFFFFFFFF
-"""Marks the footer. It stands where a block's length would, and no block is that long."""
+"""Marks the footer. It is stored where the next block's length would be, and no block is that long."""
 FOOTER_BYTES = _FOOTER.size + 4
 
 _header_decoder = msgspec.msgpack.Decoder(CheckpointHeader)
@@ -62,7 +62,9 @@ log = logging.getLogger(__name__)
 
 
 class Footer(msgspec.Struct, frozen=True):
-    """The end of a checkpoint. ``size_bytes`` is the whole file's size; ``digest`` covers all before the footer."""
+    """The end of a checkpoint. ``size_bytes`` is the whole file's size, and ``digest`` is the hash of all bytes before
+    the footer.
+    """
 
     block_count: int
     size_bytes: int
@@ -89,7 +91,7 @@ class Digest:
         self.block_count += 1
 
     def footer(self) -> Footer:
-        """What the footer of a file that ends here must say."""
+        """Return the footer for a file that consists of the bytes added so far."""
         return Footer(self.block_count, self.size_bytes + FOOTER_BYTES, self._hash.digest().ljust(32, b"\0"))
 
 
@@ -112,7 +114,7 @@ def decode_record_head(head: bytes) -> tuple[int, int] | None:
 
 
 def check_record(data: bytes | memoryview, length: int, crc: int) -> None:
-    """Raises ``CheckpointCorrupt`` unless ``data`` is what was written."""
+    """Raise ``CheckpointCorrupt`` unless ``data`` has the given length and CRC."""
     if len(data) != length or zlib.crc32(data) != crc:
         raise CheckpointCorrupt(f"a block of {length} bytes has another checksum")
 
@@ -126,7 +128,7 @@ class Records:
 
     @property
     def pending_bytes(self) -> int:
-        """The bytes received so far of a record that is not complete."""
+        """The number of bytes received so far of a record that is not complete."""
         return len(self._pending)
 
     def feed(self, chunk: bytes) -> list[memoryview]:
@@ -155,7 +157,8 @@ def encode_start(header: CheckpointHeader, file_format: int = FORMAT) -> bytes:
 def check_prologue(data: bytes) -> int:
     """Return the file's format, or raise ``CheckpointCorrupt``.
 
-    An unknown newer format counts as a flipped bit: a real one comes with a newer log, which is refused first.
+    An unknown newer format is treated as corruption. A checkpoint that really is newer comes with a log in a newer
+    format, and the node refuses that log before it gets here.
     """
     if len(data) < PROLOGUE.size or data[: len(MAGIC)] != MAGIC:
         raise CheckpointCorrupt("it is not a checkpoint")
@@ -170,8 +173,8 @@ def check_prologue(data: bytes) -> int:
 def decode_header(data: bytes) -> CheckpointHeader:
     """Decode a header from its record's bytes, without the record head. Raises ``CheckpointCorrupt``.
 
-    The header's two entries end up in the log, so a change of voters among them must be canonical (see
-    ``configuration``).
+    The header's two entries end up in the log, so if one of them changes the voters, it must have the one encoding that
+    ``configuration`` allows.
     """
     try:
         header = _header_decoder.decode(data)
@@ -280,7 +283,9 @@ class FileCheckpoints:
         return ReceivedCheckpoint(self._begin_part(), self._admit, self._files, self._hit)
 
     def discard(self, indexes: Collection[int]) -> None:
-        """Delete these checkpoints, and damaged ones older than a complete one. Open files stay readable."""
+        """Delete the checkpoints at ``indexes``, and any damaged checkpoint that is older than a complete one. Files
+        that are open stay readable.
+        """
         named, whole = self._indexes(), [header.last.index for header in self.headers()]
         indexes = [*indexes, *(each for each in named if each < max(whole, default=0) and each not in whole)]
         indexes = [each for each in indexes if not self._is_foreign(each)]
@@ -301,7 +306,9 @@ class FileCheckpoints:
         return PartFile(self._directory / f"checkpoint-{self._group}-part-{next(self._part_numbers)}", self._files)
 
     def _is_foreign(self, index: int) -> bool:
-        """Whether the file belongs to another cluster. Only its header is read, so it may still be being copied."""
+        """Whether the checkpoint at ``index`` belongs to another cluster. Only the header is read, so this also works
+        for a file that is still being copied into the directory.
+        """
         try:
             with closing(self._files.open(self.path(index))) as file:
                 length, crc = decode_record_head(file.read_at(PROLOGUE.size, RECORD.size)) or (0, 0)
@@ -394,7 +401,7 @@ class OpenCheckpoint:
 
 
 class PartialCheckpoint:
-    """A checkpoint that is being written; a ``contracts.CheckpointWriter``. Any error of the disk aborts it."""
+    """A checkpoint that is being written; a ``contracts.CheckpointWriter``. Any disk error aborts it."""
 
     def __init__(
         self,
@@ -435,7 +442,7 @@ class PartialCheckpoint:
 
 
 class ReceivedCheckpoint:
-    """A snapshot that is being received, in order; a ``contracts.SnapshotSink``. Any error of the disk aborts it."""
+    """A snapshot that is being received, in order; a ``contracts.SnapshotSink``. Any disk error aborts it."""
 
     def __init__(self, part: PartFile, admit: Callable[[CheckpointHeader], Path], files: Files, hit: Hit) -> None:
         self._part, self._admit, self._files, self._hit = part, admit, files, hit

@@ -1,11 +1,12 @@
-"""Remembers across restarts which replicas a node no longer has.
+"""Records on disk which of a node's replicas are closed, because their groups have moved to other nodes.
 
-The files of such a replica stay, since its group may come back to the node. Until then nothing depends on them, so
-damage to them must not cost the node its other votes. The table of slots cannot tell a start which they are: a node
-learns the table only after it has taken part.
+A closed replica's files are kept, since its group may come back to the node. Until then nothing depends on these files,
+so damage to them must not cost the node its votes in other groups. A starting node cannot look the closed replicas up
+in the placement table (``dkv.placement.table``), because it learns that table only after it has taken part in Raft.
 
-The mark is the empty file ``closed-<group>``. Invariant: it is written only when a confirmed table does not name the
-node. A mark that is lost makes a start stricter; one that is stale puts the check off until the replica is opened.
+The mark of a closed replica is the empty file ``closed-<group>``. Invariant: it is written only when a confirmed
+placement table does not list the node for that group. A lost mark only makes the damage check at startup stricter. A
+stale mark only postpones that check until the replica is opened.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ _MARK_NAME: Final = re.compile(rf"{MARK}([1-9]\d*)")
 
 
 class ClosedReplicas:
-    """The marks of one data directory. Changing one raises ``DiskFull`` or ``FatalError``."""
+    """The set of groups that are marked as closed in one data directory. ``add`` and ``discard`` may raise ``DiskFull``
+    or ``FatalError``.
+    """
 
     def __init__(self, directory: Path, files: Files) -> None:
         self._directory, self._files = directory, files

@@ -1,8 +1,9 @@
 """The configuration entries, which add and remove voters: their encoding, and the voters that result from them.
 
-pysyncobj unpickles a configuration entry's command on every node. So there is exactly one encoding per change, built
-from a template here, byte for byte what ``pickle.dumps(["add", "n1.3f9a2c1b"], 2)`` gives. Anything else is refused
-before the library sees it. Invariant: pickle bytes that are not spelt out here are never unpickled.
+pysyncobj unpickles a configuration entry's command on every node. To make that safe, each change has exactly one valid
+(*canonical*) encoding. It is built from a template here, and is byte for byte what ``pickle.dumps(["add",
+"n1.3f9a2c1b"], 2)`` gives. Anything else is refused before the library sees it. Invariant: only pickles that match this
+template are ever unpickled.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ _NODE_AT: Final = slice(len(_HEAD) + 3 + len(_MIDDLE) + 4, -len(_TAIL))
 
 
 def encode_change(op: ChangeOp, node: NodeId) -> bytes:
-    """The command of the entry that adds or removes a voter. ``ValueError`` for names that cannot be."""
+    """Return the command of the entry that adds or removes a voter. Raises ``ValueError`` for an invalid ``op`` or node
+    id.
+    """
     if op not in OPS or not NODE_ID.fullmatch(node):
         raise ValueError(f"not a change of voters: {op!r} {node!r}")
     name = node.encode("ascii")
@@ -36,7 +39,7 @@ def encode_change(op: ChangeOp, node: NodeId) -> bytes:
 
 
 def decode_change(command: bytes) -> tuple[ChangeOp, NodeId]:
-    """The one inverse of ``encode_change``; ``ValueError`` for every other command."""
+    """Return the operation and node of a command made by ``encode_change``. Raises ``ValueError`` for any other."""
     text, node = command[_OP_AT], command[_NODE_AT].decode("ascii", "replace")
     for op in OPS:
         if text == op.encode("ascii") and NODE_ID.fullmatch(node) and command == encode_change(op, node):
@@ -45,15 +48,15 @@ def decode_change(command: bytes) -> tuple[ChangeOp, NodeId]:
 
 
 def is_change(command: bytes) -> bool:
-    """Whether a command claims to be a change of voters; ``decode_change`` says whether it is one."""
+    """Whether a command's first byte marks it as a change of voters. ``decode_change`` checks the other bytes."""
     return command[:1] == _HEAD[:1]
 
 
 def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeId, ...]:
-    """The voters after ``entries``, in the order in which they came.
+    """Return the voters that result from applying ``entries`` to ``base_voters``, in the order of their addition.
 
-    Repeating a change changes nothing: the log's base entries may be configuration entries whose effect
-    ``base_voters`` already has.
+    Applying a change twice is harmless. That is needed because the log's first two entries (its base) may be
+    configuration entries whose effect ``base_voters`` already includes.
     """
     voters = dict.fromkeys(base_voters)
     for entry in entries:
@@ -68,7 +71,9 @@ def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeI
 
 
 def voters_at(base_voters: Sequence[NodeId], entries: Sequence[Entry], upto_index: int) -> tuple[NodeId, ...]:
-    """The voters as of ``upto_index``; ``entries`` have no gaps, and ``base_voters`` are those just before them."""
+    """Return the voters as of ``upto_index``. ``entries`` must be consecutive, and ``base_voters`` are the voters just
+    before the first of them.
+    """
     first_index = entries[0].index
     assert upto_index >= first_index - 1, f"the voters at {upto_index} are forgotten, the log begins at {first_index}"
     return fold(base_voters, entries[: upto_index - first_index + 1])

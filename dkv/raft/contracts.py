@@ -3,7 +3,8 @@
 Each has two implementations: the real one (``storage``, ``checkpoint``, ``dkv.kv``) and the simulator's.
 
 An *entry* is one element of the Raft log. A *checkpoint* is the applied state on disk, with the index of its last
-entry. A *snapshot* is a checkpoint that is sent to another node.
+entry. A *snapshot* is a checkpoint that is sent to another node. A *turn* is one pass of a node's Raft work for all its
+groups (``host``). It includes one *commit*, which flushes the logs to disk and is unrelated to Raft's commit index.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ class Entry(NamedTuple):
 
 NO_OP = b"\x01"
 GENESIS: tuple[Entry, Entry] = (Entry(NO_OP, 0, 0), Entry(NO_OP, 1, 0))
-"""The two entries that every log begins with. pysyncobj needs two base entries, so an empty log is not a special
-case.
+"""The two entries that every log begins with. pysyncobj needs at least two entries in a log (its *base*), so even a new
+log has these, and an empty log is not a special case.
 """
 
 
@@ -46,7 +47,7 @@ class LoggedState:
     term: int
     vote: NodeId | None
     commit_index: int
-    """A lower bound of the commit index, which is usually stored only along with other changes."""
+    """A lower bound of the commit index. It may lag, because it is usually written only along with other changes."""
     base_voters: tuple[NodeId, ...]
     """The voters as of the first entry (before any later configuration entry)."""
 
@@ -95,12 +96,16 @@ class LogStore(Protocol):
 
     @property
     def has_work(self) -> bool:
-        """Whether the next turn should call ``write`` even without changes, to delete or to repair something."""
+        """Whether the next turn should call ``write`` even without changes, so that the store can delete or repair
+        files.
+        """
         ...
 
     @property
     def owed_bytes(self) -> int:
-        """The disk space that past commits will still take up, beyond what they take now."""
+        """The additional disk space that data already committed will take later, when the store reorganises its
+        files.
+        """
         ...
 
     def be_sparing(self, sparing: bool) -> None: ...
@@ -157,11 +162,13 @@ class StateMachine(Protocol):
         ...
 
     def tidy(self) -> bool:
-        """Do a few milliseconds of housekeeping after a turn. Returns False if more is left for the next turn."""
+        """Do a few milliseconds of housekeeping after a turn. Return True if it is finished, and False if work is left
+        for the next turn.
+        """
         ...
 
     def prepare(self) -> bool:
-        """Do a few milliseconds of the work that makes ``freeze`` cheap. Returns False if more is left."""
+        """Do a few milliseconds of the work that makes ``freeze`` cheap. Return True once that work is finished."""
         ...
 
     def freeze(self) -> Iterator[bytes]:
@@ -172,7 +179,9 @@ class StateMachine(Protocol):
         ...
 
     def retire(self) -> Iterator[None]:
-        """Free a machine that is no longer used, in small steps: freeing 1e6 rows at once stalls the event loop."""
+        """Return an iterator that frees this machine's memory in small steps, once the machine is no longer used.
+        Freeing a million rows at once would stall the event loop.
+        """
         ...
 
 
@@ -206,7 +215,9 @@ class CheckpointFile(Protocol):
 
 
 class CheckpointWriter(Protocol):
-    """A checkpoint that is being written. It is invisible until ``finish``; a crash before leaves a stray file."""
+    """A checkpoint that is being written. It is invisible until ``finish``; an earlier crash leaves only a temporary
+    file.
+    """
 
     def add(self, block: bytes) -> None: ...
 
@@ -271,8 +282,8 @@ class Damaged(StartupError):
     The node may have forgotten a vote or an acknowledged entry, so it must never take part under its identity again
     (``dkv.node.mending``).
 
-    ``group`` is given if the start found entries or the checkpoint of that group lost, but no term and no vote. If the
-    group has moved to other nodes meanwhile, the node may go on.
+    ``group`` is set if the only loss found at startup is of that group's entries or checkpoint, while all terms and
+    votes are intact. If that group has moved to other nodes meanwhile, the node may keep its identity.
     """
 
     def __init__(self, what: str, group: GroupId | None = None) -> None:

@@ -22,8 +22,10 @@ from dkv.runtime.files import Files, write_all
 
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05
-"""Writes are refused while some room is left, so that terms and votes can still be recorded: 64 MiB is ten
-times what the log's files grow by at once; a small disk gives a share instead."""
+"""The *reserve* is the free space below which clients' writes are refused, so that terms and votes can still be
+recorded. It is ``RESERVE_SHARE`` of the disk's size, but at most ``RESERVE_BYTES_MAX``, which is ten times what the
+log's files grow by at once.
+"""
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Disk full, quota used up, file size limit reached: the errors that end when space is freed."""
@@ -126,10 +128,10 @@ def default_reserve_bytes(directory: Path) -> int:
 
 
 def has_room(directory: Path, offset: int, size_bytes: int) -> bool:
-    """Test whether a file in ``directory`` can take ``size_bytes`` at ``offset``. For errors that name no cause.
+    """Test whether a file in ``directory`` can take ``size_bytes`` at ``offset``, by writing a temporary file.
 
-    The test file is sparse up to ``offset``, so it meets the same size limit as the file that failed, but takes space
-    only for its tail.
+    This finds out whether a write error that names no cause was due to a lack of space. The test file is sparse up to
+    ``offset``, so it meets the same size limit as the file that failed, but takes space only for its tail.
     """
     probe = directory / "room.probe"
     fd = os.open(probe, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
@@ -170,8 +172,8 @@ def check_access(directory: Path) -> None:
     """Raise ``StartupError`` if the data directory exists and this process lacks a permission that it needs there.
 
     The check opens the files, before the rest of the program is imported and before the node contacts any peer.
-    Otherwise a file of another user (dkv once ran as root) would fail in the middle of the node's work. Do not call
-    this while the process has the log open: closing a file drops SQLite's locks on it.
+    Otherwise a file that belongs to another user (say, after dkv was run as root) would fail in the middle of the
+    node's work. Do not call this while the process has the log open: closing a file drops SQLite's locks on it.
     """
     probe = directory / "access.probe"
     _try_open(directory, probe, os.O_CREAT | os.O_WRONLY)

@@ -1,8 +1,9 @@
-"""Reads what SQLite still gives of a ``log.db`` that may be damaged, for ``dkv restore`` and ``dkv recover``.
+"""Reads what is left of a possibly damaged SQLite log (``log.db``), for ``dkv restore`` and ``dkv recover``.
 
-SQLite writes to a database when it opens one with a WAL, so it gets a copy in a temporary directory. Each row has a
-CRC, so a row is either right or left out. SQLite drops the commits behind a bad frame of the WAL without a word; this
-module notices that, unless the frame is of the last commit and so looks like a torn write.
+SQLite writes to a database when it opens one with a write-ahead log (WAL), so this module works on a copy in a
+temporary directory. Each row has a CRC, so a row is either correct or left out. SQLite silently drops the commits after
+a bad frame of the WAL. This module detects that, unless the frame belongs to the last commit and so looks like a torn
+write.
 """
 
 from __future__ import annotations
@@ -33,18 +34,24 @@ from dkv.raft.log_database import (
 from dkv.raft.salvage import LogRemains, unknown_log
 
 _BAD_CONTENT: Final = (*DAMAGED, apsw.TooBigError, apsw.ReadOnlyError)
-"""The last two come of a damaged length and a damaged header. Other errors are those of the temporary directory."""
+"""The errors that mean damaged content. ``TooBigError`` comes from a damaged length, and ``ReadOnlyError`` from a
+damaged header. Any other error is a problem of the temporary directory.
+"""
 
 _WAL_HEAD: Final = struct.Struct(">4I8s2I")
-"""Magic, version, page size, sequence number, salt, checksum."""
+"""The WAL's header: magic, version, page size, sequence number, salt, checksum."""
 _FRAME_HEAD: Final = struct.Struct(">2I8s8x")
-"""Page number, the database's size if the frame ends a commit, salt, checksum."""
+"""A WAL frame's header: page number, the database's size if the frame ends a commit (else 0), salt, checksum."""
 
 _ENTRIES: Final = "SELECT key, term, crc, command FROM entries"
 
 
 class DatabaseRemains(NamedTuple):
-    """``knows_groups``: ``logs`` provably has all groups. ``damage`` has a clause for each fault that was found."""
+    """What could be read from a database: the node's identity, and the remains of each group's log.
+
+    ``knows_groups``: whether ``logs`` provably includes every group.
+    ``damage``: a phrase for the user about each kind of damage that was found.
+    """
 
     identity: bytes | None
     logs: dict[GroupId, LogRemains]
@@ -53,7 +60,7 @@ class DatabaseRemains(NamedTuple):
 
 
 def read_database(database: bytes, wal: bytes) -> DatabaseRemains:
-    """From the contents of the two files. Raises ``StartupError`` or ``OSError``."""
+    """Read the remains from the contents of ``log.db`` and of its WAL. Raises ``StartupError`` or ``OSError``."""
     with tempfile.TemporaryDirectory(prefix="dkv-log-") as scratch:
         (Path(scratch) / DATABASE).write_bytes(database)
         (Path(scratch) / WAL).write_bytes(wal)
@@ -65,9 +72,9 @@ def read_database(database: bytes, wal: bytes) -> DatabaseRemains:
 
 
 def drops_commits(wal: bytes, used_frames: int) -> bool:
-    """Whether SQLite, which takes the first ``used_frames`` of this WAL, leaves out a commit that had returned.
+    """Whether SQLite, which accepts only the first ``used_frames`` of this WAL, drops a commit that had completed.
 
-    A crash tears the last commit only. So a commit had returned if any frame follows it.
+    A crash can tear only the last commit, so a commit had completed if any frame follows it.
     """
     if len(wal) < _WAL_HEAD.size + _FRAME_HEAD.size:
         return False
@@ -89,7 +96,7 @@ class _Reader:
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
         self._faults = 0
-        """Queries that failed, and rows with a wrong CRC."""
+        """The number of faults found, such as failed queries and rows with a wrong CRC."""
 
     def read(self, wal: bytes) -> DatabaseRemains:
         # With a writable schema SQLite also reads a file that is shorter than its header says.
@@ -107,7 +114,7 @@ class _Reader:
         logs = {group: unknown_log(found) for group, found in entries.items() if group not in states}
         has_all_states = has_all_states and not logs
         for group, state in states.items():
-            # Rows below the first index are debris, which a snapshot may have overruled.
+            # Rows below the first index only await deletion, and may contradict a snapshot installed since.
             found = {index: entry for index, entry in entries[group].items() if index >= state.first_index}
             self._faults += len(found) != state.last_index - state.first_index + 1
             logs[group] = LogRemains(state, found, is_end_proven)
@@ -117,7 +124,8 @@ class _Reader:
 
     def _refuse_newer_format(self) -> None:
         for application, version in self._rows("SELECT * FROM pragma_application_id, pragma_user_version"):
-            if application == APPLICATION_ID and version > FORMAT_MAX + 1:  # The marker has the one above the last.
+            # FORMAT_MAX + 1 is the format of ``log_database.marker``.
+            if application == APPLICATION_ID and version > FORMAT_MAX + 1:
                 raise StartupError(f"{DATABASE} was written by a newer dkv (format {version}): use that version.")
 
     def _used_frames(self) -> int:
@@ -126,7 +134,9 @@ class _Reader:
         return 0
 
     def _entries(self, states: dict[GroupId, GroupState]) -> dict[GroupId, dict[int, Entry]]:
-        """A scan ends at the first bad page. The entries behind it are then looked up one by one."""
+        """Read all intact entries, by group and index. A table scan ends at the first bad page, so the entries that it
+        did not return are then looked up one by one.
+        """
         found: dict[GroupId, dict[int, Entry]] = {group: {} for group in states}
         self._add(found, self._rows(_ENTRIES))
         for group, state in states.items():
@@ -152,7 +162,7 @@ class _Reader:
                 self._faults += 1
 
     def _rows(self, query: str, *bindings: int) -> Iterator[Any]:
-        """As many as come before the damage."""
+        """Yield the rows of a query. If it runs into damage, stop there and count a fault."""
         try:
             yield from self._connection.execute(query, bindings)
         except _BAD_CONTENT:

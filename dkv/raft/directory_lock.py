@@ -1,10 +1,12 @@
 """Binds a process to its data directory: no second process gets in, and no write goes to another directory.
 
-A path can come to mean another directory while a node runs: a volume is mounted late, a folder is moved, a link is
-changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files through that descriptor.
+While a node runs, its path can start to point to another directory, because a volume is mounted late, a folder is moved
+or a link is changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files through that
+descriptor.
 
 Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no file is made, renamed or
-deleted, and after ``NAME_CHECK_INTERVAL_S`` no commit returns. ``ForeignFiles`` is raised instead, which ends the node.
+deleted, and after at most ``NAME_CHECK_INTERVAL_S`` no commit of the log succeeds. ``ForeignFiles`` is raised instead,
+which ends the node.
 """
 
 from __future__ import annotations
@@ -37,10 +39,11 @@ def open_directory(directory: Path, files: Files) -> DirectoryLock:
 
 
 class DirectoryLock:
-    """Two ``flock``s, held from construction to ``release``, or to the end of the process however it ends.
+    """The lock on a data directory: two ``flock`` locks, held until ``release`` or until the process ends.
 
-    One is on the directory itself, which cannot be deleted as stale. The other is on the file ``lock``, because
-    versions before 0.8 know only that one, and because a network file system may not lock directories.
+    One is on the directory itself, because a user might delete a lock file that looks stale. The other is on the file
+    ``lock``, because versions before 0.8 know only that one, and because a network file system may not lock
+    directories.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -67,13 +70,15 @@ class DirectoryLock:
             ) from error
 
     def share(self) -> DirectoryLock:
-        """The same lock for one more holder. The directory is free when all have released it."""
+        """Add one more holder, and return this lock. The directory is unlocked once every holder has released it."""
         with self._one_at_a_time:
             self._holders += 1
         return self
 
     def release(self) -> None:
-        """Let another process in. The file stays: deleting it would open a race."""
+        """Drop one holder, and unlock the directory if that was the last. The file ``lock`` stays, because deleting it
+        would race with another process that is locking it.
+        """
         with self._one_at_a_time:
             self._holders -= 1
             if not self._holders:
@@ -85,10 +90,10 @@ class DirectoryLock:
         return GuardedFiles(files, self, linux.path_of_descriptor(self._directory_fd) or self.directory)
 
     def check(self) -> None:
-        """Raises ``ForeignFiles`` unless the directory is still this process's. From any thread.
+        """Raise ``ForeignFiles`` unless this process still owns the directory at its path. Thread-safe.
 
-        A ``lock`` that was only deleted is taken again. An error of the system proves nothing, and the write that
-        follows meets it too.
+        If the file ``lock`` was merely deleted, it is created and locked again. Any other ``OSError`` is ignored: it
+        proves nothing, and the write that follows will report it.
         """
         directory = self._path
         try:
@@ -126,7 +131,7 @@ class DirectoryLock:
         fd = os.open(LOCK, os.O_CREAT | os.O_RDWR, 0o600, dir_fd=self._directory_fd)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            with suppress(OSError):  # The pid only makes a refusal kinder.
+            with suppress(OSError):  # The pid only improves another process's error message.
                 os.ftruncate(fd, 0)
                 os.pwrite(fd, f"{os.getpid()}\n".encode("ascii"), 0)
             return fd, os.fstat(fd)
@@ -151,10 +156,11 @@ def _lock_directory(fd: int) -> None:
 
 
 class GuardedFiles:
-    """``Files`` that check the lock before each change, and stay in the directory that was locked.
+    """A wrapper of ``Files`` that checks the lock before each change, and stays in the directory that was locked.
 
-    ``base`` leads to that directory through its descriptor, so a mount between the check and the change does no harm.
-    On a system without ``/proc`` it is the directory's path, and the check is all there is.
+    ``base`` is a path to that directory through its descriptor, so a mount between the check and the change does no
+    harm. On a system without ``/proc``, ``base`` is the directory's ordinary path, and the check is the only
+    protection.
     """
 
     def __init__(self, files: Files, lock: DirectoryLock, base: Path) -> None:

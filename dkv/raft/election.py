@@ -1,7 +1,7 @@
 """Leader election: the randomised timer (Raft §5.2), pre-vote (thesis §9.6) and leader stickiness (thesis §4.2.3).
 
-The library counts votes and decides. This module adds what the library lacks: pre-vote, stickiness, one vote per voter,
-and telling a deposed leader that its term is over.
+The library (pysyncobj) counts votes and decides. This module adds what the library lacks: pre-vote, stickiness, one
+vote per voter, and telling a deposed leader that its term is over.
 
 Stickiness means that a node refuses votes and pre-votes while it has heard a leader within the minimum election
 timeout. So a node that receives nothing, was paused or was removed cannot depose a working leader.
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 QUICK_DIVISOR, QUICK_TRIES = 4, 3
 """After the leader's process has closed its links, the election timeout is divided by ``QUICK_DIVISOR`` for
-``QUICK_TRIES`` tries. All followers then stand at about the same time, and the vote may be split. A quarter of the
-timeout is still many round trips of any network that dkv is made for.
+``QUICK_TRIES`` tries. All followers then become candidates at about the same time, and the vote may be split. A quarter
+of the timeout is still many round trips of any network that dkv is made for.
 """
 
 
@@ -39,7 +39,7 @@ def is_majority(agreeing: Collection[NodeId], voters: Collection[NodeId]) -> boo
 
 
 class Elections:
-    """The election timer and the pre-vote round of one replica. Times are the clock's seconds."""
+    """The election timer and the pre-vote round of one replica. Times are in seconds on the node's clock."""
 
     def __init__(self, options: Options, rng: random.Random, now: float) -> None:
         self._options = options
@@ -108,7 +108,7 @@ class Elections:
 class Candidate:
     """Starts a replica's elections and handles the messages about votes and terms, in every role.
 
-    ``send(node, message)`` queues a message in the turn's outbox.
+    ``send(node, message)`` queues a message in the replica's ``Outbox``.
     """
 
     def __init__(
@@ -140,8 +140,9 @@ class Candidate:
 
     def step(self, now: float, last_tick_at: float) -> None:
         """Start a pre-vote that is due, or the election after a won pre-vote or a TimeoutNow. Call before the tick."""
-        # After so long without a tick this node was paused, and the leader's messages may still be unread. A lone voter
-        # is exempt: it was busy with its recovery, and would wait a second for no reason.
+        # A gap of over half the minimum election timeout since the last tick means that this node was paused. The
+        # leader's messages may still be unread, so restart the timer. A lone voter is exempt: it was only busy loading
+        # its state, and would wait a second for no reason.
         if now - last_tick_at > self._options.election_timeout_min_s / 2 and self._log.voters != (self._me,):
             self.elections.rearm(now)
         if self._library.is_leader or self._me not in self._log.voters:
@@ -187,7 +188,9 @@ class Candidate:
             self._told_to_stand = True
 
     def on_higher_term(self, sender: NodeId, term: int) -> None:
-        """Adopt a higher term, but only from a voter, or from a learner, which would otherwise never follow us."""
+        """Adopt a higher term, but only from a voter or a learner. A learner with a higher term would otherwise never
+        follow this leader.
+        """
         if term > self._library.term and (sender in self._log.voters or sender in self._learners):
             self._library.adopt_term(sender, term)
 
@@ -199,7 +202,9 @@ class Candidate:
         return True
 
     def sends(self, node: NodeId, message: RequestVote | Vote) -> None:
-        """Send one of the library's votes or vote requests, and mark the requests of a leadership transfer."""
+        """Send a vote or vote request that the library has produced. A vote restarts the election timer, and a request
+        gets its ``transfer`` flag if the leader asked for this election.
+        """
         if isinstance(message, Vote):
             self.elections.voted(self._clock.now())
         else:

@@ -1,8 +1,8 @@
-"""Streams a replica's state as it is stored: the newest checkpoint, and the applied entries after it.
+"""Streams an *excerpt*, a replica's state as it is stored: the newest checkpoint and the applied entries after it.
 
 The bytes are records in the format of a checkpoint: first the checkpoint's blocks, then the command of each entry.
 Nothing is decoded to make them. The file stays readable when a newer checkpoint replaces it, and entries never change,
-so an excerpt blocks nothing, however long it is kept.
+so keeping an excerpt open never holds up the replica.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dkv.raft.checkpoint import RECORD, Records, blocks_span, encode_record_head
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, Entry
 
 CHUNK_ENTRIES_MAX: Final = 2000
-"""The limit of the entries in one chunk. Framing this many takes about a millisecond."""
+"""The maximum number of entries in one chunk. Encoding this many as records takes about a millisecond."""
 
 
 class Excerpt:
@@ -38,7 +38,9 @@ class Excerpt:
         return self._offset < self._end
 
     def read(self, size_bytes: int) -> bytes:
-        """Return the next bytes of the checkpoint, without advancing. Waits for the disk, and may run in a thread."""
+        """Return the next bytes of the checkpoint, without advancing. Blocks on the disk, so it may be run in a
+        thread.
+        """
         assert self._file is not None, "there are no blocks without a file"
         return self._file.read(self._offset, min(size_bytes, self._end - self._offset))
 

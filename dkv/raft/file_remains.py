@@ -1,7 +1,8 @@
-"""Puts the logs of a node together from the segments and journal records that can still be read. Pure.
+"""Rebuilds a node's logs from the segments and journal records that are still readable. Does no I/O.
 
-Segment N is followed by the records of generation N, and those by segment N + 1. This module replays what is left of
-that sequence. Records of earlier generations that were not overwritten yet stand in for a segment that is lost.
+The log's files (``log_files``) form a sequence: segment N, the journal's records of generation N, segment N + 1, and so
+on. This module replays what is left of that sequence. If a segment is lost, the records of earlier generations that
+have not been overwritten yet are used in its place.
 
 Invariant: an entry is kept across a gap in the sequence only if no leader can have replaced it meanwhile.
 """
@@ -18,16 +19,21 @@ from dkv.raft.segments import Segment
 
 
 class _Log:
-    """One group's log during the replay. It ``is_behind`` from a gap until its state is seen again."""
+    """One group's log during the replay. ``is_behind`` is true from a gap in the sequence until the next segment or
+    record that has this group's state.
+    """
 
     def __init__(self, state: GroupState) -> None:
         self.state, self.is_behind = state, False
         self.entries: dict[int, Entry] = {}
 
     def become(self, state: GroupState, kept_index: int) -> None:
-        """Go on to a later state, and forget the entries that may not belong to it."""
+        """Advance to a later ``state``. Drop the entries after ``kept_index``, and the uncommitted entries that may
+        have been replaced in between.
+        """
         before, committed = self.state, commit_index_of(self.state)
-        # A log that begins higher may have been reset to a snapshot, which says nothing of the entries it replaced.
+        # If the first index has risen, the log may have been reset to a snapshot, which says nothing about the entries
+        # that it replaced.
         doubtful_to = before.last_index if self.is_behind else min(before.last_index, state.first_index - 1)
         for index in range(committed + 1, doubtful_to + 1):
             # An entry of the node's present term is in its leader's log, so that leader has not replaced it.
@@ -58,7 +64,7 @@ class _Replay:
             self.logs[group].add(entries)
 
     def runs(self, segment: Segment, found: Mapping[int, Segment]) -> None:
-        """Add the entries that the manifest of ``segment`` names in other segments."""
+        """Add the entries that, according to the manifest of ``segment``, are stored in other segments."""
         for group, runs in segment.manifest.runs.items():
             for run in runs:
                 for owner, entries in found[run.segment].entries if run.segment in found else ():
@@ -77,10 +83,10 @@ class _Replay:
 def replay(
     found: Mapping[int, Segment], records: Sequence[Record], *, is_end_proven: bool
 ) -> tuple[dict[GroupId, LogRemains], bool]:
-    """Each group's log, and whether these are provably all groups.
+    """Return the remains of each group's log, and whether these are provably all groups.
 
-    ``found`` has segments by their numbers, whole or in part. They and the ``records`` are of one log under one
-    identity. ``is_end_proven``: nothing was written after the last of them.
+    ``found`` maps numbers to segments, which may be only partly readable. The segments and ``records`` must belong to
+    one log and one node identity. ``is_end_proven`` says that nothing was written after the last of them.
     """
     steps: dict[tuple[int, int], Segment | Record] = {(each.generation, each.serial): each for each in records}
     steps |= {(number, 0): segment for number, segment in found.items()}  # Record 0 of a generation is empty.

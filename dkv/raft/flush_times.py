@@ -1,4 +1,4 @@
-"""The durations of a node's latest commits to its disk, and whether the disk counts as slow. Pure.
+"""Tracks how long a node's latest disk commits took, and decides whether the disk counts as slow. Does no I/O.
 
 The ``Host`` commits in a thread while the disk is slow, and ``dkv.raft.slowness`` compares the times between nodes.
 """
@@ -16,8 +16,9 @@ COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
 """After one commit that took longer than ``COMMIT_S_MAX``, the disk counts as slow for ``SLOW_FOR_S``."""
 
 TYPICAL_S_MAX: Final = 0.008
-"""The disk also counts as slow while most commits take longer than this. A thread adds about 1 % to such a commit. On
-the event loop it would limit the node to some 400 new connections a second, since each pass of the loop accepts one.
+"""The disk also counts as slow while most commits take longer than this. A thread adds about 1 % to such a commit. Run
+on the event loop, such commits would limit the node to some 400 new connections a second, since each pass of the loop
+accepts one connection.
 """
 
 KEPT_S: Final = 60.0
@@ -25,7 +26,7 @@ KEPT_S: Final = 60.0
 
 
 class FlushTimes:
-    """The last ``SAMPLES`` durations of commits that wrote something. Times are the clock's seconds."""
+    """The durations of the last ``SAMPLES`` commits that wrote something. Times are in seconds on the node's clock."""
 
     def __init__(self) -> None:
         self._durations_s = [0.0] * SAMPLES
@@ -41,7 +42,7 @@ class FlushTimes:
             self._outlier_s, self._outlier_until = duration_s, now + SLOW_FOR_S
 
     def is_slow(self, now: float) -> bool:
-        """Whether the next commit should leave the event loop free."""
+        """Whether the disk counts as slow, so that the next commit should run in a thread."""
         return 2 * self._above_limit > SAMPLES or now < self._outlier_until
 
     def outlier_s(self, now: float) -> float:
@@ -49,7 +50,9 @@ class FlushTimes:
         return self._outlier_s if now < self._outlier_until else 0.0
 
     def recent_s(self, now: float) -> list[float]:
-        """The durations, the oldest first. Commits that a new process has not made yet count as 0."""
+        """Return the durations, oldest first, or an empty list after ``KEPT_S`` without a commit. Until the process has
+        made ``SAMPLES`` commits, the missing durations are 0.
+        """
         if now - self._recorded_at > KEPT_S:
             return []
         return self._durations_s[self._next :] + self._durations_s[: self._next]

@@ -1,4 +1,8 @@
-"""Handles AppendEntries and snapshot notices from the leader, which the guard checks before the library sees them."""
+"""Handles the leader's AppendEntries and snapshot notices at a follower.
+
+``Guard`` checks each append before it is passed to the library (pysyncobj). A *turn* is one pass of the node's Raft
+work (``host``), in which the replica is ticked once.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,9 @@ from dkv.runtime.clock import NEVER, Clock
 M = TypeVar("M", bound=StateMachine)
 
 RECENT_READ_S: Final = 1.0
-"""How long after a read a follower expects another, and so applies entries at once and asks for every round."""
+"""For this long after a read, a follower expects another. Meanwhile it applies entries at once, and asks the leader to
+include it in every round of appends.
+"""
 
 
 class Follower(Generic[M]):
@@ -45,7 +51,9 @@ class Follower(Generic[M]):
         self._answering: Judged | None = None
         self.heard_at = float("-inf")
         self.was_read = False
-        """Whether a client has read here since the last reply. A flag costs a read less than asking the clock."""
+        """Whether a client has read here since the last reply to the leader. It is a flag, because reading the clock on
+        every read would cost more.
+        """
         self._read_at = float("-inf")
         self.apply_s = apply_s
         self._applied_at = float("-inf")
@@ -68,13 +76,14 @@ class Follower(Generic[M]):
 
     @property
     def apply_due(self) -> float:
-        """When deferred entries are applied at the latest. Under a busy leader a turn comes before this timer."""
+        """The time by which deferred entries must be applied. Under a busy leader, an append causes a turn sooner."""
         return self._applied_at + 2 * self.apply_s if self.deferred_index > self._library.applied_index else NEVER
 
     def answers_first(self) -> bool:
-        """Whether to postpone the tick to the next turn, which then follows at once (``owes_tick``).
+        """Return whether to postpone this tick. If so, set ``owes_tick``, which starts the next turn at once.
 
-        The leader waits for the new entries to be written, so older entries are applied after the reply.
+        The leader is waiting for the reply to its new entries, so the follower writes those and replies first, and
+        applies the older, committed entries afterwards.
         """
         self.owes_tick = (
             not self.owes_tick
@@ -101,7 +110,9 @@ class Follower(Generic[M]):
         self._answering = None
 
     def on_snapshot_notice(self, sender: NodeId, notice: SnapshotNotice) -> None:
-        """Install a snapshot that is ready, or start pulling one: the leader's log begins after the end of ours."""
+        """Install a snapshot that is ready, or start pulling one. The leader sends a notice when its log no longer has
+        the entries that this replica needs.
+        """
         if self._candidacy.refuses_old(sender, notice.term):
             return
         self._heard_leader()

@@ -1,8 +1,9 @@
-"""Checks and corrects the messages that go into pysyncobj and the replies that come out. Pure; one method per rule.
+"""Checks and corrects the messages that go into pysyncobj ("the library") and the replies that come out.
 
-pysyncobj 0.3.17 cuts matching log tails, believes commit indexes that it did not check, sends replies without a term,
-and counts votes instead of voters. Any of these loses acknowledged writes. ``docs/contributing.md`` has each with the
-rule here that prevents it. The library still decides, but is never shown a message that it would handle wrongly.
+pysyncobj 0.3.17 truncates entries that match the leader's, trusts commit indexes that it did not check, sends replies
+without a term, and counts votes instead of voters. Any of these faults loses acknowledged writes. Each rule against
+them is one method here, and ``docs/contributing.md`` lists the faults with their rules. The library still decides, but
+is never shown a message that it would handle wrongly. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ class Guard:
     def check_entries(self, message: AppendEntries) -> None:
         """Raise ``BadMessage`` unless the entries are consecutive and of a known kind.
 
-        The library unpickles configuration entries, so only canonical bytes pass (``configuration.decode_change``).
+        The library unpickles configuration entries, so these must have the one encoding that
+        ``configuration.decode_change`` accepts.
         """
         index, term = message.previous_index, message.previous_term
         for entry in message.entries:
@@ -73,8 +75,9 @@ class Guard:
     def check_memory(self, message: AppendEntries, log: LogView, term: int) -> None:
         """Raise ``Damaged`` if this replica has acknowledged more to the leader than its log and ``term`` now hold.
 
-        Within a term no log loses what it has confirmed. So the files were rolled back, for example to a snapshot of a
-        virtual machine. They are consistent in themselves, and only the leader can tell.
+        Within a term, a follower never drops entries that it has acknowledged. If they are gone, its files were rolled
+        back, for example to a snapshot of a virtual machine. Such files are consistent in themselves, so only the
+        leader's ``acknowledged_index`` reveals the loss.
         """
         if message.acknowledged_index > log.last_index or (message.acknowledged_index and term < message.term):
             raise Damaged(
@@ -127,7 +130,9 @@ class Guard:
         return _following(message, conflict.index - 1, term, message.entries[matching:])
 
     def limit_commit(self, message: AppendEntries, proven_index: int) -> AppendEntries:
-        """Commit no further than this very message proves our log to equal the leader's (Raft Figure 2, step 5)."""
+        """Cap the commit index at ``proven_index``, up to which this message proves that our log equals the leader's
+        (Raft Figure 2, step 5).
+        """
         if message.commit_index <= proven_index:
             return message
         return _with_commit(message, proven_index)
@@ -154,14 +159,16 @@ class Guard:
         return reply
 
     def claim_proven(self, reply: AppendReply, judged: Judged) -> AppendReply:
-        """Acknowledge up to ``proven_index``. The library would include entries that this leader never sent."""
+        """Acknowledge only up to ``proven_index``. The library's reply would cover entries that this leader never
+        sent.
+        """
         return AppendReply(reply.term, judged.proven_index + 1, success=True, reset=False)
 
     def reset_to_commit(self, reply: AppendReply, commit_index: int) -> AppendReply:
         """Ask the leader to resend from just after the commit index, up to which the logs are identical.
 
-        That takes one round trip. The library steps back one entry a heartbeat, or alternates between two answers for
-        ever.
+        That takes one round trip. Left alone, the library steps back one entry per heartbeat, or alternates between two
+        answers for ever.
         """
         return AppendReply(reply.term, commit_index + 1, success=False, reset=True)
 
@@ -174,10 +181,10 @@ class Guard:
     def accepts_vote(self, vote_term: int, sender: NodeId, term: int) -> bool:
         """Whether a vote counts: it must be of this term, and the sender's first in it.
 
-        The sender need not be checked against the voters. A vote answers a request of its term, and requests go out
-        once a term, to the voters of the candidate's log. That log, and so its voters, cannot change before the term is
-        over or the candidate follows a leader, when the library counts no votes. The simulator checks after each turn
-        that the library asks exactly the log's voters.
+        The sender need not be checked against the voters. A vote answers a request of its term, and a candidate sends
+        requests once per term, only to the voters in its log. That log, and so its voters, cannot change until the term
+        is over or the candidate follows a leader, and in both cases the library stops counting votes. The simulator
+        checks after each turn that the library asks exactly the log's voters.
         """
         ballot = (vote_term, sender)
         if vote_term != term or ballot in self._votes:

@@ -2,17 +2,17 @@
 
 A turn runs these steps for the groups that have work:
 
-1. Deliver the messages that came in, and take the sources' proposals and reads.
+1. Deliver the messages that came in, and take the proposals and reads of each group's ``Source``.
 2. Tick the replicas.
-3. Send the messages that do not rest on the disk (``messages.EARLY``), so that all nodes' disks write at once.
+3. Send the messages that need not wait for the disk (``messages.EARLY``), so that all nodes' disks write at once.
 4. Commit the logs of all groups to disk, once.
-5. Send the other messages, and deliver the tickets' outcomes.
+5. Send the other messages, and pass the outcomes of requests to their callbacks (*tickets*).
 
 Invariant: no vote and no reply to an append leaves before the commit has returned.
 
 On a slow disk step 4 runs in a thread. Meanwhile the node delivers the results of applied entries, which a majority has
-on disk already, and goes on with reads (``Replica.serve_reads``). It sends no heartbeats, so a leader whose disk stands
-still is voted out.
+on disk already, and goes on with reads (``Replica.serve_reads``). It sends no heartbeats, so a leader whose disk hangs
+is voted out.
 
 Events (``wake``) and the replicas' timers cause turns. At most one turn is scheduled, so frames and proposals that
 arrive before it share it and its fsync. A full disk *stalls* the node: nothing is sent or answered until the same
@@ -49,8 +49,9 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 INBOX_BYTES_MAX = 64 * 1024 * 1024
-"""The limit of the frames that wait for a turn. A turn takes them all, so only a stalled or slow commit reaches it. It
-holds the largest frames of several peers; beyond that the node is seconds behind, and Raft resends what is dropped.
+"""The limit on the bytes of received frames that wait for a turn. A turn takes them all, so the limit is reached only
+during a stalled or slow commit. It allows for the largest frames of several peers. Beyond that the node is seconds
+behind, and Raft resends what is dropped.
 """
 
 STALL_RETRY_S = 0.1
@@ -65,18 +66,21 @@ TIMER_COALESCE_S: Final = 0.03
 makes one turn, and one write to each peer, for all its groups.
 """
 TIMER_STEP_S: Final = 0.001
-"""The shortest timer. uvloop counts in milliseconds, so a shorter one would fire at once, repeatedly, until it is
-due.
+"""The shortest timer delay. uvloop counts in milliseconds, so a shorter timer would fire at once, over and over, until
+its due time.
 """
 LINGER_PASSES, LINGER_PASSES_MAX = 2, 8
-"""A turn waits ``LINGER_PASSES`` passes of the event loop after the last write, and ``LINGER_PASSES_MAX`` in all.
+"""A scheduled turn *lingers* to collect more writes: it waits for ``LINGER_PASSES`` passes of the event loop after the
+latest write, and for at most ``LINGER_PASSES_MAX`` passes in total.
 
-It waits only while passes bring more writes, so the node never sleeps for it. Two passes, because a request over TLS is
-served one pass after it was read. A commit costs as much as twenty sets, and eight passes bring back nearly all clients
-that the last commit answered.
+The node never sleeps for this. Two passes are needed because a request over TLS is served one pass after it was read. A
+commit costs as much as twenty sets, and within eight passes nearly all clients that the last commit answered have sent
+their next write.
 """
 AFTER_TURN_INTERVAL_S: Final = 0.08
-"""Turns that only pass messages on call ``after_turn`` at most this often. The calls would be a third of their cost."""
+"""Turns that only exchange messages run the ``after_turn`` callbacks at most this often. Otherwise the callbacks would
+be a third of such a turn's cost.
+"""
 
 
 class Durable(Disk, Protocol):
@@ -99,16 +103,16 @@ class Source(Protocol):
         ...
 
     def refuse(self, error: DkvError) -> None:
-        """Fail what was collected and not handed over yet."""
+        """Fail the proposals and reads that were collected but not handed over yet."""
         ...
 
     def next_timer(self, replica: Replica[Any]) -> float:
-        """When the source needs a turn even if nothing arrives, in the clock's seconds; ``inf`` for never."""
+        """Return the clock time at which the source needs a turn even if nothing arrives, or ``inf`` for never."""
         ...
 
 
 class Channel(Protocol):
-    """The receiver of frames whose group number belongs to another protocol than Raft."""
+    """A receiver for the frames of a protocol other than Raft, which uses a reserved group number."""
 
     def deliver(self, sender: NodeId, body: bytes) -> None: ...
 
@@ -191,7 +195,7 @@ class Host:
         """The futures that are resolved when a turn ends."""
         self._again = False
         self._lingers = 0
-        """For how many more passes of the event loop the scheduled turn waits."""
+        """The number of passes of the event loop for which the scheduled turn still waits."""
         self._phase = Phase.IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -211,7 +215,7 @@ class Host:
         ``wake()``. Other turns call them once every ``AFTER_TURN_INTERVAL_S``. They must be cheap.
         """
         self.now_and_then: list[Callable[[], None]] = []
-        """Like ``after_turn``, but applying entries is no reason to call these."""
+        """Callbacks like ``after_turn``, except that applying entries does not trigger them."""
         self._after_turn_due = -NEVER
 
     # ---- groups, frames and link events
@@ -235,7 +239,8 @@ class Host:
     def _end_of_turn(self) -> asyncio.Future[None]:
         """Return a future whose awaiter resumes after a turn, before the next one.
 
-        Polling would not do: on a slow disk a busy node is between two turns for a single pass of the event loop.
+        Polling could miss that moment: on a slow disk, a busy node is between two turns for only one pass of the event
+        loop.
         """
         ended = self._loop.create_future()
         self._awaiting_end.append(ended)
@@ -256,7 +261,7 @@ class Host:
             await asyncio.sleep(0)
 
     def deliver(self, sender: NodeId, group: GroupId, body: bytes) -> None:
-        """Take a frame from a peer. A frame that cannot be taken is dropped and counted: to Raft it is lost."""
+        """Queue or handle a frame from a peer. An unusable frame is dropped and counted; Raft treats it as lost."""
         if group in self.channels:
             self.channels[group].deliver(sender, body)
             return
@@ -266,7 +271,7 @@ class Host:
             self._refuse_frame("bad_message", f"from {sender}: {error}")
             return
         hosted = self._groups.get(group)
-        if hosted is None:  # That is usual for a moment, while a replica moves.
+        if hosted is None:  # This is normal for a moment while a replica moves between nodes.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
         elif isinstance(message, ReadProbe) and self._has_no_turn and hosted.replica.confirms(message):
             self._hit("send.before")
@@ -303,7 +308,9 @@ class Host:
             self._call(group, partial(hosted.replica.peer_up, node))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
-        """Tell all groups and channels that the sending link to ``node`` ended. ``reset``: its process closed it."""
+        """Tell all groups and channels that the sending link to ``node`` ended. ``reset`` says that the peer's process
+        closed it.
+        """
         self._up.pop(node, None)
         for group, hosted in self._groups.items():
             self._call(group, partial(hosted.replica.peer_down, node, reset=reset))
@@ -354,7 +361,7 @@ class Host:
     # ---- requests
 
     def begin_wait_applied(self, group: GroupId, index: int, deadline: float, ticket: Ticket) -> Waiter:
-        """Complete the ticket once ``index`` is applied here (read your writes)."""
+        """Complete the ticket once ``index`` is applied on this node, which lets a client read its own writes."""
         call = partial(self._groups[group].replica.wait_applied, index)
         return self._begin(group, f"wait for index {index}", deadline, call, ticket, appends=False)
 
@@ -401,7 +408,7 @@ class Host:
 
     @property
     def _is_flushing(self) -> bool:
-        """Whether a commit runs in a thread, other than a new try on a full disk."""
+        """Whether a commit is running in a thread. A retry on a full disk does not count."""
         return self._phase is Phase.WRITING and not self.space.full
 
     def wake(self, group: GroupId = ALL_GROUPS) -> None:
@@ -472,10 +479,11 @@ class Host:
             hosted.replica.tick()
 
     def _commit(self) -> None:
-        # The commit runs on the loop's thread, because a handover to another thread costs 6 to 10 % of the sets a
+        # The commit runs on the loop's thread, because handing it to another thread costs 6 to 10 % of the sets per
         # second. While the disk is slow it does run in a thread, so that connections and reads need not wait.
         started = self._clock.now()
-        # Checks the free space now and then, on followers too, whose logs must also begin to save space in time.
+        # This measures the free space when that is due. Followers need it too, so that their logs start saving space in
+        # time.
         self.space.room()
         if self.flush_times.is_slow(started):
             self._phase = Phase.WRITING
@@ -525,7 +533,7 @@ class Host:
             log.warning("there is room on the disk again: this node goes on")
         self._phase, self.space.full = Phase.IDLE, False
         self.turns += 1
-        while self._awaiting_end:  # Resolved first, so that they run before any turn that is scheduled below.
+        while self._awaiting_end:  # Resolved first, so that the awaiters run before any turn scheduled below.
             ended = self._awaiting_end.pop()
             if not ended.cancelled():
                 ended.set_result(None)
@@ -615,7 +623,7 @@ class Host:
         return due
 
     def _arm(self, due: float) -> None:
-        # A timer that fires too early costs less than one that is set anew after every turn.
+        # Keep a timer that is set for an earlier time: firing too early costs less than resetting it after every turn.
         if due >= self._timer_due:
             return
         if self._timer is not None:

@@ -1,15 +1,18 @@
-"""The journal: a file of fixed size that takes one record for each commit of the log, and tells damage from a crash.
+"""The journal: a file of fixed size that gets one record for each disk commit of the log.
 
-``log_files`` writes it, and empties it into a segment when it is full; that begins the next *generation*. Each record
-is written twice in one flush, at the same place of the file's two halves, and begins a block of its own. So a commit
-never touches a block of the commit before it, and damage to one half leaves every record readable. A record without
-any whole copy is damage if a later one follows. At the end of the log it may be a torn write, never acknowledged,
-or an acknowledged one that is lost: ``doubt_about_end`` decides.
+``log_files`` writes the journal. When it is full, its content moves into a segment file, and the next *generation* of
+records overwrites the old ones.
+
+The format lets a starting node tell damage from a crash. Each record is written twice in one flush, at the same offset
+in both halves of the file, and starts on a block boundary. So a commit never touches a block of the previous commit,
+and damage to one half leaves every record readable. A record without any intact copy is damage if a later record
+follows. At the end of the log it may be a torn write, which was never acknowledged, or an acknowledged write that is
+lost: ``doubt_about_end`` decides.
 
 record = checksum:u64 generation:u64 serial:u32 offset:u32 length:u32 payload, padded to a block
 
-Invariant: the last record that was flushed has both copies before anything else is written, and is never overwritten,
-also not by the first one of the next generation. So a crash leaves both copies of that record.
+Invariant: the last flushed record has both copies before anything else is written, and the next record never overwrites
+it, even if that record begins a new generation. So a crash leaves both copies of the last flushed record.
 """
 
 from __future__ import annotations
@@ -28,8 +31,10 @@ BLOCK_BYTES: Final = 4096
 """The size of a block, the unit that a disk writes or loses."""
 
 JOURNAL_BYTES: Final = 2 * 1024 * 1024
-"""Room for 256 small commits, so that less than one in a hundred waits for a segment. The file is filled when it is
-made: a flush that changes neither its size nor its blocks takes half the time of one that does."""
+"""The journal's size: room for 256 small commits, so that less than one commit in a hundred has to write a segment. The
+file is written in full when it is created, because a flush that neither grows a file nor allocates blocks takes half
+the time of one that does.
+"""
 
 _CHECKSUM: Final = struct.Struct("<Q")
 _PLACE: Final = struct.Struct("<QIII")
@@ -37,7 +42,10 @@ _HEAD_BYTES: Final = _CHECKSUM.size + _PLACE.size
 
 
 class Record(NamedTuple):
-    """A record that was found. Serial numbers begin at 0 in each generation, with a record that has no payload."""
+    """A record read from the journal. ``copies`` is the number of its intact copies, 1 or 2.
+
+    Serial numbers begin at 0 in each generation, with a record that has no payload.
+    """
 
     generation: int
     serial: int
@@ -45,7 +53,7 @@ class Record(NamedTuple):
     payload: bytes
     copies: int
     half: int = 0
-    """The first half of the file, 0 or 1, that has a whole copy."""
+    """The first half of the file (0 or 1) in which an intact copy was found."""
 
     @property
     def end(self) -> int:
@@ -54,13 +62,17 @@ class Record(NamedTuple):
 
 
 def encode(salt: int, generation: int, serial: int, offset: int, payload: bytes) -> bytes:
-    """One copy of a record. The ``salt`` keeps blocks of other journals, and users' values, from passing for one."""
+    """Encode one copy of a record. ``salt``, the log's random number, seeds the checksum, so that neither a block of
+    another journal nor a user's value can pass for a record.
+    """
     body = _PLACE.pack(generation, serial, offset, len(payload)) + payload
     return (_CHECKSUM.pack(xxh3_64_intdigest(body, salt)) + body).ljust(_padded(len(payload)), b"\0")
 
 
 def scan(data: bytes, salt: int) -> list[Record]:
-    """All records of which the file ``data`` has a whole copy, oldest first. Fillers are left out."""
+    """Return every record that has an intact copy in the journal ``data``, oldest first. The fillers that ``create``
+    wrote are left out.
+    """
     found: dict[tuple[int, int], Record] = {}
     for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
         record = _record_at(data, at, salt)
@@ -82,8 +94,11 @@ def _record_at(data: bytes, at: int, salt: int) -> Record | None:
 
 
 def is_foreign(data: bytes, salt: int) -> bool:
-    """Whether ``data`` is the journal of another log, or the beginning of one: several blocks name their own offset as
-    records do, and none has a checksum with ``salt``. Zeros and random bytes name no offset."""
+    """Whether ``data`` is the journal of another log, or the first part of one.
+
+    That is so if several blocks hold their own offset, as record heads do, but no checksum matches ``salt``. Zeros and
+    random bytes do not pass the test of the offsets.
+    """
     heads = 0
     for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
         _, _, offset, length = _PLACE.unpack_from(data, at + _CHECKSUM.size)
@@ -102,14 +117,16 @@ def doubt_about_end(
     generation: int,
     journaled: tuple[int, int],
 ) -> str:
-    """Why a flushed record may have followed the last one that was found; empty if the end of the log is whole.
+    """Return a reason to suspect that flushed records are missing at the journal's end, or "" if there is none.
 
-    ``data`` is the whole file, with zeros in the blocks at the offsets ``unreadable``, and ``records`` its ``scan``.
-    The newest segment has the number ``generation``, and names the record ``journaled`` as the last one before it.
+    ``data`` is the whole file, with zeros in the blocks at the offsets ``unreadable``, and ``records`` is its ``scan``.
+    ``generation`` is the newest segment's number, and ``journaled`` is the generation and serial number of the last
+    record written before that segment.
 
-    A flushed record has overwritten its place in both halves. So an older record or a filler that is still whole at
-    that place proves the end. Without this proof the end counts as whole only if a crash, or one bad block, explains
-    what is seen. Damage that takes both copies of the last records and nothing else looks like a crash, and is missed.
+    A flushed record overwrites its place in both halves. So if an older record or a filler is still intact where the
+    next record would be, there was no next record. Without this proof, the end counts as intact only if a crash, or one
+    bad block, explains what is seen. Damage that destroys both copies of the last records and nothing else looks like a
+    crash, and goes undetected.
     """
     current = [record for record in records if record.generation == generation]
     before = next((record for record in records if (record.generation, record.serial) == journaled), None)
@@ -134,7 +151,7 @@ def doubt_about_end(
 
 
 def _first_offset(last_at: int, last_end: int) -> int:
-    """Where a generation begins, so that it spares the last record of the generation before."""
+    """Return the offset of a new generation's first record, chosen so as not to overwrite the previous record."""
     return 0 if last_at else last_end
 
 
@@ -143,9 +160,10 @@ def _padded(payload_bytes: int) -> int:
 
 
 def create(files: Files, path: Path, salt: int, generation: int, size_bytes: int) -> Record:
-    """Put a journal that has only begun ``generation`` at ``path``, in one step. Returns that first record.
+    """Atomically create a journal at ``path`` with only the first record of ``generation``. Return that record.
 
-    Every other block has a *filler*, a record of generation 0, which shows that nothing was written there since.
+    Every other block gets a *filler*, a record of generation 0. An intact filler shows that nothing has been written to
+    its block since.
     """
     assert size_bytes % (2 * BLOCK_BYTES) == 0, f"a journal of {size_bytes} bytes has no two halves of whole blocks"
     assert size_bytes >= 4 * BLOCK_BYTES, f"a journal of {size_bytes} bytes has no room beside its last record"
@@ -158,7 +176,7 @@ def create(files: Files, path: Path, salt: int, generation: int, size_bytes: int
 
 
 class Journal:
-    """The file, open for writing behind its ``last`` record. Writing raises ``DiskFull`` or ``FatalError``."""
+    """A journal file, open for appending after the record ``last``. Writing raises ``DiskFull`` or ``FatalError``."""
 
     def __init__(self, files: Files, path: Path, salt: int, size_bytes: int, last: Record) -> None:
         self._path, self._salt, self._half_bytes = path, salt, size_bytes // 2
@@ -166,15 +184,17 @@ class Journal:
         """The generation and serial number of the last record that was flushed."""
         self._last_at, self._end = last.offset, last.end
         self._single = last if last.copies < 2 else None
-        """The last record, as long as it lacks a copy."""
+        """The last record while it has only one intact copy, and otherwise None."""
         self._head_at = last.half * self._half_bytes + last.offset
         self._head = encode(salt, last.generation, last.serial, last.offset, last.payload)[:_HEAD_BYTES]
         with disk_errors(path):
             self._file: Overwritable = files.overwrite(path)
 
     def is_unchanged(self) -> bool:
-        """Whether the file still has its name, and the head of the last record: another log's journal may have been
-        moved or copied over it. Raises ``DiskFull`` or ``FatalError``."""
+        """Whether the open file is still the one at the journal's path, and still holds the head of the last record.
+
+        Another log's journal may have been moved or copied over it. Raises ``DiskFull`` or ``FatalError``.
+        """
         try:
             return self._file.holds(self._head_at, self._head)
         except OSError as error:
@@ -191,7 +211,7 @@ class Journal:
         self._write(self.generation, self.serial + 1, self._end, payload)
 
     def begin(self, generation: int) -> None:
-        """Begin a new generation, once a segment on disk holds the content of all records."""
+        """Begin a new generation. Call only once a segment on disk holds the content of all records so far."""
         assert generation > self.generation, f"generation {generation} of the journal after {self.generation}"
         self._write(generation, 0, _first_offset(self._last_at, self._end), b"")
 
@@ -215,7 +235,8 @@ class Journal:
 
     def _write(self, generation: int, serial: int, offset: int, payload: bytes) -> None:
         record = encode(self._salt, generation, serial, offset, payload)
-        try:  # Every commit passes here, and a context manager would cost more than all the rest.
+        # Not ``disk_errors``: this runs for every commit, and a context manager would cost more than all the rest.
+        try:
             self._file.write_at(offset, record)
             self._file.write_at(self._half_bytes + offset, record)
             self._file.sync()

@@ -1,4 +1,8 @@
-"""The leader's work around the library: replication (``Leader``), proposals, and leadership transfer (``Handover``)."""
+"""The leader's work around the library (pysyncobj): replication, proposals and leadership transfer.
+
+A *turn* is one pass of the node's Raft work, with one commit to disk (``host``). A *ticket* is the callback that gets a
+request's outcome.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +26,21 @@ from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER, Clock
 
 EARLY_SHARE: Final = 0.3
-"""The share of its period by which a tick may send a heartbeat early, so that one node's groups send theirs
-together.
+"""A tick may send a heartbeat early by this fraction of the heartbeat period, so that all groups of a node send their
+heartbeats together.
 """
 
 NEW_LEADER_S: Final = 0.05
-"""When a deposed leader's clients should try again. A leader is mostly deposed by a vote that is about to be won."""
+"""The retry delay that a deposed leader suggests to its clients. It is short, because a leader is usually deposed by a
+candidate that is about to win.
+"""
 
 
 class Leader:
     """Decides when appends are sent and to which followers, and tracks the followers' replies.
 
-    ``up`` holds the peers to which this node has a sending link. A *patient* follower is one without readers, which a
-    busy leader may leave out of a round (``thrifty_quorum``).
+    ``up`` holds the peers to which this node has a sending link. A *patient* follower is one at which no client is
+    reading. A busy leader may leave such a follower out of a round of appends (``thrifty_quorum``).
     """
 
     def __init__(
@@ -62,7 +68,9 @@ class Leader:
 
     @property
     def can_serve_reads(self) -> bool:
-        """Whether this replica leads and has committed an entry of its term, so knows all earlier commits (Raft §8)."""
+        """Whether this replica leads and has committed an entry of its own term. Only then does it know all earlier
+        commits (Raft §8).
+        """
         return self._library.is_leader and self._library.commit_index >= self._term_start
 
     def became_leader(self) -> None:
@@ -76,8 +84,8 @@ class Leader:
     def replicate(self, now: float, *, hurries: bool) -> None:
         """Send new entries at once, and a new commit index one turn later. Call after the library's tick.
 
-        A client that was just answered often writes again at once, and the commit index then goes with those entries.
-        With ``hurries``, no follower is left out.
+        The delay saves a message: a client that was just answered often writes again at once, and the commit index then
+        travels with the new entries. With ``hurries``, no follower is left out.
         """
         last_index, commit_index = self._log.last_index, self._library.commit_index
         thrifty_quorum = self._thrifty_quorum
@@ -105,11 +113,15 @@ class Leader:
         self._library.replicate(spared)
 
     def next_timer(self) -> float:
-        """When the next heartbeat is due, or the round for the followers that were left out."""
+        """Return when the next heartbeat is due, or the round for the followers that were left out, if that is
+        sooner.
+        """
         return min(self._library.heartbeat_due, self._thrifty_quorum.due)
 
     def hurry(self, node: NodeId) -> None:
-        """Stop leaving ``node`` out, as a client waits there. It is sent what it lacks without the usual delay."""
+        """Stop leaving ``node`` out of rounds, for example because a client is waiting there. If a round was skipped,
+        have the missing entries sent without the usual delay.
+        """
         if node in self._patient:
             self._patient.remove(node)
             self.owes_news = self.owes_news or (self._thrifty_quorum.is_owing and self._library.is_leader)
@@ -153,7 +165,9 @@ class Leader:
         return is_confirmed and not self._outbox.is_paused(sender) and self._learners.is_empty
 
     def majority_heard_at(self, me: NodeId, now: float) -> float:
-        """The latest time since which a majority of the voters has replied. This node counts as replying ``now``."""
+        """Return the latest time T such that a majority of the voters have replied at T or later. This node counts as
+        having replied at ``now``.
+        """
         times = [now if node == me else self._replied_at.get(node, -NEVER) for node in self._log.voters]
         return sorted(times)[(len(times) - 1) // 2]
 
@@ -168,8 +182,8 @@ class Leader:
 class Proposals:
     """Tracks a leader's proposals, from their arrival until their entry is applied or has failed.
 
-    Each of the library's reasons for a failure means that the command is in no log, so the outcome is "not applied". If
-    the leader is deposed before the library reports, the outcome is unknown.
+    When the library reports a failure, for whatever reason, the command is in no log, so the outcome is "not applied".
+    If the leader is deposed before the library reports, the outcome is unknown.
 
     ``end(ticket, result, error)`` records an outcome, which is delivered after the turn's commit.
     """
@@ -177,7 +191,7 @@ class Proposals:
     def __init__(self, library: Library, end: Callable[[Ticket, Any, DkvError | None], None]) -> None:
         self._library, self._end = library, end
         self._waiting: list[tuple[bytes, Ticket]] = []
-        self._pending: dict[Ticket, None] = {}  # An ordered set, so that a simulation's seed replays.
+        self._pending: dict[Ticket, None] = {}  # An ordered set, so that a seeded simulation is reproducible.
 
     def add(self, command: bytes, ticket: Ticket) -> None:
         """Queue a command for the next tick."""
@@ -191,7 +205,11 @@ class Proposals:
             self._library.propose(command, self._ended(ticket))
 
     def deposed(self) -> None:
-        """Fail all proposals. The next leader may still commit those that the library has, but never the queued."""
+        """Fail all proposals, because the leadership has ended.
+
+        Those already passed to the library get an unknown outcome, since the next leader may still commit them. Those
+        that were still queued fail as not applied.
+        """
         pending, self._pending = self._pending, {}
         text = "The leader was deposed before the write was confirmed."
         for ticket in pending:
@@ -239,7 +257,7 @@ class Handover:
         return self._transfer is not None
 
     def begin(self, target: NodeId | None, voters: tuple[NodeId, ...], me: NodeId, ticket: Ticket, now: float) -> None:
-        """Start a transfer to ``target``, or with None to the voter whose log is furthest."""
+        """Start a transfer to ``target``, or if that is None, to the voter whose log is the most up to date."""
         if target == me:
             self._finish(ticket, None)
         elif self._transfer is not None:
@@ -255,7 +273,8 @@ class Handover:
     def step(self, now: float, *, is_committed: bool = True) -> None:
         """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline.
 
-        ``is_committed``: whether the whole log is. The transfer waits for that, so that no write ends as unknown.
+        ``is_committed`` says whether the whole log is committed. TimeoutNow is not sent before that, so that no write
+        ends with an unknown outcome.
         """
         transfer = self._transfer
         if transfer is None:

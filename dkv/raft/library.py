@@ -1,6 +1,6 @@
-"""The adapter to pysyncobj's engine: translates messages in both directions, and skips ticks that would do nothing.
+"""The adapter to pysyncobj ("the library"): translates messages both ways, and skips ticks that would do nothing.
 
-The subclasses of pysyncobj's own classes cannot be compiled, so they are in ``pysyncobj_engine``. This file can be.
+This file can be compiled with mypyc. Subclasses of pysyncobj's classes cannot, so they are in ``pysyncobj_engine``.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
 from dkv.runtime.clock import Clock
 
 IDLE_TICK_S: Final = 0.02
-"""A leader with no new input skips a tick if the last one was this recent. Such a tick could only find that the quorum
-is gone.
+"""A leader with no new input skips a tick if the last one was less than this long ago. All that such a tick could do is
+notice that the leader has lost its quorum.
 """
 
 LibraryMessage = AppendEntries | AppendReply | RequestVote | Vote | TimeoutNow | SnapshotNotice
@@ -53,8 +53,8 @@ def from_library(message: dict[str, Any], term: int) -> LibraryMessage | None:
         return Vote(message["term"])
     if kind == "timeout_now":
         return TimeoutNow(message["term"])
-    # apply_command and its response: the library's forwarding can acknowledge what never reached a log. Only leaders
-    # propose here, so there is nothing to forward.
+    # What is left is apply_command and its response, by which the library forwards commands to the leader. That
+    # forwarding can acknowledge a command that never reached a log. In dkv only leaders propose, so it is not needed.
     return None
 
 
@@ -71,7 +71,8 @@ def to_library(message: LibraryMessage) -> dict[str, Any]:
                 "prevLogTerm": message.previous_term,
             }
         case SnapshotNotice():
-            # Registers the leader; commit_index 0 because a notice proves nothing about our log.
+            # This makes the library recognise the leader. commit_index is 0, because a notice proves nothing about our
+            # log.
             return {"type": "append_entries", "term": message.term, "commit_index": 0, "serialized": None}
         case AppendReply():
             return {
@@ -115,7 +116,7 @@ class Library:
         self._role_changed = role_changed
         self._clock, self._ticked_at = clock, clock.now()
         self._has_new_input = True
-        """Whether the library has had any input since its last tick that a tick acts on."""
+        """Whether, since its last tick, the library has received any input that it acts on only in a tick."""
         self._append_bytes = options.append_bytes
         self._engine: Any = assemble(self, me, log, options, clock)
         self._seam = self._engine.seam
@@ -151,7 +152,7 @@ class Library:
 
     @property
     def heartbeat_due(self) -> float:
-        """When a leader's next heartbeat is due: one period after the last appends, from a tick or ``replicate``."""
+        """The time of a leader's next heartbeat: one period after a tick or ``replicate`` last sent appends."""
         return float(self._engine._SyncObj__newAppendEntriesTime)
 
     @property
@@ -183,7 +184,9 @@ class Library:
             self._engine.doTick(0)
 
     def replicate(self, spared: Sequence[NodeId] = ()) -> None:
-        """As the leader, send each peer except the ``spared`` the entries that it lacks, or else the commit index."""
+        """As the leader, send each peer the entries that it lacks, or only the commit index if it lacks none. Peers in
+        ``spared`` are skipped.
+        """
         connected: set[object] = self._engine._SyncObj__connectedNodes
         hidden = [peer for node in spared if (peer := Peer(node)) in connected]
         connected.difference_update(hidden)
@@ -205,8 +208,8 @@ class Library:
         self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
 
     def campaign(self) -> None:
-        """Start an election in the next tick, by a TimeoutNow that seems to come from the leader (which may be
-        None).
+        """Make the library start an election in its next tick, by passing it a TimeoutNow in the name of the current
+        leader. That also works if the leader is None.
         """
         self._tell(self._engine._SyncObj__raftLeader, {"type": "timeout_now", "term": self.term})
 
@@ -216,14 +219,18 @@ class Library:
         self._tell(Peer(node), impossible)
 
     def transfer(self, target: NodeId | None) -> bool:
-        """Send TimeoutNow to ``target`` (None: the voter that is furthest). False if that has not caught up."""
+        """Send TimeoutNow to ``target``, or if that is None, to the voter whose log is the most up to date. Return
+        False if that voter has not caught up yet.
+        """
         reasons: list[int] = []
         node = None if target is None else Peer(target)
         self._engine.transferLeadership(node, lambda _, reason: reasons.append(reason))
         return reasons == [FAIL_REASON.SUCCESS]
 
     def install(self, leader: NodeId, header: CheckpointHeader) -> None:
-        """Replace the log by the snapshot's base and go on from there (Raft §7); the caller replaces the state."""
+        """Replace the log with the snapshot's last two entries, and continue from there (Raft §7). The caller replaces
+        the state machine.
+        """
         self._engine.journal.snapshot, self._engine.dumps.installing = header, True
         message = {
             "type": "append_entries",

@@ -1,8 +1,9 @@
 """The Raft log in memory, kept in step with its buffered writes to disk, and the voters that it implies.
 
-The log always holds at least two entries (``contracts.GENESIS``, or the two base entries of a checkpoint). Every change
-goes to the ``GroupLog`` at once and is durable at the turn's commit. The voters follow from the configuration entries,
-committed or not: a configuration counts from the moment it is in the log (Raft §6, thesis §4.1).
+The log always holds at least two entries, its *base*: ``contracts.GENESIS``, or two entries that a checkpoint covers.
+Every change goes to the ``GroupLog`` at once and becomes durable with the node's next commit to disk. The voters follow
+from the configuration entries, committed or not: a configuration counts from the moment it is in the log (Raft §6,
+thesis §4.1).
 """
 
 from __future__ import annotations
@@ -90,7 +91,8 @@ class Log:
         cut = index - self.first_index
         if cut <= 0:
             return
-        # The base is the configuration as of the first entry that stays: that entry itself is folded again at load.
+        # The base voters already include the effect of the first remaining entry. That entry is applied to them again
+        # at load, which changes nothing.
         self._base_voters = self.voters_at(index)
         self.size_bytes -= sum(len(entry.command) for entry in self.entries[:cut])
         del self.entries[:cut]
@@ -99,21 +101,21 @@ class Log:
     def reset(self, base: Sequence[Entry], voters: Sequence[NodeId]) -> None:
         """Replace the whole log with a snapshot's two base entries."""
         assert [entry.index - base[0].index for entry in base] == [0, 1], f"not a base: {[e[1:] for e in base]}"
-        self.entries[:] = base  # The library holds on to this very list.
+        self.entries[:] = base  # In place, because pysyncobj keeps a reference to this list.
         self._base_voters = tuple(voters)
         self.size_bytes = sum(len(entry.command) for entry in base)
         self._disk.reset(base, self._base_voters)
         self.voters = self.voters_at(self.last_index)
 
     def set_hard_state(self, term: int, vote: NodeId | None) -> None:
-        """Record term and vote (Raft Figure 2), which must be on disk before any answer that rests on them."""
+        """Record term and vote (Raft Figure 2). They must be on disk before any reply that depends on them is sent."""
         assert term >= self.term, f"the term went back from {self.term} to {term}"
         assert term > self.term or self.vote in (None, vote), f"a second vote in term {term}: {self.vote}, then {vote}"
         self.term, self.vote = term, vote
         self._disk.set_hard_state(term, vote)
 
     def set_commit_index(self, index: int) -> None:
-        """Record the commit index as a lower bound for the next start. It is stored with the next write."""
+        """Record the commit index, as a lower bound for the next startup. It goes to disk along with the next write."""
         if index != self.commit_index:
             self.commit_index = index
             self._disk.set_commit_index(index)

@@ -1,8 +1,8 @@
-"""Buffers the changes to one group's log until the next commit, as at most one truncation and one append. Pure.
+"""Buffers the changes to one group's log until the next disk commit, as at most one truncation and one append.
 
 Everything stays in the buffer until ``written`` says that it is on disk, so a commit that found the disk full is simply
-tried again. The assertions are Raft's own: a term never falls, a node votes once per term, and committed entries are
-never cut.
+tried again. The assertions check Raft's invariants: a term never falls, a node votes once per term, and committed
+entries are never truncated.
 """
 
 from __future__ import annotations
@@ -16,13 +16,16 @@ import msgspec
 from dkv.raft.contracts import GENESIS, Change, Entry, GroupId, GroupState, LoggedState, NodeId
 
 COMMIT_INDEX_TURNS_MAX: Final = 64
-"""After this many turns with nothing else to write (some seconds of heartbeats), a new commit index is written alone.
-It only speeds up the next start, so it does not usually get an fsync of its own.
+"""A new commit index is written on its own only after this many turns (passes of the node's Raft work) with nothing
+else to write, which is some seconds of heartbeats. The stored commit index only speeds up the next startup, so it is
+not usually worth an fsync.
 """
 
 
 class ChangeKind(StrEnum):
-    """A kind of change that a commit makes to a group's log. The fault points around a commit are named after these."""
+    """A kind of change that a commit makes to a group's log. The points at which tests inject crashes before and after
+    a commit are named after these kinds.
+    """
 
     APPEND = "append"
     VOTE = "vote"
@@ -143,7 +146,7 @@ class LogBuffer:
         return [change_kind for change_kind, is_done in does.items() if is_done]
 
     def change(self) -> Change:
-        """What the next commit is to write."""
+        """Return the change that the next commit has to write."""
         return Change(self.group, self.state, self.appended)
 
     def written(self) -> None:

@@ -1,8 +1,8 @@
-"""The log of all groups below feature level 4: one SQLite database, ``log.db``, which every version reads.
+"""Stores the logs of all groups in one SQLite database, ``log.db``, which every version of dkv can read.
 
-``Storage`` commits through it until the cluster is upgraded. A commit is one transaction in WAL mode with
-``synchronous=FULL``. Each entry is a row, with a CRC that is checked at load (SQLite's pages have none). A trim only
-raises a group's first index; the rows below it are ignored at load, and deleted in portions by later commits.
+``Storage`` uses this store until the cluster is upgraded to feature level 4. A commit is one transaction in WAL mode
+with ``synchronous=FULL``. Each entry is a row, with a CRC that is checked at load (SQLite's pages have none). A trim
+only raises a group's first index; the rows below it are ignored at load, and deleted in batches by later commits.
 
 SQLite takes a damaged frame of its WAL for a torn write, and silently drops the commits after it. So this store, unlike
 ``log_files``, may open with less than it had acknowledged.
@@ -39,17 +39,21 @@ T = TypeVar("T")
 PAGE_BYTES: Final = 8192
 WAL_BYTES: Final = 4 * 1024 * 1024
 WAL_PAGES = WAL_BYTES // PAGE_BYTES
-"""The commit that makes the WAL this long copies its pages into the database before it returns. Measured on
-ext4 over a virtual disk: 4 MiB of 8 KiB pages stall that commit for 4-7 ms (of 4 KiB pages 6-8 ms; 16 MiB
-9-23 ms), one commit in some 200 at 6 KiB. The file is then overwritten in place, which keeps fsync cheap (no
-new blocks); hence a limit of twice as much, which cuts off only what an unusually large commit left behind.
+"""The commit that makes the WAL this long copies the WAL's pages into the database before it returns.
+
+Measured on ext4 over a virtual disk, copying 4 MiB of 8 KiB pages stalls that commit for 4-7 ms (6-8 ms with 4 KiB
+pages, 9-23 ms for 16 MiB). With commits of 6 KiB, that hits one in some 200. The WAL file is then overwritten in place,
+which keeps fsync cheap because no blocks are allocated. So ``journal_size_limit`` is twice ``WAL_BYTES``, and truncates
+the file only after an unusually large commit.
 """
 
 SPARE_PAGES: Final = 16
-"""While space is short, the WAL is copied this many pages before the end of its file. A small commit takes two."""
+"""While disk space is short, the WAL is copied into the database once it is within this many pages of the end of its
+file. A small commit takes two pages.
+"""
 
 BUSY_TIMEOUT_MS: Final = 1000
-"""How long a start waits for another reader of the file, such as a backup."""
+"""How long a starting node waits for another process that is reading the file, such as a backup."""
 
 PRAGMAS = (
     f"page_size = {PAGE_BYTES}",
@@ -60,7 +64,7 @@ PRAGMAS = (
     "journal_mode = WAL",
     "synchronous = FULL",
     f"journal_size_limit = {2 * WAL_BYTES}",
-    # Some builds of SQLite overwrite what is deleted with zeros: a trim would write the whole log again.
+    # Some builds of SQLite overwrite deleted rows with zeros, so that a trim would write the whole log again.
     "secure_delete = OFF",
 )
 
@@ -71,9 +75,10 @@ Binding = int | bytes
 
 
 class Database:
-    """An exclusive SQLite connection, open from construction to ``close``. For one caller at a time.
+    """An exclusive SQLite connection, open from construction to ``close``. Not thread-safe.
 
-    This class copies the WAL into the database, because SQLite's automatic copying would not report a disk's failure.
+    This class copies the WAL into the database itself, because SQLite's automatic copying would not report a disk
+    error.
     """
 
     def __init__(self, path: Path, disk: DiskFaults | None) -> None:
@@ -97,7 +102,8 @@ class Database:
             self._connection.set_busy_timeout(BUSY_TIMEOUT_MS)
             for pragma in PRAGMAS:
                 self.select(f"PRAGMA {pragma}")
-            # This replaces SQLite's own hook, which copies the WAL. The pragma that turns that off would remove ours.
+            # This hook replaces SQLite's own, which copies the WAL automatically. Using a PRAGMA to turn that copying
+            # off would remove our hook too.
             self._connection.set_wal_hook(self._follow_wal)
         except apsw.FullError as error:
             self.close()
@@ -111,7 +117,9 @@ class Database:
         return self.execute(query, bindings).fetchall()
 
     def transact(self, write: Callable[[], T]) -> T:
-        """Run ``write`` in one transaction, durable on return. Raises ``FatalError``, or ``DiskFull`` (unwritten)."""
+        """Run ``write`` in one transaction, which is durable on return. Raises ``FatalError``, or ``DiskFull`` if there
+        was no room and nothing was written.
+        """
         try:
             self.execute("BEGIN IMMEDIATE")
             written = write()
@@ -183,14 +191,17 @@ do not know (``raise_format``).
 APPLICATION_ID: Final = int.from_bytes(b"dkv\x01", "big")
 
 INDEX_BITS: Final = 40
-"""A row's key is ``group << 40 | index``: one B-tree that grows at each group's right end (a compound key
-without a rowid made every commit a fifth slower). 40 bits last 34 years at 1,000 entries a second, and 8
-million groups fit above."""
+"""The bits of a row's key that hold the entry's index: the key is ``group << 40 | index``.
+
+All rows are thus in one B-tree, which grows at the end of each group's range. A compound key without a rowid made every
+commit a fifth slower. 40 bits last 34 years at 1,000 entries per second, and leave room for 8 million groups.
+"""
 
 SWEEP_ROWS_MAX = 2000
 SWEEP_BYTES_MAX = 1024 * 1024
-"""The limits of the trimmed rows that one commit deletes. Measured on a busy machine: 2,000 rows of 100 B make a commit
-3 ms longer (at worst 11 ms), 2 MiB in rows of 6 KiB 9 ms (at worst 23 ms). A trim of 100,000 rows takes 50 commits.
+"""One commit deletes at most ``SWEEP_ROWS_MAX`` trimmed rows, with at most ``SWEEP_BYTES_MAX`` of commands. Measured on
+a busy machine: 2,000 rows of 100 B make a commit 3 ms longer (at worst 11 ms), 2 MiB in rows of 6 KiB 9 ms (at worst 23
+ms). A trim of 100,000 rows takes 50 commits.
 """
 
 SCHEMA: Final = (
@@ -203,7 +214,9 @@ SCHEMA: Final = (
 )
 
 MARKER_BYTES_MAX: Final = 16 * 1024
-"""The size limit of a ``marker``, which has three pages of 512 bytes, and more only with a very long identity."""
+"""The size limit of the file that ``marker`` makes. It has three pages of 512 bytes, or more if the node's identity is
+very long.
+"""
 
 _PAGE_BYTES_AT, _VERSION_AT, _APPLICATION_AT = 16, 60, 68
 """The offsets of ``page_size``, ``user_version`` and ``application_id`` in SQLite's file header."""
@@ -215,7 +228,7 @@ def entry_crc(group: GroupId, entry: Entry) -> int:
 
 
 def state_crc(group: GroupId, state: bytes) -> int:
-    """CRC-32 over a group's state as stored."""
+    """Return the CRC-32 of a group's id and its encoded state."""
     return zlib.crc32(state, zlib.crc32(struct.pack("<q", group)))
 
 
@@ -232,7 +245,9 @@ class LogDatabase:
         self.identity: bytes | None = None
         self.states: dict[GroupId, GroupState] = {}
         self._swept_to: dict[GroupId, int] = {}
-        """For each group, the index below which all rows are deleted. Rows from there to the log's start are next."""
+        """For each group, the index below which all rows are deleted. The rows from there up to the log's first index
+        are trimmed, but still have to be deleted.
+        """
         try:
             self._db = Database(path, disk)
             try:
@@ -251,7 +266,7 @@ class LogDatabase:
         return self._group_to_sweep(self.states) is not None
 
     def is_replaced(self) -> bool:
-        """Whether another file has taken the database's name."""
+        """Whether the database's path now leads to another file than the one that is open."""
         try:
             return self._path.stat().st_ino != self._inode
         except OSError:
@@ -377,7 +392,7 @@ class LogDatabase:
         )
 
     def _sweep(self, group: GroupId, first_index: int) -> int:
-        """Delete one portion of a group's trimmed rows. Returns the index below which no row is left."""
+        """Delete one batch of a group's trimmed rows. Return the index below which no row is left."""
         start, floor = _key(group, self._swept_to.get(group, 0)), _key(group, first_index)
         # SQLite knows a blob's length without reading it.
         rows = self._db.select(
@@ -392,9 +407,10 @@ class LogDatabase:
 
 
 def marker(identity: bytes, file_format: int) -> bytes:
-    """Return the ``log.db`` for a directory whose log has left SQLite: a database that older versions refuse.
+    """Return the *marker*: a tiny database that replaces ``log.db`` once the log has moved out of SQLite.
 
-    It holds the node's identity as well, for a start that finds the log damaged.
+    Its format number makes older versions refuse the directory. It also holds the node's identity, so that a node whose
+    log is damaged can still read that.
     """
     with closing(apsw.Connection(":memory:")) as connection:
         connection.execute("PRAGMA page_size = 512")
@@ -406,7 +422,7 @@ def marker(identity: bytes, file_format: int) -> bytes:
 
 
 def is_marker(head: bytes) -> bool:
-    """Whether a file that begins with ``head`` is the ``marker`` of the format that follows SQLite's."""
+    """Whether a file that begins with ``head`` is a ``marker``, which has the format number ``FORMAT_MAX + 1``."""
     version, application = (int.from_bytes(head[at : at + 4]) for at in (_VERSION_AT, _APPLICATION_AT))
     return (version, application) == (FORMAT_MAX + 1, APPLICATION_ID)
 
@@ -414,8 +430,8 @@ def is_marker(head: bytes) -> bool:
 def is_log(head: bytes) -> bool:
     """Whether a file that begins with ``head`` is a log in SQLite, and not a marker.
 
-    The page size tells them apart. It differs in two bits, so one flipped bit cannot turn a marker into a log. The rest
-    of a log's header may still be in its WAL.
+    The page size tells them apart. The two sizes differ in two bits, so one flipped bit cannot turn a marker into a
+    log. Other header fields cannot be used, because a log may still have them only in its WAL.
     """
     return head.startswith(b"SQLite format 3\0") and int.from_bytes(head[_PAGE_BYTES_AT:][:2]) == PAGE_BYTES
 

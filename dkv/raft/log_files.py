@@ -1,16 +1,18 @@
-"""The log of all groups from feature level 4 on: a ``journal`` of the latest commits, and ``segment-N`` of the others.
+"""Stores the logs of all groups from feature level 4 on: the latest commits in ``journal``, the rest in ``segment-N``.
 
-``Storage`` commits through it. A commit is one record of the journal. When that is full, or a commit is large, or a
-trim has made garbage, the log *rolls*: it writes the next segment, begins that generation of the journal, and only then
-deletes segments that are needed no more. All entries are in memory as well, the same objects that the replicas hold, so
-a file that is found bad while the node runs is written anew.
+``Storage`` uses this store. A commit is normally one record of the journal. When the journal is full, a commit is
+large, or a trim has left dead entries in segments, the log *rolls*: it writes the next segment, begins the journal's
+generation of the same number, and only then deletes the segments that are no longer needed. All entries are also in
+memory (the same objects that the replicas hold), so a file that is found damaged while the node runs is rewritten.
 
-Invariant: opening gives every commit that has returned, or raises ``Damaged``. The two kinds of file vouch for each
-other: the journal's records name the segment that they follow, and a segment names the journal's last record before it.
-What cannot be noticed is a journal that was put back to an earlier moment of its generation. Entries that a start
-cannot read are no damage if the log can do without them (``Repair``).
+Invariant: opening the log yields every commit that has returned, or raises ``Damaged``. The two kinds of file refer to
+each other, so a loss in either is detected: a journal record names the segment that it follows, and a segment names the
+last journal record before it. The one loss that cannot be detected is a journal rolled back to an earlier moment of its
+current generation. Entries that cannot be read at startup do not count as damage if they are not needed (see
+``Repair``).
 
-Each file bears the log's *salt*. Invariant: a file with another salt is never loaded, overwritten or deleted.
+Each file contains the log's *salt*, a random number that identifies the log. Invariant: a file with another salt is
+never loaded, overwritten or deleted.
 """
 
 from __future__ import annotations
@@ -37,24 +39,32 @@ SEGMENT: Final = "segment-"
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
 
 RECORD_BYTES_MAX: Final = 256 * 1024
-"""A larger commit goes straight into a segment. That takes three flushes, and writes its bytes once instead of three
-times."""
+"""The size limit of a journal record's payload. A larger commit goes straight into a segment, which takes three flushes
+but writes the bytes once instead of three times.
+"""
 
 PORTION_ENTRIES: Final = 64
 SEGMENT_BYTES: Final = 4 * 1024 * 1024
-"""A log that is taken over as a whole is measured by such portions, and divided into segments of about this size."""
+"""``fill`` splits an existing log into segments of about ``SEGMENT_BYTES``, and checks the size after every
+``PORTION_ENTRIES`` entries.
+"""
 
 DELETES_MAX: Final = 4
-"""Segments that one commit deletes. Each takes up to a millisecond, and a trim may free dozens."""
+"""The most segments that one commit deletes. Each takes up to a millisecond, and a trim may free dozens."""
 
 
 Repair = Callable[[bytes, GroupId, LoggedState], LoggedState | None]
-"""``repair(identity, group, log)``: the log without its entries of ``LOST_TERM``, or None if it needs them."""
+"""``repair(identity, group, log)`` is called for a log with unreadable entries, which have the term ``LOST_TERM``. It
+returns the log without these entries, or None if they are needed.
+"""
 
 
 class Written(NamedTuple):
-    """What a file must hold. For the journal: ``size_bytes`` and both copies of all records up to ``serial`` of the
-    generation ``number``. For a segment: its ``checksum``."""
+    """What one of the log's files must hold, for checking it against the disk.
+
+    Every file must be ``size_bytes`` long. The journal must have both copies of each record of generation ``number`` up
+    to ``serial``. A segment must have the given ``checksum``.
+    """
 
     name: str
     number: int
@@ -64,7 +74,9 @@ class Written(NamedTuple):
 
 
 class _Found(NamedTuple):
-    """A segment as a start has read it. ``segment`` is what is whole of it, and ``problem`` is empty if all is."""
+    """A segment file as read at startup. ``segment`` is its intact part, if any. ``problem`` describes the damage, and
+    is empty if there is none.
+    """
 
     file: Written
     segment: Segment | None
@@ -77,13 +89,17 @@ class _Found(NamedTuple):
 
 
 class _Group:
-    """One group's log. ``runs`` cover its first entries; the others are only in the journal."""
+    """One group's log in memory. ``runs`` say which segments hold its older entries; the newer ones are on disk only in
+    the journal.
+    """
 
     def __init__(self, state: GroupState, entries: list[Entry], runs: list[Run]) -> None:
         self.state, self.entries, self.runs = state, entries, runs
 
     def apply(self, change: Change) -> bool:
-        """Apply a change, idempotently. Returns whether entries that lie in segments have become garbage."""
+        """Apply a change; doing so twice is harmless. Return whether it dropped any entries that are stored in
+        segments.
+        """
         state, new, kept_to, entries = change.state, change.entries, change.kept_index, self.entries
         self.state = state
         if entries and entries[-1].index == kept_to and entries[0].index == state.first_index:
@@ -108,7 +124,9 @@ class _Group:
         return self.entries[first_index - self.state.first_index : last_index - self.state.first_index + 1]
 
     def runs_with(self, number: int, rewritten: Collection[int]) -> list[Run]:
-        """The runs once segment ``number`` has what is in the journal, and what was in the ``rewritten`` segments."""
+        """Return what ``runs`` will be once the new segment ``number`` has taken over the entries from the journal and
+        from the ``rewritten`` segments.
+        """
         runs, state = list(self.runs), self.state
         first = runs[-1].last_index + 1 if runs else state.first_index
         if first <= state.last_index:
@@ -126,7 +144,7 @@ class _Group:
 
 
 class LogFiles:
-    """The ``LogStore`` that keeps a journal and segments. ``open_log`` makes it. Not thread-safe."""
+    """The ``LogStore`` that keeps a journal and segments. Created by ``open_log``. Not thread-safe."""
 
     def __init__(
         self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int, file_format: int
@@ -138,17 +156,21 @@ class LogFiles:
         self._number = 0
         """The number of the newest segment."""
         self._segments: dict[int, Written] = {}
-        """The newest segment, and those that its manifest names."""
+        """The segments in use, by number: the newest one, and the older ones that its manifest refers to."""
         self._garbage: list[int] = []
         self._bad: set[int] = set()
         self._is_journal_bad = False
         self._must_roll = False
-        """The journal's records do not lead to what is in memory, or not in two copies: none may be added to them."""
+        """Whether the next write must roll instead of appending to the journal. That is so when the files no longer
+        reproduce the log in memory, or when a journal record has only one copy.
+        """
         self._should_roll = False
         self._is_sparing = False
         self._owed_bytes = 0
         self.repaired: list[str] = []
-        """The names of files that were found bad without a scrub, and are written anew. The caller takes them."""
+        """The names of files that were found damaged other than by a scrub (``Storage.scrub``), and will be rewritten.
+        ``Storage`` reports them and removes them from this list.
+        """
 
     @property
     def identity(self) -> bytes:
@@ -184,7 +206,7 @@ class LogFiles:
         if len(payload) > RECORD_BYTES_MAX or not self._journal.has_room(len(payload)):
             self._must_roll = True
         if not self._try_to_roll() and changes:
-            self._must_roll = True  # It stays so if the record is not written: memory is ahead of the disk.
+            self._must_roll = True  # Stays set if the append fails, because memory is then ahead of the disk.
             self._journal.append(payload)
             self._must_roll = False
             self._owed_bytes += len(payload)
@@ -220,13 +242,13 @@ class LogFiles:
     # ---- damage while the node runs
 
     def written(self) -> list[Written]:
-        """All files that a start would need now."""
+        """Describe all files that the node would need if it restarted now."""
         assert self._journal is not None, "a log is examined that was never opened"
         records = Written(JOURNAL, self._journal.generation, self._journal_bytes, self._journal.serial)
         return [records, *self._segments.values()]
 
     def holds(self, file: Written) -> bool:
-        """Whether the disk gives back what was written. From any thread, also while commits go on."""
+        """Whether the file on disk still holds what was written. May be called from any thread, even during commits."""
         data, unreadable = read_blocks(self._files, self._directory / file.name)
         if data is None or unreadable or len(data) != file.size_bytes:
             return False
@@ -236,8 +258,11 @@ class LogFiles:
         return sum([each.copies for each in records if each.serial <= file.serial]) == 2 * (file.serial + 1)
 
     def rewrite(self, file: Written) -> bool:
-        """Have the next commit write the file anew. False if it was superseded meanwhile, and so is not damaged.
-        Raises ``ForeignFiles``."""
+        """Have the next commit rewrite a file that failed ``holds``, and return True.
+
+        Return False if the file has been superseded meanwhile, in which case the failure was no damage. Raises
+        ``ForeignFiles`` if the file belongs to another log.
+        """
         self._check_own(file.name)
         if file.name == JOURNAL and self._journal is not None and self._journal.generation == file.number:
             self._is_journal_bad = self._must_roll = True
@@ -264,7 +289,7 @@ class LogFiles:
             self._should_roll = True
 
     def _try_to_roll(self) -> bool:
-        """Roll if that is due, and return whether it happened. On a full disk a roll that can wait is left out."""
+        """Roll if that is due, and return whether it happened. On a full disk, an optional roll is skipped."""
         if not self._must_roll and not self._should_roll:
             return False
         assert self._journal is not None, "a log rolls that was never opened"
@@ -307,7 +332,8 @@ class LogFiles:
         part = PartFile(self._directory / f"{SEGMENT}part", self._files)
         part.write(data)
         part.sync()
-        self._must_roll = True  # From here on a start may find this segment, and would ignore records before it.
+        # From here on a restart may find this segment, and would then ignore further records of the current generation.
+        self._must_roll = True
         part.rename(self._directory / f"{SEGMENT}{number}")
         self._number, self._segments[number], self._bad = number, _written(number, data), set()
         for group, log in self._groups.items():
@@ -338,10 +364,10 @@ class LogFiles:
                 self._files.unlink(path)
         del self._garbage[:DELETES_MAX]
 
-    # ---- the beginning
+    # ---- creating and loading
 
     def fill(self, logs: Iterable[Change]) -> int:
-        """Write these whole logs into segments. Returns the number of the last."""
+        """Write complete logs, one ``Change`` per group, into new segments. Return the last segment's number."""
         size_bytes = 0
         for whole in logs:
             for at in range(0, len(whole.entries), PORTION_ENTRIES):
@@ -356,7 +382,7 @@ class LogFiles:
         return self._number
 
     def load(self, manifest: Manifest, found: dict[int, _Found], repair: Repair) -> None:
-        """Take the entries that ``manifest`` names from the segments ``found``, and then replay the journal."""
+        """Load the entries that ``manifest`` lists from the segments in ``found``, and then replay the journal."""
         needed = _needed(manifest)
         self._number, self._garbage = manifest.number, sorted(set(found) - needed)
         problems = []
@@ -385,7 +411,7 @@ class LogFiles:
             raise
 
     def _replay(self, manifest: Manifest) -> Record:
-        """Apply the records that follow the newest segment. Returns the journal's last one."""
+        """Apply the journal records that follow the newest segment. Return the journal's last record."""
         path = self._directory / JOURNAL
         data, unreadable = read_blocks(self._files, path)
         if data is None or len(data) != self._journal_bytes:
@@ -399,7 +425,8 @@ class LogFiles:
             self._owed_bytes += len(record.payload)
             for change in segments.decode_changes(record.payload):
                 self._apply(change)
-        # A record with one copy may have been acknowledged, so it must have two again before anything else is.
+        # A record with only one copy may have been acknowledged, so it must be made safe again (by a roll) before any
+        # later commit is acknowledged.
         self._must_roll = not current or any(record.copies < 2 for record in current)
         if unreadable:
             self._is_journal_bad = self._must_roll = True
@@ -408,7 +435,9 @@ class LogFiles:
         return records[-1]
 
     def _drop_lost(self, repair: Repair, problem: str) -> None:
-        """Raises ``Damaged`` with ``problem`` unless every group can do without the entries that were not read."""
+        """Let ``repair`` remove the unreadable entries from each group's log. Raises ``Damaged`` with the text
+        ``problem`` if a group needs them.
+        """
         for group, log in self._groups.items():
             if any(entry.term == LOST_TERM for entry in log.entries):
                 state = log.state
@@ -439,7 +468,10 @@ def open_log(directory: Path, files: Files, repair: Repair) -> LogFiles:
 
 
 def _refuse_mixture(directory: Path, files: Files, found: Iterable[_Found]) -> None:
-    """Raises ``StartupError`` if whole files are of several logs. That is no damage: mending would move them all."""
+    """Raise ``StartupError`` if the directory has intact files of more than one log.
+
+    This is not reported as ``Damaged``, because mending a damaged node would move all these files away.
+    """
     salts = {each.file.name: each.whole_salt for each in found if each.whole_salt is not None}
     data = read_blocks(files, directory / JOURNAL)[0] or b""
     of_others = {salt for salt in set(salts.values()) if journal.is_foreign(data, salt)}
@@ -449,7 +481,7 @@ def _refuse_mixture(directory: Path, files: Files, found: Iterable[_Found]) -> N
 
 
 def foreign_file(path: Path) -> ForeignFiles:
-    """Return the error by which a running node stops rather than replace or delete ``path``."""
+    """Return the error that stops a running node which would otherwise replace or delete another log's file."""
     return ForeignFiles(
         f"{path} is a file of another node's log, which was put there while this node ran. The file was not changed. "
         "Move all files of that log away, and start this node again; if they took the place of its own, it mends "
@@ -458,7 +490,7 @@ def foreign_file(path: Path) -> ForeignFiles:
 
 
 def mixed_logs(directory: Path, how: str) -> StartupError:
-    """The refusal of a directory into which files of another node were copied."""
+    """Return the error for a data directory into which files of another node were copied."""
     return StartupError(
         f"{directory} has files of more than one node's log: {how}. Nothing was changed. Move away the files that "
         "were put there, and start this node again"
@@ -466,8 +498,9 @@ def mixed_logs(directory: Path, how: str) -> StartupError:
 
 
 def discard_log(directory: Path, files: Files, identity: bytes | None) -> None:
-    """Delete what an unfinished ``create_log`` for ``identity`` has left. Raises ``OSError``, or ``StartupError`` if a
-    segment is of another node."""
+    """Delete the files left by an unfinished ``create_log`` for ``identity``. Raises ``OSError``, or ``StartupError``
+    if a segment belongs to another node.
+    """
     for number in _segment_numbers(directory, files):
         segment = _read_segment(files, directory, number).segment
         if segment is not None and segment.manifest.identity != identity:
@@ -486,14 +519,19 @@ def create_log(
     journal_bytes: int = JOURNAL_BYTES,
     file_format: int = FIRST_FORMAT,
 ) -> None:
-    """Write the segments of whole ``logs`` beside ``path``, and then their journal there. It is a log for ``open_log``
-    once that file is called ``JOURNAL``. ``salt``: 64 random bits. Raises ``DiskFull`` or ``FatalError``."""
+    """Create a log from complete ``logs``: write the segments next to ``path``, then the journal at ``path``.
+
+    ``open_log`` can open the result once the journal is named ``JOURNAL``. ``salt`` must be 64 random bits. Raises
+    ``DiskFull`` or ``FatalError``.
+    """
     number = LogFiles(path.parent, files, identity, salt, journal_bytes, file_format).fill(logs)
     journal.create(files, path, salt, number, journal_bytes)
 
 
 def _following(manifest: Manifest, records: Sequence[Record], path: Path) -> list[Record]:
-    """The records that follow the manifest's segment, if the journal proves that these are all. Raises ``Damaged``."""
+    """Return the journal records that follow the manifest's segment. Raises ``Damaged`` if ``records`` show that a
+    record or a newer segment is missing.
+    """
     if not records or (records[-1].generation, records[-1].serial) < manifest.journaled:
         raise Damaged(f"{path} lacks records that were written before {SEGMENT}{manifest.number}")
     if records[-1].generation > manifest.number:
@@ -509,7 +547,7 @@ def _needed(manifest: Manifest) -> set[int]:
 
 
 def _entries_of(segment: Segment | None, group: GroupId, run: Run) -> list[Entry]:
-    """The entries of ``run``. Those that ``segment`` lacks have ``LOST_TERM``."""
+    """Return the entries of ``run``, with a placeholder of term ``LOST_TERM`` for each that ``segment`` lacks."""
     found: list[Entry] = []
     for owner, entries in segment.entries if segment is not None else []:
         next_index = run.first_index + len(found)
@@ -542,7 +580,7 @@ def _read_segment(files: Files, directory: Path, number: int) -> _Found:
 
 
 def _is_foreign(files: Files, path: Path, salt: int) -> bool:
-    """Whether ``path`` is the journal, or a whole segment, of a log with another salt."""
+    """Whether ``path`` is the journal, or an intact segment, of a log with another salt."""
     if path.name != JOURNAL:
         try:
             with closing(files.open(path)) as file:
@@ -551,7 +589,7 @@ def _is_foreign(files: Files, path: Path, salt: int) -> bool:
         except FileNotFoundError:
             return False
         except OSError:
-            pass  # Reading it as a whole tells what that means.
+            pass  # ``read_blocks`` below classifies the error.
     data = read_blocks(files, path)[0] or b""
     return journal.is_foreign(data, salt) if path.name == JOURNAL else segments.checksum(data) is not None
 
@@ -561,8 +599,11 @@ def _written(number: int, data: bytes) -> Written:
 
 
 def read_blocks(files: Files, path: Path) -> tuple[bytes | None, list[int]]:
-    """A whole file, and the offsets of the blocks that the disk cannot read, which come as zeros. None: the file is
-    missing, or cannot be opened. Raises ``DiskFull`` or ``StartupError`` for what is no fault of the file."""
+    """Read a whole file. Return its content and the offsets of the unreadable blocks, which are filled with zeros.
+
+    The content is None if the file is missing or too damaged to open. Errors that do not mean damage, such as a denied
+    permission, are raised as ``DiskFull`` or ``StartupError``.
+    """
     try:
         with closing(files.open(path)) as file:
             if (whole := _readable(file, 0, file.size_bytes)) is not None:

@@ -20,16 +20,18 @@ from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON
 
 CAUGHT_UP_ENTRIES: Final = 8
-"""A learner this close to the commit index gets the rest before its promotion is committed: a few turns' worth."""
+"""A learner counts as caught up within this many entries of the commit index. That is a few rounds of appends, so it
+gets the rest before its promotion is committed.
+"""
 
 FOREVER: Final = float("inf")
 
 
 class Learners:
-    """The peers that get the log but have no vote: joiners until they are added, and removed voters for a while.
+    """The peers that get the log but have no vote: new nodes until they are voters, and removed voters for a while.
 
-    To pysyncobj they are read-only nodes, which it never counts. It keeps one list of links, so a peer is attached
-    either as a learner or as a voter.
+    To pysyncobj they are read-only nodes, which it never counts. pysyncobj keeps a single list of connections, so a
+    peer is attached either as a learner or as a voter.
     """
 
     def __init__(self, library: Library, is_up: Callable[[NodeId], bool]) -> None:
@@ -54,7 +56,9 @@ class Learners:
         self._until[node] = until
 
     def detach(self, node: NodeId) -> None:
-        """Stop treating ``node`` as a learner. Call before appending its promotion: the library drops its indexes."""
+        """Stop treating ``node`` as a learner. Call this before appending its promotion, because it makes pysyncobj
+        drop the node's next and match indexes.
+        """
         if self._until.pop(node, None) is not None and self._is_up(node):
             self._library.disconnected(node, learner=True)
             self._library.connected(node)
@@ -81,7 +85,7 @@ class _Change:
 class Changes:
     """Carries out the leader's change of the voters, of which there is at most one at a time.
 
-    ``finish(ticket, error or None)`` records the outcome, which is delivered after the turn's commit.
+    ``finish(ticket, error or None)`` records the outcome, which is delivered after the node's next commit to disk.
     """
 
     def __init__(
@@ -130,7 +134,9 @@ class Changes:
         return None
 
     def step(self, now: float) -> None:
-        """Propose the pending change once it is ready, or give up on its learner. Call once a tick."""
+        """Propose the pending change once it is ready, or give it up if its learner makes no progress. Call once per
+        tick.
+        """
         self._learners.detach_expired(now)
         change = self._change
         if change is None or change.proposed:
@@ -153,7 +159,10 @@ class Changes:
             self._finish(change.ticket, LeadershipLost("The leader was deposed while it changed the members."))
 
     def _is_in_log(self, change: _Change) -> bool:
-        """Whether the log has the change already. It succeeds only once committed, as it may be overwritten before."""
+        """Whether the log's voters already reflect the change. If they are also committed, report the change's success.
+
+        Success cannot be reported earlier, because an uncommitted entry may still be overwritten.
+        """
         if (change.op == "add") != (change.node in self._log.voters):
             return False
         if self._log.voters == self._log.voters_at(self._library.commit_index):
@@ -166,7 +175,8 @@ class Changes:
         match_index = self._library.match_indexes().get(change.node, 0)
         if match_index != change.match_index:
             change.match_index, change.progress_at = match_index, now
-        # 0 means that the learner has not answered. In a young cluster the distance alone would admit a dead joiner.
+        # 0 means that the learner has never answered. While the log is short, the distance alone would let a dead node
+        # pass.
         return match_index > 0 and match_index >= self._library.commit_index - CAUGHT_UP_ENTRIES
 
     def _give_up(self, why: str) -> None:

@@ -20,8 +20,8 @@ first entry, or a change of voters.
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-"""A term, index or offset in the range that the log's files can hold. ``Guard.check_entries`` bounds those of
-entries.
+"""A term, index or offset in the range that the log's files can hold. The terms and indexes inside entries are checked
+by ``Guard.check_entries`` instead.
 """
 
 
@@ -33,8 +33,8 @@ class AppendEntries(_Message, frozen=True, tag=1):
     """The leader's entries that follow (``previous_index``, ``previous_term``), and its commit index.
 
     ``quiet``: the message has no entries, and the receiver answers only if it refuses.
-    ``acknowledged_index``: how far the receiver has confirmed its log to this leader, by which the receiver notices
-    that it has lost entries. It is set in the first message on a link and after a refusal, and is 0 otherwise.
+    ``acknowledged_index``: the last index that the receiver has acknowledged to this leader, which lets the receiver
+    notice that it has lost entries. It is set in the first message on a link and after a refusal, and is 0 otherwise.
     """
 
     previous_index: Number
@@ -110,7 +110,7 @@ class ReadProbeReply(_Message, frozen=True, tag=10):
 
 
 class ReadIndexRequest(_Message, frozen=True, tag=11):
-    """A follower's request for a read index. The reply repeats ``ticket``."""
+    """A follower's request for a read index. ``ticket`` numbers the request, and the reply repeats it."""
 
     ticket: Number
 
@@ -123,7 +123,9 @@ class ReadIndexReply(_Message, frozen=True, tag=12):
 
 
 class SnapshotNotice(_Message, frozen=True, tag=13):
-    """Tells a follower to pull a snapshot, as its next entry has left the leader's log. Also counts as a heartbeat."""
+    """Tells a follower to pull a snapshot, because the leader's log no longer has the follower's next entry. Also
+    counts as a heartbeat.
+    """
 
 
 class SnapshotPull(_Message, frozen=True, tag=14):
@@ -161,13 +163,15 @@ Message = (
 )
 
 OF_READS = (ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
-"""The messages of ReadIndex. Handling them changes neither log nor term, so it can go on while a commit is written."""
+"""The messages of ReadIndex. Handling them changes neither log nor term, so they can be handled while the log is being
+flushed to disk.
+"""
 
 EARLY = (AppendEntries, SnapshotNotice, TimeoutNow, *OF_READS)
-"""The messages that may be sent while the turn's commit is still being written.
+"""The messages that may be sent before the sender's log is flushed to disk (step 3 of the turn in ``host``).
 
-They rest on nothing but the sender's term (thesis §10.2.1: a leader sends entries that are not on its own disk yet).
-Votes and replies to appends count towards a majority, so they must wait for the disk.
+They need only the sender's term to be on disk (thesis §10.2.1: a leader sends entries that are not on its own disk
+yet). Votes and replies to appends count towards a majority, so they must wait for the flush.
 """
 
 NAMES: dict[int, str] = {kind.__struct_config__.tag: kind.__name__ for kind in get_args(Message)}

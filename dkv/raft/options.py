@@ -1,4 +1,4 @@
-"""The settings of one Raft group, with the formula or the reason of each."""
+"""The settings of one Raft group, and the reasons for their defaults."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
 
 
 CHECKPOINT_LAG_MAX = 0.5
-"""The limit of ``Options.checkpoint_lag``. The log that a restart has to replay grows by the same share."""
+"""The upper limit of ``Options.checkpoint_lag``. The log that a restart has to replay grows by the same fraction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,42 +30,48 @@ class Options:
     leader_lost_jitter_s: float = 0.05
     """When the leader's process closes its links, followers wait a random time up to this, to avoid a split vote."""
     append_bytes: int = 4 * 1024 * 1024
-    """The limit of the entries in one message. pysyncobj cuts a single entry of this size or more into fragments and
-    reassembles them wrongly, so every proposal stays below it.
+    """The size limit of the entries in one message. pysyncobj cuts a single entry of this size or more into fragments
+    and reassembles them wrongly, so every proposal stays below it.
     """
     window_bytes: int = 8 * 1024 * 1024
-    """The limit of unacknowledged entries to one peer, beyond which sending pauses: two full appends."""
+    """Sending to a peer pauses when more than this many bytes of entries are unacknowledged: two full appends."""
     spare_s: float = 0.02
     busy_rounds: int = 16
-    """After this many rounds in a row, each within half a heartbeat of the last, a leader is busy. It then sends to the
-    followers that it does not need for a majority only every ``spare_s`` (see ``thrifty_quorum``; 0 turns this off).
-    ``spare_s`` is some ten rounds of a saturated leader.
+    """A leader counts as busy after ``busy_rounds`` rounds of messages in a row, each within half a heartbeat of the
+    last. Followers that it does not need for a majority then get a message only every ``spare_s`` (see
+    ``thrifty_quorum``; 0 turns this off). ``spare_s`` is about ten rounds of a saturated leader.
     """
     apply_s: float = 0.02
-    """A follower without readers applies entries at most this often, which saves a turn per entry. 0: always at
-    once.
+    """A follower at which no client reads applies entries at most this often, which saves a turn (a pass of the node's
+    Raft work) per entry. With 0 it always applies them at once.
     """
     read_patience_s: float = 1.0
     """How long a linearizable read waits for a leader before it fails with ``NoLeader``."""
     checkpoint_bytes: int = 32 * 1024 * 1024
     checkpoint_entries: int = 100_000
-    """A checkpoint is due after this many entries or ``checkpoint_bytes`` of log.
+    """A checkpoint is due after ``checkpoint_entries`` entries or ``checkpoint_bytes`` of log.
 
-    The byte limit rises to half the size of the last checkpoint: a checkpoint costs the size of the state, so it then
-    adds at most twice the log to what is written. All log since the last checkpoint is in memory, and is replayed at
-    the next start.
+    For a large state, the byte limit rises to half the size of the last checkpoint. Each checkpoint writes the whole
+    state, and with this rule checkpoints write at most twice as many bytes as the log does. All log since the last
+    checkpoint is in memory, and is replayed at the next start.
     """
     checkpoint_lag: float = 0.0
-    """The share, 0 to ``CHECKPOINT_LAG_MAX``, by which this node raises both limits. See ``staggered``."""
+    """The fraction, from 0 to ``CHECKPOINT_LAG_MAX``, by which this node raises ``checkpoint_entries`` and
+    ``checkpoint_bytes``. See ``staggered``.
+    """
     keep_entries: int = 10_000
     keep_bytes: int = 16 * 1024 * 1024
-    """How much log is kept before a checkpoint's index, so that a peer that was briefly away needs no snapshot."""
+    """Of the log that a checkpoint covers, up to ``keep_entries`` entries and ``keep_bytes`` bytes are kept, so that a
+    peer that was briefly away needs no snapshot.
+    """
     snapshot_chunk_bytes: int = 256 * 1024
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
     """The sender of a snapshot closes its file when no peer has pulled from it for this long."""
     learner_patience_s: float = 30.0
-    """A learner is given up when its log makes no progress for this long: longer than any snapshot takes to load."""
+    """The leader gives up adding a learner whose log makes no progress for this long. That is longer than any snapshot
+    takes to load.
+    """
     farewell_s: float = 5.0
     """A removed voter still gets the log for this long, so that it learns of its removal."""
 

@@ -16,10 +16,12 @@ from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
 CONTACT_S: Final = 0.45
-"""The longest time between two replies from a follower that has caught up, unless half of ``check_quorum_s`` is less.
+"""The longest time between two replies from a follower that has caught up. Half of ``check_quorum_s`` is used instead
+if that is less.
 
 The heartbeats in between ask for no reply, which saves an idle node of six groups a quarter of its work. The limit is
-well below a second, because a leader's successor is chosen among the followers that have replied within that time.
+well below a second, because a leadership is handed over only to a follower that has replied within the last second
+(``status.CAUGHT_UP_CONTACT_S``).
 """
 
 
@@ -29,7 +31,7 @@ class Outflow:
 
     With every reply pysyncobj rewinds to the acknowledged index and sends all later entries again (measured: 13 times
     the traffic on a link of 5 ms). On an ordered link that is waste, so entries that were sent already are cut off
-    here. A reply with ``reset``, a new link or a new term clears that record.
+    here. The record of what was sent is cleared by a reply with ``reset``, by a new link and by a new term.
     """
 
     window_bytes: int
@@ -40,8 +42,8 @@ class Outflow:
     told_commit_index: int = -1
     """The commit index that was last sent on this link."""
     paused_until: float | None = None
-    """The end of a pause for a full window. Meanwhile the library takes the peer for disconnected, and sends
-    nothing.
+    """While sending is paused because the window is full, the time at which the pause ends at the latest. Meanwhile the
+    library is told that the peer is disconnected, so it sends nothing.
     """
     quiet_until: float = -NEVER
     """Until this time heartbeats ask for no reply, because the peer has confirmed all that was sent."""
@@ -102,13 +104,16 @@ class Outbox:
 
     def __init__(self, options: Options) -> None:
         self._options = options
-        # The heartbeat that asks for a reply may come one period late, and its reply may be read a period later.
+        # Two heartbeat periods are subtracted: the heartbeat that asks for a reply may be sent one period late, and its
+        # reply may be read a period later.
         self._quiet_s = min(CONTACT_S, options.check_quorum_s / 2) - 2 * options.heartbeat_s
         self._messages: list[tuple[NodeId, Message]] = []
         self._last_append: dict[NodeId, int] = {}
         self._flows: dict[NodeId, Outflow] = {}
         self._acknowledged: dict[NodeId, int] = {}
-        """The last index that each peer has confirmed to this leadership. It is kept when a link is lost."""
+        """The last index that each peer has acknowledged since this replica became the leader. It survives a lost
+        link.
+        """
 
     def put(self, node: NodeId, message: Message) -> None:
         """Queue a message that is not an append. Later appends are not merged past it, so the order is kept."""
@@ -120,7 +125,7 @@ class Outbox:
         position = self._last_append.get(node)
         previous = self._messages[position][1] if position is not None else None
         if isinstance(previous, SnapshotNotice):
-            return False  # One notice a turn, and no append after it, which the peer could not use.
+            return False  # At most one notice per turn, and no append after it, since the peer could not use that.
         if isinstance(message, SnapshotNotice):
             self._place(node, message)
             return False
@@ -141,7 +146,9 @@ class Outbox:
         return False
 
     def replied(self, node: NodeId, *, lost: bool) -> bool:
-        """Note a reply to an append; ``lost`` if ``node`` lacks what was sent. True if this ends a pause."""
+        """Note a reply to an append, and return whether it ends a pause. ``lost`` says that ``node`` did not get or
+        accept what was sent.
+        """
         flow = self._flow(node)
         flow.acknowledged()
         if lost:
@@ -163,7 +170,7 @@ class Outbox:
         return flow is not None and flow.paused_until is not None
 
     def take_resumed(self, now: float) -> list[NodeId]:
-        """End the pauses that have run out without a reply, which may have been lost, and return their peers."""
+        """End the pauses that have timed out, since the awaited reply may have been lost. Return their peers."""
         resumed = [
             node for node, flow in self._flows.items() if flow.paused_until is not None and flow.paused_until <= now
         ]

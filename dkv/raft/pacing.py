@@ -1,10 +1,10 @@
-"""Batches the writes of a sharded node that is short of CPU time: all its groups propose together, once a period.
+"""Paces the writes of a sharded node that is short of CPU time: all its groups propose together, once per period.
 
 Many groups make small entries, and an entry with its fsyncs costs as much as a dozen sets. While the node waits for a
 CPU anyway, writes lose nothing by waiting here instead, where they form larger batches. A node with time to spare is
 never paced, and neither are reads, votes, or the steps of transactions.
 
-The ``Host`` has one ``Pacing``, and each ``GroupStore`` asks it before it proposes. Pure.
+The ``Host`` has one ``Pacing``, and each ``GroupStore`` asks it before it proposes. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -14,26 +14,30 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 WINDOW_S: Final = 0.2
-"""The time over which the shortage of CPU is measured: several periods of a control group's quota."""
+"""The time over which the shortage of CPU is measured: several periods of a cgroup's CPU quota."""
 
 WAITING_SHARE_MIN = 0.3
-"""Pacing needs the node to be runnable without a CPU for more than this share of the time. Five busy nodes on two cores
-wait for half of it, and for less once they are paced, which must not end the pacing.
+"""A node is paced only if it spends more than this fraction of the time waiting for a CPU. Five busy nodes on two cores
+wait for half of the time. They wait less once they are paced, and the threshold is low enough that this does not end
+the pacing.
 """
 
 PERIOD_S, PERIOD_S_MAX = 0.01, 0.06
-"""The period for a node that waits as long as it runs, and its limit, reached with a seventh of a core or less."""
+"""The pacing period is ``PERIOD_S`` times the ratio of the node's waiting time to its running time, and at most
+``PERIOD_S_MAX``. That limit is reached when the node gets a seventh of a core or less.
+"""
 
 WRITES_MIN, WRITE_S = 8, 0.0007
-"""Pacing needs ``WRITES_MIN`` concurrent writes in one group during the last window, and the period is at most
-``WRITE_S`` for each of them. With few clients pacing only delays their next writes, and the node would sit idle.
+"""A node is paced only if one of its groups had ``WRITES_MIN`` concurrent writes during the last window, and the period
+is at most ``WRITE_S`` per concurrent write. With few clients, pacing would only delay their next writes while the node
+sat idle.
 """
 
 
 class Pacing:
     """Derives the pacing period from the node's CPU times, and says whether writes must wait.
 
-    ``until`` is when the next writes may be proposed. Times are the clock's seconds.
+    ``until`` is when the next writes may be proposed. Times are in seconds on the node's clock.
     """
 
     __slots__ = ("_due", "_ran_s", "_since", "_turn", "_waited_s", "_writes_max", "period_s", "until")
@@ -55,7 +59,9 @@ class Pacing:
         self._since, self._due, self._ran_s, self._waited_s, self._writes_max = now, now + WINDOW_S, ran_s, waited_s, 0
 
     def holds(self, now: float, turn: int) -> bool:
-        """Whether writes must wait. Once one group has proposed in a turn, all groups may in that turn."""
+        """Whether writes must wait. ``turn`` numbers the node's passes of Raft work: once one group has proposed in a
+        turn, all groups may propose in the same turn.
+        """
         return now < self.until and turn != self._turn
 
     def proposed(self, now: float, turn: int, writes: int) -> None:

@@ -2,8 +2,8 @@
 
 dkv hooks into the library in these places: a ``Transport`` (public); ``createJournal``, ``Serializer`` and
 ``monotonicTime`` (module-level names of ``pysyncobj.syncobj``); and the private methods that ``_Engine`` overrides. The
-library's version and source are pinned and checked at start, because these hooks and the guard's rules were written
-against those very lines. ``docs/contributing.md`` has the reasons.
+library's version and source are pinned and checked at start, because these hooks and the guard's rules depend on that
+exact source. ``docs/contributing.md`` has the reasons.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ def check_pin() -> None:
 
 
 class _Peer(Node):
-    """The library's ``Node`` for a node id. Its hash is the same in every process, so that a simulation's seed
-    replays.
+    """The library's ``Node`` for a node id. Its hash is the same in every process, so that a seeded simulation is
+    reproducible.
     """
 
     __slots__ = ("__hash__",)  # A built-in method in a slot is called without an interpreter frame.
@@ -67,8 +67,8 @@ class _Peer(Node):
 
 
 Peer = lru_cache(maxsize=256)(_Peer)
-"""Returns one cached object per node id: the library looks nodes up in sets and dictionaries some thirty times an
-entry.
+"""Returns one cached ``_Peer`` per node id, because the library looks nodes up in sets and dictionaries some thirty
+times per entry.
 """
 
 
@@ -82,7 +82,8 @@ class _NoSockets(Poller):
 class _LogJournal(Journal):
     """Presents ``Log`` as the library's ``Journal``, which addresses entries by their offset."""
 
-    # The first two are bound to the list's own methods, since the library calls them some thirty times an entry.
+    # __getitem__ and __len__ are bound to the list's own methods, since the library calls them some thirty times per
+    # entry.
     __slots__ = ("__getitem__", "__len__", "log", "snapshot")
 
     def __init__(self, log: Log) -> None:
@@ -130,9 +131,9 @@ class _LogJournal(Journal):
 class _NoDumps(os.PathLike[str]):
     """Replaces the library's ``Serializer``, because dkv stores and transfers states itself (see ``snapshots``).
 
-    It is also a path to an existing file (this one), because only then does the library ask it, at its first tick, what
-    the log begins with. None as transmission data would make the library spin; the constant becomes a
-    ``SnapshotNotice``.
+    The object also acts as the path of an existing file (this source file). Only if its dump file exists does the
+    library call ``deserialize`` in its first tick, from which it learns how the log begins. ``getTransmissionData``
+    returns a constant, because None would make the library spin; the resulting message becomes a ``SnapshotNotice``.
     """
 
     def __init__(self, journal: _LogJournal, me: NodeId) -> None:
@@ -195,11 +196,11 @@ class _Engine(SyncObj):
         super().__init__(*args, **kwargs)
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        pass  # It is never due.
+        pass  # dkv trims the log itself, so the library's compaction is never due.
 
     def _checkCommandsToApply(self) -> None:
-        # Skips the exception by which the library finds its queue empty in each tick. The library's loop over the queue
-        # stops early after a heartbeat's time.
+        # Test the queue first, because the library detects an empty queue by an exception, which would cost time in
+        # every tick. The library's loop over the queue stops early once a heartbeat period has passed.
         if self._SyncObj__commandsQueue._FastQueue__queue:
             super()._checkCommandsToApply()
 
@@ -210,7 +211,7 @@ class _Engine(SyncObj):
         try:
             return self._library.apply(index, command)
         except Exception as error:
-            # The library would run the command again at every tick, on every node, for ever.
+            # Stop the node. Otherwise the library would run the command again at every tick, on every node, for ever.
             raise FatalError(f"applying entry {index} failed: {error!r}") from error
 
 
@@ -253,7 +254,7 @@ def _configuration(
     return SyncObjConf(
         autoTick=False,
         pollerType="select",
-        appendEntriesUseBatch=True,  # its tick sends heartbeats; all else leaves when ``replicate`` is called
+        appendEntriesUseBatch=True,  # a tick sends only heartbeats; other appends are sent by ``replicate``
         appendEntriesPeriod=options.heartbeat_s,
         appendEntriesBatchSizeBytes=options.append_bytes,
         leaderFallbackTimeout=options.check_quorum_s,

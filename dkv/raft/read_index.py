@@ -26,7 +26,7 @@ from dkv.runtime.clock import NEVER
 R = TypeVar("R")
 
 NO_LEADER_RETRY_S: Final = 0.2
-"""When a client should ask again at a node without a leader: a third of the shortest election timeout."""
+"""The retry delay that a node without a leader suggests to clients: a third of the shortest election timeout."""
 
 
 class _Round(Generic[R]):
@@ -74,7 +74,7 @@ class ReadRounds(Generic[R]):
             self._running.confirmed_by.add(node)
 
     def awaits(self, number: int) -> bool:
-        """Whether this round is the one under way."""
+        """Whether round ``number`` is the running one."""
         return self._running is not None and number == self._running.number
 
     def take_served(self, voters: Collection[NodeId]) -> tuple[int, list[R]] | None:
@@ -114,10 +114,11 @@ class RemoteReads(Generic[R]):
         self._waiting.append((now, reader))
 
     def next_question(self, now: float, timeout_s: float) -> int | None:
-        """Return the ticket of the request to send now, if readers wait and no request is in flight.
+        """Return the number (``ticket``) of the request to send now, or None if no request is due.
 
-        A request that times out is repeated with the same ticket. An answer to any of its copies is valid, however slow
-        the link is, because all were sent after these readers arrived.
+        A new request is due if readers wait and none is in flight. A request that times out is repeated with the same
+        number. An answer to any of its copies is valid, however slow the link is, because all were sent after these
+        readers arrived.
         """
         if self._asked and now - self._asked_at >= timeout_s:
             self._asked_at = now
@@ -159,8 +160,8 @@ class RemoteReads(Generic[R]):
 
 
 TICKET_BITS = 62
-"""A replica numbers its requests from a random number of this many bits. An answer to a request from before a restart
-may come over the new link with too old an index, and must not be taken for the answer to a new request.
+"""A replica numbers its read index requests from a random number of this many bits. An answer to a request from before
+a restart may still arrive, with an outdated index, and must not be taken for the answer to a new request.
 """
 
 
@@ -175,7 +176,8 @@ class RemoteReader:
 class Readers:
     """Tracks all reads at one replica, in any role, from their arrival until their read index is applied.
 
-    ``send(node, message)`` queues a message in the turn's outbox. ``take_served`` returns the reads that may go on.
+    ``send(node, message)`` queues a message in the replica's ``Outbox``. A read is represented by its ``Ticket``, the
+    callback for its outcome. ``take_served`` returns the reads that may now be answered.
     """
 
     def __init__(
@@ -207,7 +209,7 @@ class Readers:
         self._rounds.confirm(node, number)
 
     def next_timer(self) -> float:
-        """When the running round must be sent to the voters that were left out of it."""
+        """Return the time at which the running round must be sent to the voters that were left out of it."""
         return NEVER if self._rounds.idle else self._thrifty_quorum.due
 
     def is_late(self, number: int) -> bool:
@@ -253,7 +255,9 @@ class Readers:
                 self.await_applied(index, reader)
 
     def follow(self, term: int, leader: NodeId | None, now: float) -> list[Ticket]:
-        """Ask the leader for a read index if one is needed. Returns the readers that waited too long for a leader."""
+        """Ask the leader for a read index if one is needed. Remove and return the readers that have waited for a leader
+        for longer than ``read_patience_s``.
+        """
         if leader != self._leader:
             self._leader = leader
             self._remote.ask_again()

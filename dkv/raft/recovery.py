@@ -1,13 +1,15 @@
-"""Chooses the checkpoint from which a replica starts: the newest one that matches its log. Pure.
+"""Chooses the checkpoint from which a replica starts: the newest one that matches its log.
 
-The log decides, because of the order in which the files are written:
+If the log and a checkpoint disagree, the log is right, because of the order in which the files are written:
 
-- A node's own checkpoint at index i is begun after the commit that made i durable. So i lies in the log, and the
-  checkpoint matches it.
-- A snapshot's file is durable *before* the log is reset, in one transaction, to exactly the snapshot's two base
-  entries. So a checkpoint beyond the log's end, or with another term at its index, is an install that did not happen.
+- A node's own checkpoint at index i is begun only after entry i is on disk. So i lies in the log, and the checkpoint
+  matches it.
+- A snapshot's file is durable *before* the log is reset, in one transaction, to exactly the snapshot's last two
+  entries. So a checkpoint beyond the log's end, or with another term at its index, is a snapshot that was received but
+  never installed.
 - Older checkpoints are deleted, and the log is trimmed, only after a newer checkpoint is durable, and the log keeps the
-  two entries that a checkpoint ends with. So a log that begins above ``GENESIS`` has its checkpoint.
+  two entries that a checkpoint ends with. So a log that no longer begins with ``GENESIS`` always has a matching
+  checkpoint.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Final
 from dkv.raft.contracts import GENESIS, NO_OP, CheckpointHeader, CheckpointStore, Damaged, Entry, LoggedState
 
 LOST_TERM: Final = -1
-"""The term of the placeholder for an entry that could not be read at the start. See ``without_lost``."""
+"""The term of the placeholder for an entry that could not be read at startup. See ``without_lost``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +34,9 @@ class RecoveryPoint:
 
     checkpoint: CheckpointHeader | None
     commit_index: int
-    """The best lower bound: the log's commit index or the checkpoint's index, as a checkpoint holds only commits."""
+    """The best known lower bound: the log's stored commit index, or the checkpoint's index if that is greater, since a
+    checkpoint holds only committed entries.
+    """
     discarded: tuple[int, ...]
     """Indexes of the checkpoints that are to be deleted."""
 
@@ -79,10 +83,10 @@ def without_lost(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -
 
 
 def emptied(logged: LoggedState) -> LoggedState:
-    """Return a stub of two entries to replace a closed replica's log that has lost entries.
+    """Return a stub of two entries to replace the log of a closed replica (``closed_replicas``) that has lost entries.
 
-    No checkpoint matches the stub, so in every version ``recovery_point`` raises ``Damaged`` if the replica is opened
-    again.
+    No checkpoint matches the stub, so if the replica is opened again, ``recovery_point`` raises ``Damaged`` in every
+    version of dkv.
     """
     last_index = max(logged.entries[-1].index, len(GENESIS))
     return replace(logged, entries=[Entry(NO_OP, last_index - 1, 0), Entry(NO_OP, last_index, 0)])

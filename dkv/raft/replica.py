@@ -1,11 +1,11 @@
-"""A member of one Raft group: joins the library, the guard in front of it, and the parts that the library lacks.
+"""One member of a Raft group, assembled from pysyncobj ("the library"), its ``Guard``, and the parts that it lacks.
 
-A replica is deterministic and driven from outside. Messages, proposals and link events go in; after ``tick`` and the
-caller's durable commit, messages and completed tickets come out. It has no thread, socket or clock of its own, so the
-simulator runs this very class.
+A replica is deterministic and driven from outside, in *turns* (``host``). Messages, proposals and link events go in.
+After ``tick`` and the caller's commit of the log to disk, messages come out, and requests' outcomes are passed to their
+callbacks (*tickets*). A replica has no thread, socket or clock of its own, so the simulator runs this same class.
 
-Invariant: nothing that ``tick`` or ``receive`` produced leaves before the commit (``take_messages``, ``settle``),
-except the messages and outcomes that do not rest on it (``take_early_messages``, ``release``).
+Invariant: nothing that ``tick`` or ``receive`` produced leaves before that commit (``take_messages``, ``settle``),
+except the messages and outcomes that do not depend on it (``take_early_messages``, ``release``).
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class Replica(Generic[M]):
         options: Options,
         background: Background,
     ) -> None:
-        """Open the log and load the checkpoint; ticks apply the entries after it. Blocks; raises ``Damaged``."""
+        """Open the log and load the checkpoint; later ticks apply the newer entries. Blocks; raises ``Damaged``."""
         self.group, self.me = group, me
         self._clock, self._options = clock, options
         logged = log.load()
@@ -225,7 +225,9 @@ class Replica(Generic[M]):
         self._library.connected(node, learner=node in self._learners)
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
-        """Note that the sending link to ``node`` is gone. ``reset``: the peer closed it, so it may have died."""
+        """Note that the sending link to ``node`` is gone. ``reset`` says that the peer closed it, and so may have
+        died.
+        """
         if node in self._up:
             self._up.discard(node)
             self._outbox.link_down(node)
@@ -261,7 +263,7 @@ class Replica(Generic[M]):
 
     @property
     def is_term_durable(self) -> bool:
-        """Whether the current term is on disk, so that the replica may speak in it before the turn's commit."""
+        """Whether the current term is on disk, so that messages of this term may be sent before the turn's commit."""
         return self._durable_term == self._library.term
 
     def attend(self) -> None:
@@ -291,7 +293,7 @@ class Replica(Generic[M]):
         self._readers.begin(ticket, leading=self._library.is_leader, now=self._clock.now())
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
-        """Complete the ticket once ``index`` is applied here (read your writes)."""
+        """Complete the ticket once ``index`` is applied on this node, which lets a client read its own writes."""
         self.attend()
         self._readers.await_applied(index, ticket)
 
@@ -300,11 +302,13 @@ class Replica(Generic[M]):
         self._change("add", node, ticket)
 
     def remove_voter(self, node: NodeId, ticket: Ticket) -> None:
-        """As the leader, remove ``node`` from the voters. It gets the log a little longer, to learn of that."""
+        """As the leader, remove ``node`` from the voters. It still gets the log for a while, so that it learns of its
+        removal.
+        """
         self._change("rem", node, ticket)
 
     def transfer(self, target: NodeId | None, ticket: Ticket) -> None:
-        """As the leader, hand the leadership to ``target``, or with None to the voter whose log is furthest."""
+        """As the leader, hand the leadership to ``target``, or if that is None, to the most up-to-date voter."""
         if self._library.is_leader:
             self._handover.begin(target, self._log.voters, self.me, ticket, self._clock.now())
         else:
@@ -353,7 +357,8 @@ class Replica(Generic[M]):
     def take_early_messages(self) -> list[tuple[NodeId, m.Message]]:
         """Return the messages that may be sent before the commit: above all appends, so that all disks write at once.
 
-        The leader counts its own copy together with the replies, which are read in a later turn, after the commit.
+        This is safe because the leader counts its own copy of an entry only together with the followers' replies, and
+        reads those in a later turn, after its own commit.
         """
         return self._outbox.take_early(self._durable_term)
 
@@ -370,8 +375,8 @@ class Replica(Generic[M]):
     def release(self) -> None:
         """Deliver the tickets' outcomes if the term is on disk. May be called while the turn's commit is written.
 
-        An outcome rests only on committed entries, and those are on a majority of the disks: the leader counts its own
-        copy of an entry no earlier than in the turn after the one that wrote it.
+        An outcome depends only on committed entries, and those are on a majority of the disks: the leader counts its
+        own copy of an entry no earlier than in the turn after the one that wrote it.
         """
         if self._ends and self.is_term_durable:
             ends, self._ends = self._ends, []
@@ -379,7 +384,7 @@ class Replica(Generic[M]):
                 ticket.complete(value) if error is None else ticket.fail(error)
 
     def want_checkpoint(self, index: int) -> None:
-        """Have a checkpoint written that holds ``index``, unless there is one."""
+        """Request a checkpoint that covers ``index``, unless there is one already."""
         self._state.want_checkpoint(index)
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
@@ -428,7 +433,7 @@ class Replica(Generic[M]):
             if self.can_serve_reads:
                 due = min(due, self._readers.next_timer())
             return min(due, regular) if self._is_reconfiguring else due
-        # The leader's next heartbeat brings a turn, so the timer is for one that is late.
+        # The leader's next heartbeat will cause a turn anyway, so the timer needs to fire only if that is late.
         due = min(max(regular, self._following.heard_at + 1.25 * heartbeat_s), self._following.apply_due)
         return min(due, self.elections.deadline) if self.me in self._log.voters else due
 
@@ -457,7 +462,7 @@ class Replica(Generic[M]):
         match message:
             case m.AppendEntries() | m.SnapshotNotice():
                 if self._outbox.append(node, message, self._clock.now()):
-                    # The window is full: the library leaves its send loop when the peer "is not connected".
+                    # The peer's window is full. Reporting it as disconnected makes the library stop sending.
                     self._library.disconnected(node, learner=node in self._learners)
             case m.AppendReply():
                 reply = self._following.judge(message)
@@ -506,7 +511,9 @@ class Replica(Generic[M]):
 
     @property
     def can_serve_reads(self) -> bool:
-        """Whether this replica leads and has committed an entry of its term, so knows all earlier commits (Raft §8)."""
+        """Whether this replica leads and has committed an entry of its own term. Only then does it know all earlier
+        commits (Raft §8).
+        """
         return self._leading.can_serve_reads
 
     @property
@@ -522,7 +529,8 @@ class Replica(Generic[M]):
         """The current leader, or None once it is no longer heard. Everything that reports a leader uses this.
 
         The library remembers a term's leader until the next term begins, which never happens without a majority. A
-        leader whose turns have stalled (on a full disk) sends nothing, so it assumes that the others have given it up.
+        leader whose turns have stalled (on a full disk) sends nothing, so it assumes that the others no longer regard
+        it as their leader.
         """
         now = self._clock.now()
         if self._library.is_leader:
@@ -531,7 +539,9 @@ class Replica(Generic[M]):
         return self._library.leader if self.elections.hears_leader(now) else None
 
     def led_until(self, now: float) -> float:
-        """The time up to which the group counts as having a leader with a majority, unless more is heard."""
+        """Return the time until which the group counts as having a leader with a majority, if no further message
+        arrives.
+        """
         heard_at = self._leading.majority_heard_at(self.me, now) if self.is_leader else self.elections.leader_heard_at
         # A majority replies to heartbeats at least twice in ``check_quorum_s``.
         return heard_at + max(self._options.election_timeout_min_s, self._options.check_quorum_s / 2)
@@ -550,7 +560,9 @@ class Replica(Generic[M]):
         return self._changes.node
 
     def close(self, error: DkvError) -> Iterator[None]:
-        """Fail waiting readers with ``error``, and return the steps that free the state. No turn may follow."""
+        """Fail waiting readers with ``error``, and return an iterator that frees the state in steps. The replica must
+        not take part in another turn.
+        """
         for ticket in self._readers.abandon():
             ticket.fail(error)
         return self._state.close()

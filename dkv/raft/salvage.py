@@ -1,10 +1,11 @@
-"""Decides which checkpoint and which entries make a group's state, from logs that may have holes. Pure.
+"""Chooses the checkpoint and entries from which to rebuild a group's state, given logs that may have holes.
 
-``dkv restore`` and ``dkv recover`` ask here for every group. A node never does: it starts from a whole log or not at
-all (``recovery``).
+``dkv restore`` and ``dkv recover`` use this for every group. A starting node never does: it starts from a complete log
+or not at all (``recovery``). This module does no I/O.
 
 Invariant: the result is a state that a replica had or could have had. No entry is skipped, and none is applied on top
-of a history that it did not follow. Whatever the logs show beyond the result is reported as missing.
+of a history that it did not follow. Entries that the logs show to have existed beyond the result are reported as
+missing.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupState, Nod
 class LogRemains:
     """What can still be read of one group's log at one node.
 
-    Each of ``entries`` was in the log when it had ``state``, or was committed and trimmed before. Unless
-    ``is_end_proven``, the log may have gone on after that state.
+    ``state`` is the log's last readable metadata. Each of ``entries`` was in the log at that point, or had been
+    committed and trimmed before. Unless ``is_end_proven`` is set, the log may have had later changes that are lost.
     """
 
     state: GroupState
@@ -31,12 +32,14 @@ class LogRemains:
 
     @property
     def commit_index(self) -> int:
-        """A lower bound. A log's first two entries are those of a checkpoint, so they are committed."""
+        """A lower bound of the commit index. A checkpoint covers a log's first two entries, so those are committed."""
         return commit_index_of(self.state)
 
 
 class Copy(NamedTuple):
-    """One node's files of a group. ``checkpoints`` are of the node's own cluster, and not known to be damaged."""
+    """One node's files for a group. ``checkpoints`` lists only those of the node's own cluster that are not known to be
+    damaged.
+    """
 
     log: LogRemains
     checkpoints: Sequence[CheckpointHeader]
@@ -48,36 +51,39 @@ class Choice:
 
     checkpoint: CheckpointHeader | None
     checkpoint_from: int
-    """The position of the copy that has the checkpoint."""
+    """The position, in the list of copies, of the copy that has the checkpoint."""
     entries: list[Entry]
     last: Entry
     last_from: int
-    """The position of the copy that has ``last``."""
+    """The position of the copy that has ``last``, the last entry that the state includes."""
     commit_index: int
-    """A lower bound, so any entry up to ``last`` may have been acknowledged."""
+    """A lower bound of the commit index. The entries after it, up to ``last``, may have been acknowledged too."""
     voters: tuple[NodeId, ...]
     missing: range
     """Indexes that a log is known to have had, and that the state lacks."""
 
 
 def commit_index_of(state: GroupState) -> int:
-    """The greatest index that ``state`` proves committed."""
+    """Return the greatest index that ``state`` proves to be committed."""
     return max(state.commit_index, state.first_index + 1)
 
 
 def unknown_log(entries: Mapping[int, Entry]) -> LogRemains:
-    """A log whose state is lost, so that nothing in it is known to be committed."""
+    """Return the remains of a log whose metadata is lost, so that none of its entries is known to be committed."""
     last = entries[max(entries)] if entries else GENESIS[-1]
     return LogRemains(GroupState(last.term, None, 0, (), GENESIS[0].index, last.index), entries, False)
 
 
 def ranked(copies: Sequence[Copy]) -> list[int]:
-    """The positions of the copies, the newest first, as an election compares logs."""
+    """Return the positions of the copies, the most up-to-date log first, compared as in an election."""
     return sorted(range(len(copies)), key=lambda position: _newest_possible(copies[position]), reverse=True)
 
 
 def choose(copies: Sequence[Copy]) -> Choice:
-    """The newest state that the copies of one group have among them. The newest copy alone, if it lacks nothing."""
+    """Return the newest state that can be assembled from the copies of one group.
+
+    Only the newest copy is used, unless it lacks entries or another copy may be newer than its readable part.
+    """
     newest, *others = order = ranked(copies)
     alone = _assemble(copies, [newest])
     if not alone.missing and all(_newest_possible(copies[other]) <= _place(alone.last) for other in others):
@@ -86,15 +92,18 @@ def choose(copies: Sequence[Copy]) -> Choice:
 
 
 def is_outvoted(voters: Collection[NodeId], proven: Collection[NodeId]) -> bool:
-    """Whether the ``proven`` logs hold every acknowledged entry, whatever the other logs have lost at their ends.
+    """Whether the nodes in ``proven``, whose logs are known to be complete, are a majority of ``voters``.
 
-    Any two majorities share a voter.
+    Any two majorities share a voter, so these logs then hold every acknowledged entry, whatever the other logs have
+    lost at their ends.
     """
     return 2 * len(set(voters).intersection(proven)) > len(voters)
 
 
 def _assemble(copies: Sequence[Copy], sources: Sequence[int]) -> Choice:
-    """The newest checkpoint of the ``sources``, then committed entries of any of them, then the newest tail of one."""
+    """Assemble a state from the copies at the positions ``sources``: take their newest checkpoint, then the committed
+    entries that any of them has, and then the newest tail of further entries from a single copy.
+    """
     headers = [(header, source) for source in sources for header in copies[source].checkpoints]
     checkpoint, checkpoint_from = max(headers, key=lambda each: each[0].last.index, default=(None, sources[0]))
     committed = GENESIS[-1] if checkpoint is None else checkpoint.last
@@ -115,7 +124,10 @@ def _assemble(copies: Sequence[Copy], sources: Sequence[int]) -> Choice:
 
 
 def _committed_at(copies: Sequence[Copy], sources: Sequence[int], index: int) -> tuple[Entry, int] | None:
-    """All logs agree on a committed entry, so any copy can fill another's hole with it."""
+    """Return the committed entry at ``index`` and the position of a copy that has it, or None.
+
+    All logs agree on a committed entry, so any copy can fill a hole in another.
+    """
     for source in sources:
         log = copies[source].log
         if index <= log.commit_index and index in log.entries:
@@ -124,7 +136,7 @@ def _committed_at(copies: Sequence[Copy], sources: Sequence[int], index: int) ->
 
 
 def _tail(log: LogRemains, committed: Entry) -> list[Entry]:
-    """The unbroken entries of ``log`` behind ``committed``, if they provably follow it."""
+    """Return the consecutive entries of ``log`` after ``committed``, or none unless they provably follow that entry."""
     tail: list[Entry] = []
     while (entry := log.entries.get(committed.index + 1 + len(tail))) is not None:
         tail.append(entry)
@@ -136,12 +148,14 @@ def _tail(log: LogRemains, committed: Entry) -> list[Entry]:
 
 
 def _contradicts(log: LogRemains, committed: Entry) -> bool:
-    """Whether the log has another entry there. Then nothing behind that one was ever acknowledged."""
+    """Whether ``log`` has a different entry at the index of ``committed``. If so, none of its later entries was ever
+    acknowledged.
+    """
     return log.entries.get(committed.index, committed).term != committed.term
 
 
 def _beyond(copy: Copy, committed: Entry, last: Entry) -> range:
-    """The indexes that the copy has had, and that a state which ends with ``last`` lacks."""
+    """Return the indexes of the entries that the copy once had, and that a state ending with ``last`` lacks."""
     log = copy.log
     if _newest_possible(copy) <= _place(last) or _contradicts(log, committed):
         return range(0)
@@ -150,7 +164,10 @@ def _beyond(copy: Copy, committed: Entry, last: Entry) -> range:
 
 
 def _newest_possible(copy: Copy) -> tuple[int, int]:
-    """Term and index of the copy's last entry. If that entry is lost, its term was at most the node's."""
+    """Return the greatest term and index that the copy may have reached, in its log or in a checkpoint.
+
+    If the log's last entry is lost, the node's term is used as an upper bound of that entry's term.
+    """
     state, last = copy.log.state, copy.log.entries.get(copy.log.state.last_index)
     log_end = (state.term, state.last_index) if last is None else _place(last)
     return max([log_end, *(_place(header.last) for header in copy.checkpoints)])

@@ -1,17 +1,18 @@
-"""The bytes of a segment, a file of the log that is written once, and the choice of segments to write again. Pure.
+"""Encodes and decodes *segments*, the write-once files of the log, and chooses the segments to compact. Does no I/O.
 
-A segment has entries of any groups, and a *manifest*: all else that the log held when the segment was written, and in
-which segments its entries lie. ``log_files`` believes the manifest of the newest segment only.
+A segment has entries of any groups, and a *manifest*. The manifest has the log's metadata as of the time of writing,
+and says which segment holds which entries. ``log_files`` uses only the manifest of the newest segment.
 
 segment = "dkv-segm" checksum:16 bytes (XXH3) MessagePack
 
-From format 6 on the last field of the MessagePack, and so the end of the file, is a trailer. The trailer is read only
-when the checksum fails, and tells which entries are still whole: a checkpoint may cover the others.
+From format 6 on, the last field of the MessagePack, and so the end of the file, is a trailer. The trailer is read only
+when the checksum fails. Its index has a second copy of the manifest and shows which entries are still intact, which is
+enough if a checkpoint covers the others.
 
 trailer = index (MessagePack) seal(index) seal(all MessagePack before the trailer)
 seal    = length:u64 checksum:u64
 
-Each seal is checked without the other, so no single bad bit costs both manifests.
+The two seals are checked independently, so a single bad bit cannot destroy both copies of the manifest.
 """
 
 from __future__ import annotations
@@ -32,24 +33,32 @@ MAGIC: Final = b"dkv-segm"
 FIRST_FORMAT: Final = 4
 INDEXED_FORMAT: Final = 6
 FORMAT: Final = 6
-"""A log's format is its cluster's feature level. The entries of 5 have more kinds, and a segment of 6 has a trailer."""
+"""The newest format. A log's format number equals its cluster's feature level: format 5 allows more kinds of entries,
+and format 6 (``INDEXED_FORMAT``) adds the trailer.
+"""
 _BODY_AT: Final = len(MAGIC) + 16
 _SEAL: Final = struct.Struct("<QQ")
 _EMPTY_TRAILER: Final = msgspec.msgpack.encode(b"")
 _SEARCH_BYTES: Final = 4
-"""A command is searched by its first bytes, because a search for all of them begins with a pass over them."""
+"""``_places`` searches for only this many first bytes of a command, because a search for the whole command would begin
+with a pass over all its bytes.
+"""
 
 HEAD_BYTES: Final = 128
-"""So many first bytes of a segment include its log's salt."""
+"""The log's salt lies within this many bytes from the start of a segment."""
 
 SMALL_BYTES: Final = 128 * 1024
-"""A segment with fewer live bytes is merged into the next, or a lone writer would leave a file every 256 entries."""
+"""A segment with fewer live (untrimmed) bytes than this is merged into the next new one. Otherwise a single writer
+would leave a small file every 256 entries.
+"""
 
 REWRITE_BYTES: Final = 1024 * 1024
-"""No further segment is chosen once so much is to be copied: the commit that does it takes some milliseconds more."""
+"""``to_rewrite`` stops adding segments once this many bytes are to be copied, which makes the commit that copies them
+some milliseconds longer.
+"""
 
 ENTRY_BYTES: Final = 10
-"""What a segment takes for an entry beside its command."""
+"""The approximate overhead of an entry in a segment, in addition to its command."""
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -62,22 +71,24 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """The log as of one segment."""
+    """The log's metadata at the time when a segment was written."""
 
     number: int
-    """Of the segment, and of the journal's generation that follows it."""
+    """The number of the segment, and of the journal's generation that follows it."""
     salt: int
     journal_bytes: int
     journaled: tuple[int, int]
-    """Generation and serial number of the journal's last record before. A journal that ends earlier is damaged."""
+    """The generation and serial number of the last journal record before this segment. A journal that ends earlier is
+    damaged.
+    """
     identity: bytes
     states: dict[GroupId, GroupState]
     runs: dict[GroupId, list[Run]]
-    """In the order of the indexes, without gaps."""
+    """For each group, where its entries are stored. The runs are ordered by index, and have no gaps."""
 
 
 class Segment(msgspec.Struct, frozen=True):
-    """``entries`` has an element for each run that was written to it."""
+    """A decoded segment. ``entries`` has a group and a list of consecutive entries for each run in this segment."""
 
     format: int
     manifest: Manifest
@@ -89,7 +100,7 @@ class _IndexedSegment(Segment, frozen=True):
 
 
 class _Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Where in the MessagePack the command of an entry lies, and what else the entry has."""
+    """An entry's term, and the offset, size and checksum of its command within the segment's MessagePack."""
 
     term: int
     offset: int
@@ -111,7 +122,7 @@ class _Versioned(msgspec.Struct):
 
 encode_changes: Final = msgspec.msgpack.Encoder().encode
 decode_changes: Final = msgspec.msgpack.Decoder(list[Change]).decode
-"""The payload of a record of the journal."""
+"""``encode_changes`` and ``decode_changes`` convert between a list of changes and the payload of a journal record."""
 
 
 def encode(manifest: Manifest, entries: list[tuple[GroupId, list[Entry]]], file_format: int) -> bytes:
@@ -125,8 +136,11 @@ def encode(manifest: Manifest, entries: list[tuple[GroupId, list[Entry]]], file_
 
 
 def _places(body: bytes, entries: list[tuple[GroupId, list[Entry]]]) -> list[tuple[GroupId, int, list[_Place]]]:
-    """Each command is searched behind the one before, so within a few bytes. A short command may be found before its
-    true place, which does no harm: those bytes are the same."""
+    """Locate each entry's command in the encoded ``body``, for the trailer's index.
+
+    Each search starts where the previous command ends, so it covers only a few bytes. A short command may be found
+    before its true place, which does no harm because the bytes are the same.
+    """
     runs, offset = [], 0
     for group, run in entries:
         places = []
@@ -146,32 +160,36 @@ def _seal(data: bytes) -> bytes:
 
 
 def bears_salt(head: bytes, salt: int) -> bool:
-    """Whether the first ``HEAD_BYTES`` of a segment show that it is of the log with this salt."""
+    """Whether ``head``, the first ``HEAD_BYTES`` of a segment, contains this salt, which identifies the segment's
+    log.
+    """
     return msgspec.msgpack.encode("salt") + msgspec.msgpack.encode(salt) in head
 
 
 def told_checksum(data: bytes) -> bytes:
-    """What a segment says of itself."""
+    """Return the checksum that is stored in a segment's header, without verifying it."""
     return data[len(MAGIC) : _BODY_AT]
 
 
 def checksum(data: bytes) -> bytes | None:
-    """Of a file that is a whole segment; None for any other."""
+    """Return the checksum if ``data`` is an intact segment, and otherwise None."""
     told = told_checksum(data)
     return told if data.startswith(MAGIC) and xxh3_128_digest(memoryview(data)[_BODY_AT:]) == told else None
 
 
 def decode(data: bytes) -> Segment | None:
-    """None if it is damaged. Raises ``StartupError`` for a newer format."""
+    """Decode a segment, or return None if it is damaged. Raises ``StartupError`` for a newer format."""
     if checksum(data) is None:
         return None
     return _decoded(memoryview(data)[_BODY_AT:], Segment)
 
 
 def decode_partly(data: bytes) -> Segment | None:
-    """What is whole of a segment: its manifest, and an element of ``entries`` for each unbroken stretch of entries.
+    """Decode the intact part of a segment that may be damaged.
 
-    None if no manifest can be trusted, as in every damaged segment before format 6. Raises as ``decode`` does.
+    The result has the manifest, and an element of ``entries`` for each stretch of intact entries. Return None if
+    neither copy of the manifest can be trusted, as in every damaged segment before format 6. Raises ``StartupError``
+    for a newer format.
     """
     if (whole := decode(data)) is not None or len(data) < _BODY_AT + 2 * _SEAL.size:
         return whole
@@ -210,13 +228,16 @@ def _decoded(body: bytes | memoryview, kind: type[T]) -> T:
 
 
 def size_of(entries: Sequence[Entry]) -> int:
-    """About what they take of a segment."""
+    """Return the approximate number of bytes that ``entries`` take in a segment."""
     return sum([len(entry.command) for entry in entries]) + ENTRY_BYTES * len(entries)
 
 
 def to_rewrite(live_bytes: Mapping[int, int], file_bytes: Mapping[int, int], *, merges: bool) -> list[int]:
-    """The segments whose live entries should move to the next one, cheapest first: those that are mostly garbage, and
-    if it ``merges`` the small ones. So a group that rests keeps no more than twice its own log on the disk."""
+    """Return the segments whose live entries should be copied into the next one, fewest live bytes first.
+
+    A segment qualifies if more than half of it is garbage or, with ``merges``, if it is small. So an idle group keeps
+    at most twice the size of its own log on the disk.
+    """
     chosen, copied_bytes = [], 0
     for number, live in sorted(live_bytes.items(), key=lambda each: (each[1], each[0])):
         if copied_bytes < REWRITE_BYTES and (2 * live < file_bytes[number] or (merges and live < SMALL_BYTES)):

@@ -1,14 +1,15 @@
-"""Decides whether a node is much slower than its peers, and to which of them it hands its leaderships. Pure.
+"""Decides whether a node is much slower than its peers, and to which of them it hands its leaderships.
 
-Every node measures the three things that delay a commit whichever role the node has: flushes, round trips, and time
-without a processor. From these it estimates how long a commit would take if it led, and the same for each peer that
+Every node measures three causes of slow commits that do not depend on its role: disk flushes, network round trips, and
+waiting for a CPU. From these it estimates how long a commit would take if it led, and the same for each peer that
 reports its figures. Request latencies are left out on purpose: a leader does more work than its followers, so by
 latency it would always look slower under load.
 
-A node's own figures are typical ones, and its peers report their worse ones. So a change that meets all nodes at once
-makes none of them slow, and two nodes cannot each find the other one quicker.
+A node compares its own typical figures (``Samples.typical``) with pessimistic figures from its peers
+(``Samples.worse``). So a change that affects all nodes at once makes none of them slow, and two nodes cannot each find
+the other one quicker.
 
-Safety does not rest on this file: a wrong decision costs a leadership transfer.
+This module does no I/O, and safety does not depend on it: a wrong decision only costs a leadership transfer.
 """
 
 from __future__ import annotations
@@ -24,32 +25,42 @@ from dkv.raft.contracts import GroupId, NodeId
 from dkv.runtime.clock import NEVER
 
 SLOWER_FACTOR, SLOWER_BY_S = 3.0, 0.01
-"""A node is slower if a commit would take three times as long as with the best peer, and 10 ms more. Healthy nodes on
-one busy machine differ by a few milliseconds.
+"""A node is *slower* if a commit under its leadership would take longer than ``SLOWER_FACTOR`` times the best peer's
+time plus ``SLOWER_BY_S``. Healthy nodes on one busy machine differ by a few milliseconds.
 """
 
 CONFIRM_S: Final = 0.5
-"""A node is slow once it has been slower for this long. Time in which it was not slower is subtracted twice."""
+"""A node is *slow* once it has accumulated this much time of being slower. Time in which it is not slower is subtracted
+at twice the rate.
+"""
 
 STEP_S_MAX: Final = 0.25
-"""One comparison counts for at most this long, so that a single one after a pause of the process decides nothing."""
+"""One comparison adds at most this much time towards ``CONFIRM_S``, so that a single comparison after a pause of the
+process cannot decide.
+"""
 
 REPORT_KEPT_S: Final = 2.0
-"""An older report is ignored. Peers are asked several times a second, and a slow link delays the answer."""
+"""A peer's report is ignored once it is this old. Peers are asked several times per second, but a slow link delays the
+answer.
+"""
 
 HANDOVER_INTERVAL_S: Final = 10.0
 """The least time between two attempts of one node to hand over one group. Each attempt holds up the group's writes."""
 
 FOLLOWED_S: Final = 3.0
-"""If a node turns slow this soon after a peer has handed over to it for the same cause, the leader's load is the cause.
-It takes about a second to notice slowness.
+"""If a node turns slow within this time of taking over from a peer that was slow for the same cause, the cause is the
+load of leading, and another handover would not help. It takes about a second to notice slowness.
 """
 
 TOLERATED_S: Final = 600.0
-"""For so long a slow leader stays if the last handover did not help, or if an operator has chosen it as it is."""
+"""How long a slow node keeps its leaderships if the last handover did not help, or if an operator made it the leader
+while it was already slower.
+"""
 
 AVOIDED_S, AVOIDED_S_MAX = 30.0, 600.0
-"""After a handover the balancer gives the node no leadership for ``AVOIDED_S``. That time doubles with each relapse."""
+"""After a node has handed over, the balancer gives it no leadership for ``AVOIDED_S``. That time doubles whenever the
+node turns slow again soon afterwards, up to ``AVOIDED_S_MAX``.
+"""
 
 
 class Cause(StrEnum):
@@ -77,13 +88,19 @@ class Samples(NamedTuple):
     round_trips_s: Mapping[NodeId, Sequence[float]]
 
     def typical(self) -> Delays:
-        """The figures by which the node judges itself. A ping and its answer each wait for the node's event loop."""
+        """Return the figures by which the node judges itself.
+
+        Twice the worst timer lag is subtracted from each round trip, because both a ping and its answer may have waited
+        for this node's own event loop.
+        """
         queued_s = 2 * max(self.lags_s, default=0.0)
         trips_s = {node: max(0.0, min(times_s) - queued_s) for node, times_s in self.round_trips_s.items()}
         return Delays(median(self.flushes_s or [0.0]), median(self.cpu_waits_s or [0.0]), trips_s)
 
     def worse(self) -> Delays:
-        """The figures that the node reports: the typical or the latest measurement, whichever is worse."""
+        """Return the figures that the node reports to its peers: the worse of the median and the latest measurement,
+        and for round trips the latest.
+        """
         flush_s, cpu_wait_s = (
             max(median(each), each[-1]) if each else 0.0 for each in (self.flushes_s, self.cpu_waits_s)
         )
@@ -91,15 +108,18 @@ class Samples(NamedTuple):
 
 
 def cpu_wait_s(lag_s: float, ran_s: float, elapsed_s: float) -> float:
-    """The part of a timer's lag that is due to the lack of a processor, given the CPU time since the timer was set.
+    """Estimate how much of a timer's lag was spent waiting for a CPU.
 
-    A node that has had half a core or more was late because of its own work.
+    ``ran_s`` is the CPU time that the node used in the ``elapsed_s`` since the timer was set. A node that has had half
+    a core or more was late because of its own work.
     """
     return lag_s * max(0.0, 1.0 - 2.0 * ran_s / elapsed_s) if elapsed_s > 0 else 0.0
 
 
 def majority_trip_s(node: NodeId, voters: Collection[NodeId], trips_s: Mapping[NodeId, float]) -> float:
-    """How long ``node`` waits for enough other voters to make a majority. Those without a time never answer."""
+    """Return how long ``node`` waits for enough other voters to make a majority. A voter that is missing from
+    ``trips_s`` counts as never answering.
+    """
     times_s = sorted(trips_s.get(voter, NEVER) for voter in voters if voter != node)
     return times_s[len(voters) // 2 - 1] if len(voters) > 1 else 0.0
 
@@ -115,7 +135,7 @@ def commit_s(node: NodeId, voters: Collection[NodeId], delays: Mapping[NodeId, D
 
 
 class Slowness(NamedTuple):
-    """Why this node is slower than ``peer``: its figure for the ``cause`` beside the peer's."""
+    """Why this node is slower than ``peer``: the main ``cause``, with this node's and the peer's time for it."""
 
     cause: Cause
     own_s: float
@@ -123,7 +143,7 @@ class Slowness(NamedTuple):
     peer_s: float
 
     def describe(self, peer_name: str) -> str:
-        """A clause for people."""
+        """Return a phrase for messages to the user that compares the two times."""
         return f"{_FIGURES[self.cause]} {self.own_s * 1000:.0f} ms, and {self.peer_s * 1000:.1f} ms at {peer_name}"
 
 
@@ -179,7 +199,7 @@ class SlownessDetector:
     """One node's view of whether it is slow, and its rules against handing over too often.
 
     The caller passes in the peers' notices, calls ``observe`` about ten times a second, and then ``successor`` for each
-    group that the node leads. Times are the clock's seconds.
+    group that the node leads. Times are in seconds on the node's clock.
     """
 
     def __init__(self, me: NodeId, now: float) -> None:
@@ -230,7 +250,9 @@ class SlownessDetector:
         return cause is not Cause.DISK and inherited is not None and inherited[0] is cause and now < inherited[1]
 
     def is_tolerated(self, now: float) -> bool:
-        """Whether this node keeps its leaderships though it is slow. Another cause, or much worse figures, end that."""
+        """Whether this node keeps its leaderships although it is slow. That ends after ``TOLERATED_S``, or sooner if
+        the cause changes or the delay grows by ``SLOWER_FACTOR``.
+        """
         if self.slowness is None or self._tolerated is None:
             return False
         known, until = self._tolerated
@@ -239,7 +261,9 @@ class SlownessDetector:
     def successor(
         self, group: GroupId, voters: Collection[NodeId], caught_up: Collection[NodeId], now: float
     ) -> Slowness | None:
-        """If the group is to be handed over now, return why; the result's ``peer`` is the successor."""
+        """Decide whether to hand the group over now. If so, record the attempt and return the reason, whose ``peer`` is
+        the successor; otherwise return None.
+        """
         is_too_soon = now - self._tried_at.get(group, -NEVER) < HANDOVER_INTERVAL_S
         if self.slowness is None or self.is_tolerated(now) or is_too_soon:
             return None

@@ -3,7 +3,8 @@
 A snapshot is the leader's newest checkpoint file, which the follower pulls by offset. The follower asks for the next
 chunk when it has the last, so flow control needs no window, a lost chunk is asked for again, and the sender keeps
 nothing but an open file. The follower stores the bytes, verifies all of them, and loads a second state machine from
-them in the background. Only then does it replace its log and its machine, in one turn.
+them in the background. Only then does it replace its log and its state machine, both in one turn (a pass of the node's
+Raft work, see ``host``).
 """
 
 from __future__ import annotations
@@ -66,9 +67,10 @@ class SnapshotSender:
         return SnapshotChunk(term, index, offset, file.size_bytes, data)
 
     def take_sent_twice(self) -> bool:
-        """Whether the same checkpoint has just been sent to its end again; the flag is cleared.
+        """Return whether the same checkpoint has been sent in full a second time, and clear that flag.
 
-        The follower may have refused it as damaged and would do so for ever, so the caller verifies the file.
+        The follower may have refused the first copy as damaged, and would then refuse every further one, so the caller
+        verifies the file.
         """
         was_sent_twice, self._was_sent_twice = self._was_sent_twice, False
         return was_sent_twice
@@ -117,7 +119,9 @@ class SnapshotReceiver(Generic[M]):
         self._ready: ReadySnapshot[M] | None = None
 
     def needed(self, leader: NodeId, term: int, now: float) -> SnapshotPull | None:
-        """Start a transfer from ``leader`` and return its first pull. None if a usable one is running or ready."""
+        """Start a transfer from ``leader`` and return its first pull. Return None if a snapshot is already being pulled
+        from that leader, is being verified, or is ready.
+        """
         if self._ready is not None:
             return None
         if self._transfer is not None:

@@ -1,7 +1,8 @@
 """Decides from the disk's free space which writes are accepted: all, only deletes, only Raft's own, or none.
 
 Deletes free space, but not at once: they are entries of the log, and the space comes back with the next checkpoint. So
-the last part of a disk is kept for deletes, and the last part of that for terms, votes and changes of members.
+the last free space of a disk, its *reserve*, is kept for deletes, and the last quarter of the reserve is kept for
+terms, votes and changes of members.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from dkv.runtime.clock import Clock
 
 CHECK_S = 0.25
 CHECK_BYTES: Final = 512 * 1024
-"""The free space is measured again after ``CHECK_S``, or after this many appended bytes. Measuring costs a system call,
-but a fast writer fills a small disk's reserve within a quarter of a second.
+"""The free space is measured again after ``CHECK_S``, or after ``CHECK_BYTES`` have been appended. Measuring costs a
+system call, but time alone is not enough: a fast writer fills a small disk's reserve within a quarter of a second.
 """
 
 
@@ -25,7 +26,7 @@ class Room(IntEnum):
     NONE = 0
     """A commit found the disk full: this node neither sends nor answers until there is room."""
     UPKEEP = 1
-    """Only Raft's own entries, terms and votes, and the members' rows."""
+    """Only Raft's own entries, terms and votes are accepted, and writes to the cluster's list of members."""
     DELETES = 2
     ALL = 3
 
@@ -33,8 +34,8 @@ class Room(IntEnum):
 SHARES: Final = ((Room.ALL, 1.0), (Room.DELETES, 0.25))
 """The share of the disk's reserve that has to be free for each level.
 
-While the log saves space, a delete costs its key and some 100 bytes. So the space between the two levels holds
-thousands of deletes, even where the reserve is as small as 600 KB (a disk of 12 MB).
+While the log is in its space-saving mode (``Disk.be_sparing``), a delete costs its key and some 100 bytes. So the space
+between the two levels holds thousands of deletes, even where the reserve is as small as 600 KB (a disk of 12 MB).
 """
 
 COPIES = 3
@@ -110,11 +111,12 @@ class Space:
         self._room = room_on(free_bytes, reserve_bytes, self.checkpoint_bytes, before)
         if (before is Room.ALL) != (self._room is Room.ALL):
             self._disk.be_sparing(self._room is not Room.ALL)
-        # The size counts for this append alone, so one that is too large does not lower the level for others.
+        # ``size_bytes`` affects only the result and not the stored level, so that one oversized append does not get
+        # other writes refused.
         return room_on(free_bytes - COPIES * size_bytes, reserve_bytes, self.checkpoint_bytes, self._room)
 
     def fits(self, file_bytes: int) -> bool:
-        """Whether sets would still be taken after a file of this size was written."""
+        """Whether sets would still be accepted after a file of this size was written."""
         return room_on(self._disk.free_bytes() - file_bytes, self._disk.reserve_bytes, 0, self._room) is Room.ALL
 
     def check(self, size_bytes: int = 0, needs: Room = Room.ALL) -> None:

@@ -1,9 +1,10 @@
 """A replica's applied state: its state machine, the checkpoints of it, and the snapshots that it sends and receives.
 
-A checkpoint begins when enough log has come since the last one, at a different index on each node. So as not to delay
-the log, it is written one block a turn and flushed in a thread. Then the log that it covers is trimmed, except for a
-tail for peers that were briefly away. On a nearly full disk a checkpoint is written as soon as deletes have made the
-state smaller than the last one, because only that frees their space.
+A checkpoint begins when the log has grown enough since the last one, at a different index on each node. So as not to
+delay the log, it is written one block per *turn* (a pass of the node's Raft work, with one commit to disk) and flushed
+in a thread. Then the log that it covers is trimmed, except for a tail for peers that were briefly away. On a nearly
+full disk a checkpoint is written as soon as deletes have made the state smaller than the last one, because only that
+frees their space.
 
 Invariant: checkpoints are written after a turn's commit, so one at index i never becomes visible before the log up to i
 is durable.
@@ -35,12 +36,14 @@ from dkv.raft.recovery import RecoveryPoint, read_through
 from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, SnapshotSender
 
 PAUSE_TURNS: Final = 1000
-"""How many turns to wait after a checkpoint found the disk full, unless space is freed earlier: seconds under load, a
-minute when idle.
+"""The number of turns to wait before another attempt after a checkpoint found the disk full, unless space is freed
+earlier. That is seconds under load, and a minute when idle.
 """
 
 SHRUNK_SHARE_MIN: Final = 1 / 32
-"""The share by which the state must have shrunk since the last checkpoint for an early one on a nearly full disk."""
+"""On a nearly full disk, a checkpoint is written early once the state has shrunk by this fraction since the last
+one.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +147,9 @@ class Checkpointing:
         return self._log.size_bytes >= bytes_due + self._kept_bytes()
 
     def _kept_bytes(self) -> int:
-        """The allowance for log that the last checkpoint covers, which does not count towards the next one."""
+        """Return the allowance for entries that the last checkpoint covers but that are still kept in the log. They do
+        not count towards the next checkpoint.
+        """
         return self._options.keep_bytes if self.index else 0
 
     def _begin(self, applied_index: int, machine: StateMachine) -> None:
@@ -201,7 +206,9 @@ class Checkpointing:
         self._store.discard([header.last.index for header in self._store.headers() if header.last.index < index])
 
     def _trim(self, index: int) -> None:
-        """Trim the log before the checkpoint's two base entries, except for the tail that peers may still ask for."""
+        """Trim the log that the checkpoint at ``index`` covers. Keep the checkpoint's last two entries, and the tail
+        that peers may still ask for (``Options.keep_entries``).
+        """
         keep_from = min(index - 1, self._log.last_index - self._options.keep_entries)
         size_bytes = 0
         for position in range(index - 1, max(keep_from, self._log.first_index), -1):
@@ -213,7 +220,7 @@ class Checkpointing:
 
 
 def _raise_unless_full(outcome: object) -> None:
-    if not isinstance(outcome, DiskFull):  # After DiskFull the work is done the next time.
+    if not isinstance(outcome, DiskFull):  # On a full disk the work is left for the next occasion.
         _raise_if_failed(outcome)
 
 
@@ -301,7 +308,7 @@ class State(Generic[M]):
 
     @property
     def lacking_bytes(self) -> int:
-        """See ``Replica.lacking_bytes``."""
+        """The disk space that the next checkpoint needs, if the last attempt found the disk full; otherwise 0."""
         return self.machine.size_bytes if self._checkpointing.found_no_room else 0
 
     @property
@@ -310,7 +317,7 @@ class State(Generic[M]):
         return self._receiver.is_busy
 
     def close(self) -> Iterator[None]:
-        """Abort unfinished files, close open ones, and return the steps that free the machine."""
+        """Abort unfinished files, close open ones, and return an iterator that frees the state machine in steps."""
         self.make_room()
         self._sender.close_idle(float("inf"))
         return self.machine.retire()
@@ -318,11 +325,11 @@ class State(Generic[M]):
     # ---- backups
 
     def want_checkpoint(self, index: int) -> None:
-        """See ``Replica.want_checkpoint``."""
+        """Request a checkpoint that covers ``index``, unless there is one already."""
         self._checkpointing.wanted_index = max(index, self._checkpointing.wanted_index)
 
     def open_checkpoint(self) -> CheckpointFile:
-        """See ``Replica.open_checkpoint``."""
+        """Open the newest durable checkpoint. The caller closes it."""
         return self._checkpoints.open(self._checkpointing.index)
 
     # ---- snapshots
@@ -350,7 +357,7 @@ class State(Generic[M]):
         return self._checkpointing.is_bad
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
-        """See ``Replica.rewrite_checkpoint``."""
+        """Have the damaged checkpoint at ``index`` replaced with one written from memory, if it is still the newest."""
         if index == self._checkpointing.index and not self._checkpointing.is_bad:
             log.warning("%s; nothing is lost, and it is written anew", error)
             self._checkpointing.is_bad = True

@@ -10,7 +10,9 @@ from dkv.raft.contracts import GroupId, NodeId
 
 CAUGHT_UP_CONTACT_S: Final = 1.0
 CAUGHT_UP_LAG_ENTRIES: Final = 256
-"""A voter within these limits catches up in a moment, once writes are held for a transfer of leadership."""
+"""A voter counts as caught up if it has replied within ``CAUGHT_UP_CONTACT_S`` and is at most ``CAUGHT_UP_LAG_ENTRIES``
+behind the commit index. It gets the rest in a moment, once writes are held back for a transfer of leadership.
+"""
 
 
 class Role(StrEnum):

@@ -1,11 +1,14 @@
-"""The node's log on disk: entries, terms, votes and identity of all groups, made durable by one commit a turn.
+"""The node's log on disk: its identity, and the entries, terms and votes of all its groups.
 
-The replicas write into buffers (``log_buffer``), and the turn commits them all. Beneath lies one of two stores. A new
-directory begins with SQLite (``log_database``), which every version reads, and is migrated to ``log_files`` when the
-cluster reaches feature level 4. Invariant: nothing that is buffered is promised to anybody before ``commit`` returned.
+The replicas write into buffers (``log_buffer``), and each turn (a pass of the node's Raft work) makes all buffers
+durable with one ``commit``. Invariant: nothing that is buffered is acknowledged to a peer or a client before ``commit``
+has returned.
 
-The migration writes the segments and ``journal.new``, puts a *marker* in the place of ``log.db``, and renames the
-journal. The marker decides: before it the new files are ignored, and with it every older version refuses the directory.
+The data is kept in one of two stores. A new directory begins with SQLite (``log_database``), which every version reads,
+and is migrated to ``log_files`` when the cluster reaches feature level 4. The migration writes the segments and
+``journal.new``, replaces ``log.db`` with a *marker* (a tiny database in a format that older versions refuse), and
+renames the journal. Writing the marker is the point of no return: until then the new files are ignored, and afterwards
+every older version refuses the directory.
 """
 
 from __future__ import annotations
@@ -58,7 +61,7 @@ from dkv.raft.segments import FIRST_FORMAT, FORMAT
 from dkv.runtime.files import Files, drop_cache, replace_file
 
 LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)
-"""How the names of the log's files begin."""
+"""The prefixes of the names of the log's files."""
 
 NEW_JOURNAL: Final = f"{JOURNAL}.new"
 
@@ -74,7 +77,7 @@ AFTER_COMMIT: Final = {
     ChangeKind.TRIM: "trim.after_commit",
     ChangeKind.INSTALL: "snapshot.after_install",
 }
-"""The points of ``dkv.faults.points``."""
+"""``BEFORE_COMMIT`` and ``AFTER_COMMIT`` name the crash points (``dkv.faults.points``) for each kind of change."""
 
 log = logging.getLogger(__name__)
 
@@ -94,8 +97,12 @@ class Storage:
         lock: DirectoryLock | None = None,
         cluster_of: Callable[[bytes], str] | None = None,
     ) -> None:
-        """``faults``: the disk and the points of a node under test. ``lock``: the directory's, if it is taken.
-        ``cluster_of`` reads an identity; without it no checkpoint can stand in for entries that are lost."""
+        """Lock the directory and open its log.
+
+        ``faults`` injects disk faults and crashes into a node under test. ``lock`` is the directory's lock, if the
+        caller already holds it. ``cluster_of`` extracts the cluster's id from an encoded identity. Without it the
+        checkpoints cannot be read here, so they cannot make up for lost entries.
+        """
         self._directory = directory
         self._faults = faults
         self._cluster_of = cluster_of
@@ -104,9 +111,9 @@ class Storage:
         self._files = self._lock.guard(files_of(faults))
         self._one_at_a_time = RLock()
         self.repairs = 0
-        """Files that were found bad and written anew, by this process."""
+        """The number of files that this process has found damaged and rewritten."""
         self.reserve_bytes = default_reserve_bytes(directory) if reserve_bytes is None else reserve_bytes
-        """When less is free, writes are refused, so that terms, votes and deletes can still be written."""
+        """The free space below which clients' writes are refused, so that terms, votes and deletes still find room."""
         try:
             self.closed_replicas = ClosedReplicas(directory, self._files)
             self._store: LogStore = self._open()
@@ -132,11 +139,11 @@ class Storage:
 
     @property
     def files(self) -> Files:
-        """The ``Files`` through which the directory's other files are reached."""
+        """The ``Files`` to use for the directory's other files. It checks the directory's lock before each change."""
         return self._files
 
     def checkpoints(self, cluster: str, group: GroupId, *, only_reads: bool = False) -> FileCheckpoints:
-        """The group's checkpoints, which lie beside the log."""
+        """Return the store of the group's checkpoints, which are in the same directory as the log."""
         directory, faults, files = self._directory, self._faults, self._files
         return FileCheckpoints(directory, cluster, group, faults=faults, files=files, only_reads=only_reads)
 
@@ -166,7 +173,9 @@ class Storage:
             self._store.replace(identity, Change(group, state, [previous, last]))
             self._logs = {group: self._buffer(group, state)}
             self._mend_marker()
-            with suppress(DiskFull):  # Only a log with an identity can leave SQLite. The first start tries again.
+            # The migration from SQLite needs the identity, so it comes last. If the disk is full, the node's first
+            # startup tries again.
+            with suppress(DiskFull):
                 self.raise_format(file_format)
 
     # ---- the groups
@@ -177,7 +186,7 @@ class Storage:
         return tuple(self._logs)
 
     def found_group(self, group: GroupId, base_voters: Sequence[NodeId]) -> None:
-        """Begin a log with ``GENESIS``; durable on return."""
+        """Create the log of a new group, holding only ``GENESIS``. Durable on return."""
         assert group not in self._logs, f"group {group} was founded before"
         state = genesis_state(base_voters)
         with self._one_at_a_time:
@@ -185,7 +194,7 @@ class Storage:
             self._logs[group] = self._buffer(group, state)
 
     def group(self, group: GroupId) -> LogBuffer:
-        """The log of a group that was founded, by this or an earlier process; always the same object."""
+        """Return the log of a group that this or an earlier process created. Each call returns the same object."""
         assert group in self._logs, f"group {group} was never founded here (known: {self.groups})"
         return self._logs[group]
 
@@ -200,10 +209,10 @@ class Storage:
     # ---- the turn
 
     def commit(self) -> int | None:
-        """Write what was buffered for all groups, on disk on return. Returns how many entries that were, or None if
+        """Write what is buffered for all groups, and flush it to disk. Return the number of entries written, or None if
         there was nothing to write.
 
-        ``DiskFull``: all of it stays buffered, for the next call. ``FatalError``: end the process.
+        After ``DiskFull`` everything stays buffered for the next call. After ``FatalError`` the process must end.
         """
         due = [buffer for buffer in self._logs.values() if buffer.end_turn()]
         if not due and not self._store.has_work:
@@ -226,7 +235,7 @@ class Storage:
         if self.has_journal:
             self._lock.check_if_due()
         else:
-            self._check_own()  # SQLite opens files by their paths.
+            self._check_own()  # Checked before every write, because SQLite opens its files by path.
         self._store.write(changes)
         self._count_repairs()
 
@@ -238,7 +247,7 @@ class Storage:
             raise foreign_file(self._directory / DATABASE)
 
     def free_bytes(self) -> int:
-        """Room left on the data directory's disk, less what the log will take for the commits so far."""
+        """Return the free space on the data directory's disk, less what the log will still take for past commits."""
         return max(0, self._files.free_bytes(self._directory) - self._store.owed_bytes)
 
     def be_sparing(self, sparing: bool) -> None:
@@ -256,13 +265,16 @@ class Storage:
     # ---- damage while the node runs
 
     def written(self) -> list[Written]:
-        """The files to ``scrub``. There are none before the migration: SQLite's cannot be written anew."""
+        """Return the files to ``scrub``. There are none before the migration, since SQLite's files cannot be
+        rewritten.
+        """
         with self._one_at_a_time:
             return self._store.written() if isinstance(self._store, LogFiles) else []
 
     def scrub(self, file: Written) -> None:
-        """Read the file from the disk again, while commits go on. If it is bad, the next commit writes it anew.
-        Raises ``ForeignFiles``."""
+        """Verify a file by reading it from the disk again, while commits go on. If it is damaged, have the next commit
+        rewrite it. Raises ``ForeignFiles``.
+        """
         drop_cache(self._directory / file.name)
         store = self._store
         if not isinstance(store, LogFiles) or store.holds(file):
@@ -272,7 +284,7 @@ class Storage:
                 self._count_repair(file.name)
 
     def scrub_marker(self) -> None:
-        """Write the marker anew if it is bad. Only after the other files have proven to be this node's."""
+        """Rewrite the marker if it is damaged. Call only after the other files have been verified to be this node's."""
         with self._one_at_a_time:
             self._mend_marker()
 
@@ -285,7 +297,7 @@ class Storage:
         self.repairs += 1
         log.warning("%s has gone bad; nothing is lost, and it is written anew", self._directory / name)
 
-    # ---- which store
+    # ---- choosing and migrating the store
 
     def _open(self) -> LogStore:
         directory, files = self._directory, self._files
@@ -299,7 +311,7 @@ class Storage:
                 files.rename(directory / NEW_JOURNAL, directory / JOURNAL)
         with disk_errors(directory):  # The last process may have been killed before a rename was durable.
             files.fsync_directory(directory)
-        drop_cache(directory / JOURNAL)  # After a flush that failed, the cache has records that the disk has not.
+        drop_cache(directory / JOURNAL)  # After a failed flush, the page cache may hold records that the disk lacks.
         if log_database.is_log(_database_head(directory, files)):
             raise mixed_logs(directory, f"{DATABASE} is a log of its own, and so is {JOURNAL}")
         self._store = open_log(directory, files, self._repair)
@@ -308,7 +320,11 @@ class Storage:
         return self._store
 
     def _repair(self, identity: bytes, group: GroupId, logged: LoggedState) -> LoggedState | None:
-        """A ``log_files.Repair``. The start goes on to verify the checkpoint before anything is written."""
+        """Return the log without its lost entries, or None if they are needed; a ``log_files.Repair``.
+
+        Only checkpoint headers are read here. The startup verifies the whole checkpoint later, before anything is
+        written.
+        """
         kept = None
         if self._cluster_of is not None:
             checkpoints = self.checkpoints(self._cluster_of(identity), group, only_reads=True)

@@ -1,12 +1,12 @@
-"""Lets a busy leader leave its slower followers out of most rounds of appends or read probes. Pure.
+"""Lets a busy leader leave its slower followers out of most rounds of appends or read probes.
 
 A commit or a read needs only a majority, and a round costs each follower far more than the commands in it. So a leader
-that makes round after round sends only to the followers that completed the last ones, and to all once every
-``spare_s``. Paxos calls that being thrifty. To the others it looks like a link with that delay, so safety does not rest
-on this file.
+that sends rounds in quick succession sends only to the followers that answered the last rounds first, and to all
+followers once every ``Options.spare_s``. Paxos calls that being thrifty. To the followers that are left out it looks
+like a link with that delay, so safety does not depend on this file.
 
-Invariant: a follower that was left out is sent to by ``due``. A follower that stalls therefore delays one round, for
-``spare_s`` at most, and the follower that answers instead takes its place.
+Invariant: a follower that was left out gets a message by the time ``ThriftyQuorum.due``. A follower that stalls
+therefore delays one round, for ``spare_s`` at most, and the follower that answers instead takes its place.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
 FULL_ROUND_SHARE: Final = 0.75
-"""A round that begins this far into ``spare_s`` goes to all followers, which saves an extra round for those left
-out.
+"""A round goes to all followers if this fraction of ``spare_s`` has passed since the last such round. That saves an
+extra round just for the followers that were left out.
 """
 
 
@@ -42,7 +42,7 @@ class ThriftyQuorum:
 
     @property
     def is_owing(self) -> bool:
-        """Whether a follower was left out and has not been sent to since."""
+        """Whether a follower was left out of a round and has not been sent a message since."""
         return self.due < NEVER
 
     def begin(self, voters: Collection[NodeId], now: float) -> list[NodeId] | None:

@@ -1,8 +1,8 @@
-"""Deadlines for the operations that wait on a ``Ticket``.
+"""Enforces the deadlines of operations whose outcome goes to a callback (a ``Ticket``).
 
 A timer per request would cost more than the rest of the request's bookkeeping, so one sweep every ``SWEEP_S`` checks
-all deadlines. Invariant: a deadline that passes before the operation was handed to the log means "not applied", and
-after that "unknown". Each ticket gets one outcome.
+all deadlines. Invariant: an operation that times out before it was handed to the log fails as "not applied"; one that
+times out later fails as "unknown". Each ticket gets one outcome.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from dkv.raft.contracts import Ticket
 from dkv.runtime.clock import Clock
 
 SWEEP_S = 0.02
-"""How late a timeout may be noticed: far below any deadline that a person sets, and 50 sweeps a second are cheap."""
+"""The interval between sweeps, and so how late a timeout may be noticed. It is far below any deadline that a person
+sets, and 50 sweeps per second are cheap.
+"""
 
 
 class Waiter:
@@ -45,7 +47,9 @@ class Waiter:
             self._end().fail(error)
 
     def _end(self) -> Ticket:
-        """Mark the waiter done and release its ticket: by the next sweep hundreds would fill the CPU's cache."""
+        """Mark the waiter done and return its ticket. The waiter drops its reference, because otherwise hundreds of
+        finished tickets would stay alive until the next sweep and fill the CPU's cache.
+        """
         ticket, self._ticket, self.done = self._ticket, None, True
         assert ticket is not None, "a waiter that had ended was opened again"
         return ticket
