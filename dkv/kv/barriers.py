@@ -1,9 +1,9 @@
-"""Barriers: the points at which the histories of several groups must be ordered against each other.
+"""Barriers: the points at which the histories (recent changes, see ``history``) of several groups meet.
 
-A barrier is recorded when slots leave or arrive, and when a prefix is deleted. ``dkv.watch.merge`` uses barriers to
-order the changes of different groups.
+A barrier is recorded when slots (hash classes of keys) move from one group to another, and when a prefix is deleted.
+``dkv.watch.merge`` uses barriers to put the changes of different groups in order.
 
-A barrier is the last thing that its entry adds to a history. An entry has at most one, since moves and deletions
+A barrier is the last thing that its log entry adds to a history. An entry has at most one, since moves and deletions
 exclude each other.
 """
 
@@ -19,15 +19,17 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Left(_Stored, frozen=True, tag=1):
-    """Slots have left this group with move ``epoch``. Their later changes are in the history of group ``target``."""
+    """Slots have left this group in the move numbered ``epoch``. Their later changes are in the history of group
+    ``target``.
+    """
 
     epoch: int
     target: int
 
 
 class Arrived(_Stored, frozen=True, tag=2):
-    """Slots have arrived with move ``epoch``. Their earlier changes are in the history of group ``source``, up to that
-    group's ``revision``.
+    """Slots have arrived in the move numbered ``epoch``. Their earlier changes are in the history of group ``source``,
+    up to that group's ``revision``.
     """
 
     epoch: int

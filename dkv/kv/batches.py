@@ -1,4 +1,4 @@
-"""Packs the pending requests of a turn, in order, into the payloads of Raft entries.
+"""Packs pending write requests, in order, into the payloads of Raft entries.
 
 A request (a list of commands) is atomic, so it is never split. A new payload begins at a size limit, or when a request
 would write a key that an earlier request of the payload writes too. The reason: a revision is the index of an entry and
@@ -21,23 +21,31 @@ from dkv.kv.properties import REVISING
 from dkv.kv.transactions import commands_in, keys_written
 
 BATCH_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Twice the largest value by default. pysyncobj fragments entries of 4 MiB and more, which must never happen."""
+"""The size limit of a payload: twice the default limit of a value. It must stay below 4 MiB, because pysyncobj
+fragments entries of that size and more, which must never happen.
+"""
 
 BATCH_COMMANDS_MAX: Final = 2048
-"""Bounds what one ``apply`` costs: about 12 ms with 1e6 keys. Twice what one request may hold."""
+"""The most commands in one payload, which limits one ``apply`` to about 12 ms with a million keys. It is twice what a
+client's request may hold.
+"""
 
 BATCH_OVERHEAD_BYTES: Final = 16
-"""What a payload needs besides its commands: array headers and the time."""
+"""The bytes that a payload needs besides its commands: array headers and the time."""
 
 _SCOPE_OVERHEAD: Final = "..."
-"""A placeholder as long as the MessagePack headers that a token's name adds to an id."""
+"""A placeholder as long as the MessagePack headers that an idempotency id needs in addition when it is paired with an
+access token's name.
+"""
 
 _MARK_BYTES: Final = 14
-"""What a ``MarkedId`` adds to an id: a map with two names, and an integer of nine bytes."""
+"""The bytes that a ``MarkedId`` adds to an id: a map with two names, and an integer of nine bytes."""
 
 _OWN_PAYLOAD: Final = ("",)
-"""Stands for the keys that the deletion of a prefix writes. Every payload starts out as if it had written this key, so
-the deletion always begins a new payload. The empty string is no valid key.
+"""The dummy list of written keys that gives the deletion of a prefix a payload of its own.
+
+Every payload starts out as if it had written the key "", which is not a valid key. The deletion conflicts with that,
+and so always begins a new payload.
 """
 
 
@@ -71,7 +79,8 @@ def validate_request(request: Sequence[Command]) -> int:
         raise TooLarge(f"The batch has {len(request)} commands; the limit is {BATCH_COMMANDS_MAX}.")
     request_bytes = size_bytes(request[0]) if len(request) == 1 else sum(size_bytes(each) for each in request)
     if BATCH_OVERHEAD_BYTES + request_bytes > BATCH_BYTES_MAX:
-        # A sharding step wraps commands that fit into an entry, and the log has a megabyte to spare for the wrapping.
+        # A sharding step wraps commands that fit into an entry on their own. The log accepts a megabyte more than
+        # BATCH_BYTES_MAX, which leaves room for the wrapping.
         if request[0].op is Op.SHARD and BATCH_OVERHEAD_BYTES + request_bytes <= BATCH_BYTES_MAX + 1024 * 1024:
             return BATCH_BYTES_MAX - BATCH_OVERHEAD_BYTES
         raise BeyondCeiling(f"The batch has about {request_bytes} bytes; the limit is {BATCH_BYTES_MAX} bytes.")

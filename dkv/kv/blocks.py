@@ -1,8 +1,8 @@
 """The format of a checkpoint's state: a sequence of blocks from ``Meta`` to ``End``.
 
 The blocks between them hold the rows, the answered idempotency ids, the locks and the newest changes. A block is small
-enough to be made, written or read between two turns: about 128 KiB and 500 items, but at least one item (a value may
-have 1 MiB). ``End`` has the counts and the digest, so an incomplete state does not load.
+enough to be made, written or read without stalling the event loop: about 128 KiB and 500 items, but at least one item
+(a value may have 1 MiB). ``End`` has the counts and the digest, so an incomplete state does not load.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class IdsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3, fo
 
 
 class End(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4, forbid_unknown_fields=True):
-    """The last block: the counts and the digest of the whole state, against which a loaded state is checked."""
+    """The last block: the counts and the digest (hash) of the whole state, against which a loaded state is checked."""
 
     rows: int
     system_rows: int
@@ -104,8 +104,8 @@ def decode(data: bytes) -> Block:
 
 
 def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
-    """Encode records as blocks. Each of ``parts`` has up to ``BLOCK_ITEMS`` records, and is fetched only when
-    needed.
+    """Encode records as blocks. Each of ``parts`` has up to ``BLOCK_ITEMS`` records. A part is fetched only when
+    needed, and is split if it exceeds ``BLOCK_BYTES``.
     """
     for part in parts:
         ends = list(accumulate(map(add, map(len, part), map(len, part.values()))))
@@ -144,8 +144,8 @@ def locks_blocks(locks: Locks) -> Iterator[bytes]:
 
 
 def shard_blocks(first: ShardBlock, records: list[Record], journal: dict[str, int]) -> Iterator[bytes]:
-    """Encode a group's sharding state as blocks. They are made lazily, since the journal of a move may name every key
-    of its slots.
+    """Encode a group's sharding state as blocks. They are made lazily, since ``journal`` (the keys changed during a
+    move of slots) may name every key of the moving slots.
     """
     yield encode(first)
     for record in records:

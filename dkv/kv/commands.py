@@ -15,15 +15,21 @@ from dkv.errors import BadRequest, TooLarge
 
 KEY_BYTES_MAX: Final = 4 * 1024
 VALUE_BYTES_MAX: Final = 1024 * 1024
-"""Both limits are in bytes of UTF-8. The limit of a value is the default of a cluster setting (``settings``)."""
+"""The size limits of a key and of a value, in bytes of UTF-8. The limit of a value is only the default of a cluster
+setting (``settings``).
+"""
 VALUE_BYTES_MOST = 2 * 1024 * 1024 - 8 * 1024
-"""The highest that the setting can go: one entry (``batches.BATCH_BYTES_MAX``), less room for a key and an id."""
+"""The highest allowed setting for the limit of a value: one entry (``batches.BATCH_BYTES_MAX``), less room for a key
+and an id.
+"""
 
 ID_LENGTH_MAX: Final = 128
 """The longest idempotency id, in characters. A UUID has 36. Every node keeps the last minutes' ids in memory."""
 
 TTL_MS_MAX = 100 * 365 * 86_400_000
-"""A century: more than any use needs, and small enough that clock + ttl stays far within MessagePack's 64 bits."""
+"""The longest time to live, a century: more than any use needs, and small enough that clock + ttl stays far within
+MessagePack's 64 bits.
+"""
 
 TIME_MS_MAX = REVISION_MAX = 2**53
 """The limits of a batch's time and of a log index, also far within 64 bits."""
@@ -44,17 +50,19 @@ else:  # msgspec decodes no union of str and bytes. Values from outside are chec
 
 
 Id = str | tuple[str, str]
-"""An idempotency id: the client's text or, from feature level 5 on, the name of the client's token and that text."""
+"""An idempotency id: the text that the client chose or, from feature level 5 on, a pair of the name of the client's
+access token and that text.
+"""
 
 
 NO_MARK: Final = -1
 
 
 class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
-    """An idempotency id with a mark, which says when its call began (see ``idempotency``). From feature level 6 on.
+    """An idempotency id with a *mark*, the time at which the client's call began (see ``idempotency``).
 
-    The ids of a batch have this form even with ``NO_MARK``. The form tells a group, which may not know the feature
-    level, that it may pack the ids (``id_runs``).
+    It is used from feature level 6 on. The ids of a client's batch have this form even with ``NO_MARK``, because the
+    form itself tells a Raft group, which may not know the feature level, that it may pack the ids (``id_runs``).
     """
 
     id: Id
@@ -62,12 +70,12 @@ class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True
 
 
 def unmarked(id: Id | MarkedId) -> Id:
-    """The id under which the answer is remembered."""
+    """Return the id without its mark. That is the key under which the command's answer is remembered."""
     return id.id if isinstance(id, MarkedId) else id
 
 
 def text_of(id: Id | MarkedId) -> str:
-    """The id as the client wrote it."""
+    """Return the id's text as the client sent it, without mark or token name."""
     id = unmarked(id)
     return id if isinstance(id, str) else id[1]
 
@@ -82,7 +90,8 @@ class Op(IntEnum):
     - ``RENEW`` gives a key a new time to live, and changes nothing else.
     - ``LOCK``, ``RENEW_LOCK``, ``UNLOCK`` and ``REVOKE_LOCK`` have a lock's name as their key (``locks``). Names of
       locks are separate from keys.
-    - ``SHARD`` has a step of a two-phase commit or of a move as its value (``sharded.entries``).
+    - ``SHARD`` has a step of a two-phase commit or of a move of slots between groups as its value
+      (``sharded.entries``).
 
     The numbers are written into the log and have no other meaning. Each op has a row in ``properties``.
     """
@@ -138,14 +147,16 @@ class Code(IntEnum):
     ID_REUSED = 3
     TXN_FAILED = 4
     BUSY = 5
-    """A queue is full (locks, waiters or deleted prefixes); try again. This result is not remembered under an id."""
+    """A queue is full (locks, waiters or deleted prefixes); try again. This result is not stored in the idempotency
+    table.
+    """
     LOCKED = 6
     LOCK_LOST = 7
     ELSEWHERE = 8
     """A key of the request is in another group, or a transaction over several groups holds it."""
     MARK_EXPIRED = 9
-    """The idempotency table does not reach back to the command's mark. The command was not executed, but an earlier
-    attempt may have been. This result is not remembered under an id.
+    """The command's mark is so old that the idempotency table may have forgotten its id. The command was not executed,
+    but an earlier attempt may have been. This result is not stored in the table.
     """
 
 
@@ -178,8 +189,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key's value with its metadata.
 
     ``revision`` is the index of the entry that wrote the value. An ``expires_ms`` of 0 means never. ``created`` is the
-    revision since which the key has had a value without a break, or 0 if that is ``revision`` itself (see
-    ``created_revision``).
+    revision at which the key was last created, or 0 if that is ``revision`` itself (see ``created_revision``).
     """
 
     value: Value
@@ -193,7 +203,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Dates(msgspec.Struct, array_like=True, gc=False):
-    """A ``Row`` whose value, which may be long, is left undecoded."""
+    """A ``Row`` decoded only for its revisions and expiry. The value, which may be long, stays encoded."""
 
     value: msgspec.Raw
     revision: int
@@ -208,7 +218,9 @@ UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """Everything that msgspec raises for malformed bytes."""
 
 COMMAND_OVERHEAD_BYTES: Final = 34
-"""What a command needs besides its strings: the headers of array and strings, the op, and two nine-byte integers."""
+"""The bytes that an encoded command needs besides its strings: the headers of array and strings, the op, and two
+nine-byte integers.
+"""
 
 
 class BadBatch(Exception):
@@ -266,7 +278,7 @@ def value_too_large(value_bytes: int, limit: int) -> TooLarge:
 class BeyondCeiling(TooLarge):
     """A value, batch or body is larger than any cluster accepts, whatever its settings.
 
-    This is raised before the cluster's own limit for a value is checked, which may be lower. The HTTP layer adds that
+    This is raised before the cluster's own limit for a value, which may be lower, is checked. The HTTP layer adds that
     limit to the message, so that a user who shortens the value is not refused again. ``value_bytes`` is 0 unless a
     single value is too large.
     """

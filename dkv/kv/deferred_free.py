@@ -3,7 +3,7 @@
 Python takes memory from the system in arenas of 1 MiB, and returns an arena when nothing in it is used any more. Rows
 are spread over all arenas. So when many rows are removed, the last few hundred free nearly all of the memory, and
 dropping these together stalls the loop: 130 MB took 22 ms. ``DeferredFree`` therefore holds on to the rows that
-``rows`` removed last, and drops a few of them in each turn.
+``rows`` removed last, and drops a few of them in each turn (a pass of the node's Raft work).
 """
 
 from __future__ import annotations
@@ -13,15 +13,17 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 HELD_MAX: Final = 8192
-"""How many objects are held, two for a row. That is eight for each arena of a gigabyte, so nearly every arena has
-one.
+"""The most objects that are held; a row is two, its key and its record. With a gigabyte of rows that is eight per
+arena, so nearly every arena is kept alive by one.
 """
 
 DROPPED_MAX: Final = 64
-"""Objects dropped in a step. If each is the last one in its arena, that takes some 10 ms."""
+"""The most objects dropped in one step. If each is the last one in its arena, that takes some 10 ms."""
 
 SLOW_LISTS: Final = 4
-"""How many lists of keys or records, which have a few thousand each, make about ``HELD_MAX`` objects."""
+"""``emptied`` frees this many lists at the end a few items at a time. A list has a few thousand keys or records, so
+together these have about ``HELD_MAX`` objects.
+"""
 
 
 class DeferredFree:
@@ -31,7 +33,7 @@ class DeferredFree:
 
     def __init__(self) -> None:
         # Keys and records are not paired in tuples. The tuples would be allocated in the arenas that are to be
-        # returned, and Python keeps used tuples for reuse.
+        # returned, and would keep them alive, because Python holds on to freed tuples for reuse.
         self._held: deque[str | bytes] = deque(maxlen=HELD_MAX)
 
     def keep(self, key: str, record: bytes) -> None:

@@ -1,8 +1,9 @@
 """Lazy deletion of large prefixes: the keys become invisible at once, and their rows are removed later.
 
 Removing a million rows in one entry would stall every node for seconds. So the entry that deletes a prefix only cuts
-its keys out of the order (``key_order``), and records the prefix and its own index. From then on the older rows of that
-prefix are *hidden*: no read, write or comparison sees them. Each later entry removes some of them, in key order.
+its keys out of the sorted index of keys (``key_order``), and records the prefix and its own index. From then on the
+older rows of that prefix are *hidden*: no read, write or comparison sees them. Each later entry removes some of them,
+in key order.
 
 Invariant: the rows and the list of deletions alone decide which rows are hidden, and the hidden rows alone decide which
 ones an entry removes. So all nodes have the same state at the same index, even a node that loaded a checkpoint in
@@ -23,11 +24,13 @@ DELETIONS_MAX = 16
 """How many deletions may be pending at once. Each read checks all of them."""
 
 CLEARED_ROWS_MAX: Final = 500
-"""Hidden rows removed by one entry, in one to two milliseconds. A prefix with no more keys is removed at once."""
+"""The most hidden rows that one entry removes, which takes one to two milliseconds. A prefix with at most this many
+keys is removed at once.
+"""
 
 EXPIRED_KEYS_MAX: Final = 10_000
-"""The number of keys that a deletion reports leaves out expired keys whose rows are still there, but only if there are
-at most this many. Checking one takes a microsecond.
+"""The most expired keys that a deletion checks, at a microsecond each, in order to leave them out of the count that it
+reports. If more expired keys still have rows, the count includes them.
 """
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -64,6 +67,8 @@ def described(deletions: Iterable[Deletion]) -> list[tuple[str, int]]:
 
 
 def digest(deletions: Iterable[Deletion]) -> int:
-    """What the deletions add to the state's digest. It is 0 for none, as in versions without lazy deletion."""
+    """Return what the pending deletions add to the state's digest (hash). That is 0 if there are none, as in versions
+    without lazy deletion.
+    """
     pairs = described(deletions)
     return hash_part(_encode(pairs)) if pairs else 0

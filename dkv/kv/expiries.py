@@ -1,15 +1,15 @@
 """The calendar of expiries, which says which keys are to be removed next.
 
 The calendar consists of time slots, each a set of keys that expire within the same 64 ms. (They have nothing to do with
-the slots of sharding.) A key that gets a new time to live leaves its old slot at once, so a key that is refreshed for
-ever leaves nothing behind.
+the slots of sharding.) A key that gets a new time to live leaves its old slot at once, so refreshing a key again and
+again leaves no garbage behind.
 
 Invariant: what ``take`` returns depends only on the clock and the set of (key, expires_ms), not on the order in which
-the keys were added. Slots are taken by time, and keys by code points.
+the keys were added. Slots are taken in order of time, and a slot's keys in sorted order.
 
 Only slots that are wholly past are taken. A new key always expires after the clock, so a slot that is being taken can
-only shrink, and its keys are sorted once. Each 64 ms are divided further by a stable hash of the key, so that a million
-keys that all expire at midnight are sorted a few at a time.
+only shrink, and its keys are sorted once. Each interval of 64 ms is divided into ``DIVISIONS`` slots by a stable hash
+of the key, so that a million keys that all expire at midnight are sorted a few at a time.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from zlib import crc32
 SLOT_MS: Final = 64
 DIVISIONS: Final = 64
 STALE_SLOTS_MAX: Final = 1024
-"""The heap is rebuilt when its stale slots outnumber the live ones by more than this."""
+"""The heap is rebuilt when its stale (emptied) slots outnumber the live ones by more than this."""
 
 
 class Expiries:
     """A set of ``(key, expires_ms)`` pairs, from which the due ones are taken in a deterministic order.
 
-    A slot's number is its time × ``DIVISIONS`` + the division of its keys.
+    A slot's number is ``expires_ms // SLOT_MS * DIVISIONS`` plus the key's hash modulo ``DIVISIONS``.
     """
 
     __slots__ = ("_draining", "_draining_slot", "_heap", "_slots")
@@ -36,10 +36,14 @@ class Expiries:
     def __init__(self) -> None:
         self._slots: dict[int, dict[str, None]] = {}
         self._heap: list[int] = []
-        """Has every live slot at least once, and stale slots that have become empty."""
+        """A heap of slot numbers. It has every live slot at least once, and may still have slots that have become
+        empty.
+        """
         self._draining: list[str] = []
         self._draining_slot = 0
-        """The slot that is being taken, and its keys in reverse order. Some of them may have left the slot since."""
+        """``_draining_slot`` is the slot that is being taken, and ``_draining`` has its keys in reverse order. Some of
+        these keys may have left the slot since.
+        """
 
     def add(self, key: str, expires_ms: int) -> None:
         slot = _slot(key, expires_ms)
@@ -82,8 +86,8 @@ class Expiries:
     def due(self, clock_ms: int, count_max: int) -> list[str]:
         """List the keys that have expired but are not taken yet, and those that expire later in the current slot.
 
-        Returns none at all if there are more than ``count_max``, because a selection would depend on the order in which
-        they were added.
+        Returns an empty list if there are more than ``count_max``, because a partial list would depend on the order in
+        which they were added.
         """
         end_slot = (clock_ms // SLOT_MS + 1) * DIVISIONS
         heap, slots, places = self._heap, self._slots, [0]

@@ -1,19 +1,20 @@
-"""Feature levels: which kinds of log entries and checkpoints a cluster may use, because all its members read them.
+"""Feature levels: which kinds of log entries and checkpoints a cluster may use, because all its members can read them.
 
 A node that meets an unknown entry must stop, since skipping the entry would give it another state than the others. So a
-new kind is used only from a certain *feature level* on. The level is a system row, which the leader writes once every
-member supports it (``dkv.cluster.upgrade``). It never falls.
+new kind is used only from a certain *feature level* on. The level is stored in a system row (one of dkv's own keys),
+which the leader writes once every member supports it (``dkv.cluster.upgrade``). It never falls.
 
 Invariant: only a node that has applied the row proposes what the level allows. So every node that reads such an entry
 has read the row before it.
 
 - Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key
   was created, and the checkpoints that hold these.
-- Level 3: several groups. It is written only when a cluster below level 4 is sharded.
+- Level 3: several groups. This level is set only when a cluster below level 4 is sharded.
 - Level 4: each node keeps its log in a journal and segments, in which damage is noticed (``dkv.raft.log_files``), and
   the members compare their digests. It includes level 3, whether the cluster is sharded or not.
-- Level 5: idempotency ids belong to the token that sent them (``idempotency``); a lock can be revoked, and a waiter has
-  to claim the lock that is passed on to it (``locks``); the table of slots may ask for a group for each node.
+- Level 5: idempotency ids belong to the access token that sent them (``idempotency``); a lock can be revoked, and a
+  waiter has to claim the lock that is passed on to it (``locks``); the sharding settings may ask for one group per
+  node.
 - Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
   (``id_runs``); segments of the log have a new layout. Nodes that support it tell each other their delays
   (``dkv.raft.slowness``), also while the cluster is at a lower level.
@@ -48,7 +49,9 @@ AUTOMATIC: Final = (LATEST, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """The levels to which a cluster upgrades by itself, highest first."""
 
 _SPOKEN_SINCE: Final = (((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
-"""Version of dkv → the level that it supports, newest first. Nodes announce their version in gossip and on joining."""
+"""Pairs of a dkv version and the level that it introduced, newest first. Nodes announce their version in gossip and on
+joining.
+"""
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
 
@@ -71,7 +74,9 @@ def level_in(system: Mapping[str, Row]) -> int:
 
 
 def unsharded(level: int) -> int:
-    """The level of a cluster with one group that is made from the data of a cluster at ``level``."""
+    """Return the feature level for a cluster with one group that is restored from the data of a cluster at
+    ``level``.
+    """
     return TRANSACTIONS if level == SHARDED else level
 
 

@@ -5,11 +5,11 @@ Invariants:
 - The changes of an entry, and their order, follow from the state and the entry alone. So a ``Place`` means the same on
   every node.
 - The history has no gap between ``oldest`` and the last closed entry.
-- The history is not part of the digest: nodes that keep more or less of it are still equal.
+- The history is not part of the state's digest (hash): nodes that keep more or less of it are still equal.
 
-A change is a key and the same bytes object that its table holds, so a set costs two appends. Changes are kept in
-segments, which are packed while they are not read, and dropped whole, oldest first. In a sharded cluster, an entry's
-"index" in this module is its revision.
+A change is a key and its *record* (the encoded row). The record is the same bytes object that ``rows`` stores, so a set
+costs only two list appends. Changes are kept in segments, which are packed while they are not read, and dropped whole,
+oldest first. In a sharded cluster, an entry's "index" in this module is its revision.
 """
 
 from __future__ import annotations
@@ -30,12 +30,14 @@ from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.structs import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, Excerpt, HistoryBlock
 
 CHANGES_MAX = 100_000
-"""The changes kept: five seconds at the highest rate of writes, or hours of a quiet store. With small values they take
-some 20 MB.
+"""The number of changes that are kept: five seconds at the highest rate of writes, or hours of a quiet store. With
+small values they take some 20 MB.
 """
 
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
-"""The limit for keys, values and Python's overhead together. With large values it is reached first."""
+"""The limit on the history's memory: keys, values and Python's overhead together. With large values it is reached
+before ``CHANGES_MAX``.
+"""
 
 CHANGE_OVERHEAD_BYTES: Final = 100
 """Python's overhead for the two objects of a change."""
@@ -45,12 +47,15 @@ BARRIER_BYTES: Final = 500
 
 SEGMENT_CHANGES = 1000
 SEGMENT_BYTES: Final = 1024 * 1024
-"""A segment ends with the entry that reaches one of these limits. Dropping one takes a tenth of a millisecond."""
+"""A segment is closed after the entry with which it reaches ``SEGMENT_CHANGES`` or ``SEGMENT_BYTES``. Dropping a
+segment takes a tenth of a millisecond.
+"""
 
 PACKED_CHANGE_BYTES_MAX: Final = 256
 PACKED_CHANGES_MAX: Final = 4096
-"""Limits for packing a segment. Larger values stay shared with their rows, and this many changes are packed or unpacked
-in a third of a millisecond.
+"""A segment is packed only if its changes average at most ``PACKED_CHANGE_BYTES_MAX``, so that large values stay shared
+with their rows, and if it has at most ``PACKED_CHANGES_MAX`` changes, which take a third of a millisecond to pack or
+unpack.
 """
 
 _pack: Final = msgspec.msgpack.Encoder().encode
@@ -60,11 +65,14 @@ SEGMENTS_PER_READ: Final = 4
 """A read returns after this many segments, because each may have to be sorted first, in 0.2 ms."""
 
 SCANNED_MAX = 64
-"""Fewer changes than this are scanned rather than sorted."""
+"""To find the changes with a prefix, a range of fewer changes than this is searched linearly instead of being
+sorted.
+"""
 
 SAVED_BYTES_MIN, SAVED_BYTES_MAX = 4 * 1024 * 1024, 16 * 1024 * 1024
-"""A checkpoint holds history worth a quarter of the state's size, within these bounds. The upper bound matters to an
-operator who deletes keys to make room on a disk: they must not all come back in the next checkpoint.
+"""A checkpoint includes history of up to a quarter of the state's size, but that limit is kept between
+``SAVED_BYTES_MIN`` and ``SAVED_BYTES_MAX``. The maximum matters to an operator who deletes keys to make room on a disk:
+the deleted data must not all come back as history in the next checkpoint.
 """
 
 DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
@@ -84,7 +92,7 @@ class Place(NamedTuple):
     A ``count`` of 0 means after all changes of that entry.
     """
 
-    index: int  # type: ignore[assignment]  # hides two methods of tuple, which nobody needs here
+    index: int  # type: ignore[assignment]  # hides two methods of tuple, which are not needed here
     count: int = 0  # type: ignore[assignment]
 
 
@@ -94,7 +102,9 @@ def last_whole_entry(place: Place) -> int:
 
 
 class Crossing(NamedTuple):
-    """A barrier with its position: ``revision`` is its entry, and ``before`` the place just before the barrier."""
+    """A barrier (see ``barriers``) with its position: ``revision`` is its entry, and ``before`` the place just before
+    the barrier.
+    """
 
     revision: int
     before: Place
@@ -115,8 +125,8 @@ class Change(NamedTuple):
 class Segment:
     """The changes of consecutive whole entries, as parallel lists of keys and records.
 
-    ``entries`` has the indexes of the entries that changed something, and ``ends`` the offset at which the changes of
-    each end. ``cleared`` has the offsets of deleted prefixes.
+    ``entries`` has the indexes of the entries that changed something, and ``ends`` the offset in the lists at which
+    each entry's changes end. ``cleared`` has the offsets of deleted prefixes.
     """
 
     __slots__ = ("_keys", "_order", "_packed", "_records", "cleared", "ends", "entries", "size_bytes")
@@ -318,7 +328,10 @@ class History:
     # Excerpts, which are sent between nodes
 
     def segment_start(self, index: int) -> int:
-        """The ``after`` of the longest excerpt that ends with the entry at ``index``."""
+        """Return the index after which the segment that holds the entry at ``index`` begins.
+
+        An excerpt never spans segments, so this is the smallest ``after`` of an excerpt that ends with that entry.
+        """
         at = bisect_left(self._closed, index, key=_last_entry)
         return self._closed[at - 1].entries[-1] if at else self.oldest
 
@@ -335,7 +348,9 @@ class History:
         return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
 
     def append(self, excerpt: Excerpt) -> None:
-        """Add an excerpt at the end. It must come from a group that records every deleted prefix as a barrier."""
+        """Add an excerpt at the end. It must come from a group that records every deleted prefix as a barrier, as the
+        groups of a sharded cluster do.
+        """
         start = 0
         for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
             keys, records = excerpt.keys[start:end], excerpt.records[start:end]
@@ -345,7 +360,7 @@ class History:
             start = end
 
     def prepend(self, excerpt: Excerpt) -> None:
-        """Add the excerpt that ends at ``oldest``."""
+        """Add older changes at the beginning. The excerpt must end at ``oldest``."""
         assert excerpt.until == self.oldest, f"an excerpt up to {excerpt.until} before a history behind {self.oldest}"
         older = History()
         older.oldest = excerpt.after

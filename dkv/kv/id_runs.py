@@ -1,8 +1,8 @@
-"""Packs the answers to numbered idempotency ids into *runs*, at about 11 bytes an id instead of 300. Pure.
+"""Packs the answers to numbered idempotency ids into *runs*, which take about 11 bytes per id instead of 300.
 
-The commands of a batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids fall into *blocks* of 256 consecutive
-numbers, and a run holds the answers that one entry gave to ids of one block. Only the storage differs: an id in a run
-is found and judged like any other.
+The commands of a client's batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids fall into *blocks* of 256
+consecutive numbers, and a run holds the answers that one entry gave to ids of one block. Only the storage differs: an
+id in a run is found and judged like any other.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ _DIGITS_MAX: Final = 9
 
 
 def block_of(id: Id) -> tuple[Id, int] | None:
-    """Return the name of a numbered id's block and the id's place in it: ``a/300`` is at 44 in ``a/1``.
+    """Return the name of a numbered id's block, and the id's position in the block.
 
-    Returns None unless the id ends in a slash or a hyphen and a number without leading zeros.
+    For example, ``a/300`` is at position 44 of block ``a/1``. Returns None unless the id ends in a slash or a hyphen
+    followed by a number without leading zeros.
     """
     text = id if isinstance(id, str) else id[1]
     stem = text.rstrip("0123456789")
@@ -77,9 +78,10 @@ def answer_in(run: Run, id: Id, place: int) -> Answer:
 
 
 def in_slots(run: Run, slots: Collection[int]) -> Run | None:
-    """The part of the run whose ids belong to one of ``slots``, or None if that is empty.
+    """Return the part of the run whose ids belong to one of ``slots``, or None if that part is empty.
 
-    An id from before the cluster was sharded belongs to every slot.
+    In a sharded cluster, an id's slot is stored as an extra byte of its fingerprint. An id from before the cluster was
+    sharded has no such byte, and belongs to every slot.
     """
     width = _width(run)
     if width == FINGERPRINT_BYTES:

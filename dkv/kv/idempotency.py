@@ -2,21 +2,22 @@
 
 The table is replicated state. The state machine consults it before each command that has an id.
 
-Storage. The ids of one entry are kept in *groups* of up to 64 (these are no Raft groups). A group is stored as the
-bytes that the digest hashes and a snapshot carries, so many ids cost one hash and one small object. A repeated command,
-which is rare, pays for decoding its group. Groups are forgotten whole and oldest first, when there are too many or they
-are too old on the state's clock. They are kept in segments: lists that only grow and are dropped whole, so that a
-snapshot shares them without copying.
+Storage. The ids of one entry are kept in *groups* of up to 64 (unrelated to Raft groups). A group is stored in encoded
+form, which the state's digest and snapshots use as it is, so many ids cost one hash and one small object. A repeated
+command, which is rare, pays for decoding its group. Groups are forgotten whole and oldest first, when there are too
+many or they are too old on the state's clock. They are kept in segments: lists that only grow and are dropped whole, so
+that a snapshot shares them without copying.
 
-Scopes. Each access token has ids of its own. An id has no token's name if it was sent anonymously, before feature level
-5, or through a node that did not know of that level yet. So two attempts of one write may have both forms, in either
-order. An id with a name and one without count as the same id if they come with the same command.
+Scopes. Each access token has ids of its own, so an id is paired with its token's name. An id lacks that name if it was
+sent anonymously, before feature level 5, or through a node that did not know of that level yet. So one attempt of a
+write may have the name and another may not, in either order. An id with a name and one without count as the same id if
+they come with the same command.
 
 Marks. An id that is not found may have been forgotten. So all attempts of a call carry the same *mark* (``MarkedId``),
-and each group keeps the greatest mark of its ids. The table's *floor* is the greatest mark of any forgotten group.
-Invariant: an attempt whose id is not found runs only if its mark is above the floor. Had an earlier attempt run and
-been forgotten, the floor would have reached that mark. This argument needs no clock: marks only have to grow, so that
-new calls are above the floor (``log_clock.MarkClock``).
+roughly the time at which the call began, and each group keeps the greatest mark of its ids. The table's *floor* is the
+greatest mark of any forgotten group. Invariant: an attempt whose id is not found runs only if its mark is above the
+floor. Had an earlier attempt run and been forgotten, the floor would have reached that mark. This argument needs no
+clock: marks only have to grow, so that new calls are above the floor (``log_clock.MarkClock``).
 
 The constants below decide what an entry does, so all nodes must agree on them. Changing one needs a feature level.
 """
@@ -38,22 +39,26 @@ from dkv.kv.digest import hash_part
 from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run
 
 IDS_MAX = 200_000
-"""The table's greatest weight, in single ids: some 60 MB, and six seconds at the highest rate of single writes."""
+"""The table's capacity in units of *weight*, where a single id weighs 1 (see ``weight_of``). That is some 60 MB, and
+six seconds at the highest rate of single writes.
+"""
 
 RUN_BYTES_PER_ID: Final = 120
-"""This many bytes of a run weigh as much as a single id. The table then holds two million ids of large batches, in less
-memory than ``IDS_MAX`` single ids take.
+"""This many bytes of a run (packed ids, see ``id_runs``) weigh as much as one single id. The table can then hold two
+million ids of large batches, in less memory than ``IDS_MAX`` single ids take.
 """
 
 ID_AGE_MS_MAX = 10 * 60_000
-"""Longer than any client retries."""
+"""Ids are forgotten at this age, which is longer than any client keeps retrying."""
 
 GROUP_IDS_MAX = 64
-"""Bounds what finding one repeated id costs: about 15 µs. No run weighs more than such a group either."""
+"""The most single ids in a group. It limits the cost of finding a repeated id to about 15 µs. A run never weighs more
+than this either.
+"""
 
 AGED_GROUPS_MAX = 256
-"""One entry forgets at most this many groups for their age, so that after a quiet night the table is not dropped all at
-once.
+"""One entry forgets at most this many groups because of their age, so that after a quiet night the table is not dropped
+all at once.
 """
 
 SEGMENT_GROUPS = 512
@@ -84,12 +89,14 @@ def encode_group(group: Group) -> bytes:
 
 
 def weight_of(singles: int, data: bytes) -> int:
-    """What an encoded group counts against ``IDS_MAX``. A group without single ids is a run."""
+    """Return the weight of the encoded group ``data``, which counts against ``IDS_MAX``. ``singles`` is its number of
+    single ids, and is 0 for a run.
+    """
     return singles or 1 + len(data) // RUN_BYTES_PER_ID
 
 
 def hash_horizon(horizon: HorizonBlock) -> int:
-    """What the horizon adds to the state's digest."""
+    """Return what the horizon (the table's record of what it has forgotten) adds to the state's digest."""
     return hash_part(_encode(horizon)) if horizon.floor else 0
 
 
@@ -123,9 +130,11 @@ class IdempotencyTable:
 
     def __init__(self) -> None:
         self._groups: dict[Id, bytes] = {}
-        """Single id → the group that holds it."""
+        """Maps each single id to the encoded group that holds it."""
         self._runs: dict[Id, list[tuple[bytes, bytes]]] = {}
-        """Block → the places and the group of each of its runs, oldest first."""
+        """Maps a block of numbered ids (``id_runs``) to its runs, oldest first: for each, its ids' positions in the
+        block and its encoded group.
+        """
         self._ids_in_runs = 0
         self._weight = 0
         self.size_bytes = 0
@@ -148,7 +157,9 @@ class IdempotencyTable:
         self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
         """The last group that was decoded. A repeated batch asks for the same group again and again."""
         self._scopes: dict[str, int] = {}
-        """Name of a token → the number of its single ids, fresh ones included, and runs. Never 0."""
+        """Maps an access token's name to the number of its single ids and runs, including the current entry's. Tokens
+        without any are left out.
+        """
         self.digest = 0
 
     def __len__(self) -> int:
@@ -167,9 +178,10 @@ class IdempotencyTable:
         return Result(Code.MARK_EXPIRED, self.floor, False, self.reach_ms(clock_ms))
 
     def reach_ms(self, clock_ms: int) -> int:
-        """For how many milliseconds back, at least, no id has been forgotten.
+        """Return a number of milliseconds such that no id younger than that has been forgotten.
 
-        A table that is not full has last forgotten ids for their age.
+        While the table is not full, ids are forgotten only for their age, so the answer is ``ID_AGE_MS_MAX``. It is
+        less if the table is full, or if slots have arrived from a Raft group that had forgotten younger ids.
         """
         reach_ms = ID_AGE_MS_MAX
         if self._weight + GROUP_IDS_MAX > IDS_MAX:
@@ -189,7 +201,11 @@ class IdempotencyTable:
             self._fresh_mark = mark
 
     def recall(self, id: Id, fingerprint: bytes) -> Answer | None:
-        """Find the answer to an earlier attempt of this command, or to another command with exactly this id."""
+        """Return the stored answer for ``id``, or None.
+
+        An answer under exactly this id is returned even if it was for another command. An answer under the id's other
+        form (with or without a token's name) is returned only if its fingerprint matches.
+        """
         answer = self.find(id)
         if answer is not None or (isinstance(id, str) and not self._scopes):
             return answer
@@ -228,10 +244,11 @@ class IdempotencyTable:
         self._count(id, 1)
 
     def inherit(self, runs: list[Run], floor: int, newest_mark: int, forgotten_ms: int) -> None:
-        """Take over ids from another Raft group's table, when slots arrive.
+        """Take over ids from another Raft group's table, when slots (hash classes of keys) move here from that group.
 
         The ids are ``runs``, and the single ones that the caller records in this entry. The other arguments describe
-        the source's table: a call whose id the source has forgotten will send its next attempt here.
+        what the source's table has forgotten. They are needed because a call whose id the source has forgotten will
+        send its next attempt here.
         """
         self.note_mark(newest_mark)
         for run in runs:
@@ -242,7 +259,7 @@ class IdempotencyTable:
             self.restore_horizon(HorizonBlock(max(self.floor, floor), max(self._inherited_ms, forgotten_ms)))
 
     def _count(self, id: Id, change: int) -> None:
-        """Update ``_scopes`` for an id or block that has a token's name."""
+        """Add ``change`` to the count in ``_scopes``, if the id or block has a token's name."""
         if not isinstance(id, str) and (count := self._scopes.pop(id[0], 0) + change):
             self._scopes[id[0]] = count
 
@@ -361,7 +378,7 @@ class IdempotencyTable:
         self.newest_mark = max(self.newest_mark, horizon.floor)
 
     def retire(self, step: int) -> Iterator[None]:
-        """Drop everything, ``step`` ids at a time."""
+        """Drop everything, yielding after each ``step`` ids."""
         while self._segments:
             self._segments.popleft()
             yield

@@ -5,13 +5,13 @@ unsorted tail. A new key is only appended to its chunk, since most keys are writ
 scanned. A reader sorts the tail of a chunk when it gets there. So no call sorts more than one chunk, even under a
 million new keys or while a state is loaded.
 
-A removed key is only counted. Its *name* stays in the chunk until ``CHUNK_KEYS`` of the chunk's keys are gone. So
-readers must skip names without a row, and a name that occurs twice because its key was removed and set again.
-Invariant: a chunk has as many keys as it has names less those counted as gone, and if none is gone, each name occurs
-once.
+Removing a key only increments a counter. The key's string, called a *name* here, stays in the chunk until
+``CHUNK_KEYS`` of the chunk's keys are gone. So readers must skip names without a row, and a name that occurs twice
+because its key was removed and set again. Invariant: a chunk's number of keys is its number of names minus its count of
+gone keys, and if none is gone, each name occurs once.
 
-The order is that of the keys' UTF-8 bytes, which is the same as Python's order by code points. The cyclic garbage
-collector visits each name, a million in 70 ms. It does so once, when a node starts, and then leaves them alone.
+The order is that of the keys' UTF-8 bytes, which is the same as Python's order by code points. Python's cyclic garbage
+collector needs 70 ms to visit a million names. It does so only once, when a node starts, and then leaves them alone.
 """
 
 from __future__ import annotations
@@ -23,22 +23,24 @@ from typing import Any, Final
 from dkv.kv.deferred_free import emptied
 
 CHUNK_KEYS = 4096
-"""A chunk is split at twice this size. Sorting one takes two milliseconds at most. A million keys make 150 to 200."""
+"""The target size of a chunk, which is split at twice this size. Sorting a chunk takes two milliseconds at most. A
+million keys make 150 to 200 chunks.
+"""
 
 WAITING_MAX = 8192
 """How many added or removed keys may wait before they are distributed to their chunks. That then takes two or three
-milliseconds, with some forty keys for each chunk. With half as many, and chunks half as long, a new key cost a third
-more.
+milliseconds, with some forty keys for each chunk. With half this limit and half of ``CHUNK_KEYS``, adding a key was
+measured to cost a third more.
 """
 
 RUN_KEYS, RUNS_MAX = 256, 16
-"""The size at which a run, or a sorted part of a chunk, takes no more keys, and how many there may be. A page has to
-search each of them.
+"""A *run* (a sorted list of waiting keys) or a sorted part of a chunk takes no more keys once it has ``RUN_KEYS``.
+Beyond ``RUNS_MAX`` of either kind they are merged, because reading a page has to search each of them.
 """
 
 MAINTAINED_MAX: Final = 2
-"""How many chunks one entry splits or tidies. Chunks fill at the same pace, so all are due at nearly the same time, and
-200 in a row would take half a second.
+"""The most chunks that are split or tidied after one log entry. Chunks fill at the same pace, so all are due at nearly
+the same time, and 200 in a row would take half a second.
 """
 
 LAST_CHARACTER: Final = "\U0010ffff"
@@ -72,8 +74,8 @@ class KeyOrder:
     """A sorted set of keys that is cheap to change.
 
     The owner appends each new key to ``fresh`` and each removed key to ``lost``, and calls ``settle`` after each entry.
-    The argument ``with_rows`` of several methods returns those of the given names that have a row. It takes a whole
-    chunk, to save a call for each name.
+    Several methods take a function ``with_rows``, which filters a list of names down to those that have a row. It gets
+    a whole chunk at once, to save a call for each name.
     """
 
     __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs")
@@ -82,17 +84,19 @@ class KeyOrder:
         self.fresh: list[str] = []
         """New keys that are not in their chunks yet."""
         self.runs: list[list[str]] = []
-        """More such keys, in lists that readers have sorted."""
+        """More new keys that are not in their chunks yet, in lists that readers have sorted."""
         self.lost: list[str] = []
         """Removed keys that are not counted in ``_gone`` yet."""
         self._bounds = [""]
         """The lower bound of each chunk. ``_chunks``, ``_ends`` and ``_gone`` are parallel to this list."""
         self._chunks: list[list[str]] = [[]]
         self._ends = [[0]]
-        """Where each sorted part of a chunk ends. There is always a first one, which may be empty."""
+        """For each chunk, the offsets at which its sorted parts end. There is always a first part, which may be
+        empty.
+        """
         self._gone = [0]
         self._due: list[str] = []
-        """A name of each chunk that has become too long, or has too many names without a row."""
+        """The chunks that are too long or have too many names without a row, each represented by one of its names."""
 
     def settle(self, with_rows: Callable[[list[str]], list[str]]) -> None:
         """Distribute the waiting keys if there are enough of them, and split or tidy a few chunks that are due."""
@@ -173,7 +177,9 @@ class KeyOrder:
         return bisect_right(self._bounds, key) - 1
 
     def _distribute_runs_to(self, place: int) -> None:
-        """Move the runs' keys that belong to this one chunk into it. The reader of a page needs no other chunk."""
+        """Move into the chunk at ``place`` the keys of ``runs`` that belong to it. The keys of other chunks stay, since
+        the reader of a page does not need them.
+        """
         following = place + 1
         for run in self.runs:
             start = bisect_left(run, self._bounds[place])
@@ -183,8 +189,8 @@ class KeyOrder:
                 del run[start:stop]
 
     def _sort_fresh(self) -> None:
-        """Sort the fresh keys into a run. Sorting all waiting keys for each page would fetch thousands of names from
-        memory.
+        """Sort the ``fresh`` keys into a small run. Sorting all waiting keys for each page would mean thousands of
+        cache misses.
         """
         if not self.runs or len(self.runs[-1]) >= RUN_KEYS:
             self.runs.append([])
@@ -230,7 +236,7 @@ class KeyOrder:
     def _sort_tail(self, place: int) -> None:
         """Sort the chunk's tail, so that it has only sorted parts.
 
-        The parts stay separate while the chunk grows, because merging them would fetch each name from memory.
+        The parts stay separate while the chunk grows, because merging them would cost a cache miss for each name.
         """
         chunk, ends = self._chunks[place], self._ends[place]
         if ends[-1] == len(chunk):
@@ -257,8 +263,9 @@ class KeyOrder:
         """Tidy the chunk of ``name``. Then split it if it is too long, or join it with its neighbour if it is short."""
         place = self._place(name)
         if self.lost or self._gone[place]:
-            # A name may occur twice, and a split between the two would count one of them for ever. So the chunk is
-            # tidied first, and ``with_rows`` may be asked only after all changes are distributed.
+            # A name may occur twice, and splitting the chunk between the two copies would leave the key counted twice
+            # for ever. So the chunk is tidied first. That needs ``with_rows``, which agrees with the counts only after
+            # all waiting changes are distributed.
             self._distribute()
         if self._gone[place]:
             self._tidy(place, with_rows)

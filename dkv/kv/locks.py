@@ -41,21 +41,25 @@ from dkv.kv.digest import hash_part
 from dkv.kv.expiries import Expiries
 
 CLAIMS_MAX: Final = 100_000
-"""Holders and waiters of all locks together. They take some 50 MB, and a checkpoint lists them in 1 ms."""
+"""The most holders and waiters of all locks together. That many take some 50 MB, and a checkpoint lists them in 1
+ms.
+"""
 
 WAITING_MAX: Final = 1000
-"""Waiters for one lock. Each change of the lock hashes them all, in 0.1 ms."""
+"""The most waiters for one lock. Each change of the lock hashes them all, which takes 0.1 ms."""
 
 NAME_BYTES_MAX: Final = 512
 LABEL_BYTES_MAX: Final = 256
 """Both limits are in bytes of UTF-8."""
 
 UNCLAIMED_MS: Final = 5000
-"""As long as a waiter keeps its place without asking again (``dkv.store.locks.PLACE_S``): enough for an election."""
+"""How long a waiter has to claim a lock that was passed on to it. It is enough for an election, and equals the time for
+which a waiter keeps its place without asking again (``dkv.store.locks.PLACE_S``).
+"""
 
 GRANTS_KEPT: Final = 4096
-"""How many of the newest grants are kept, so that the store can wake their waiters. One turn makes fewer. They are not
-part of the replicated state.
+"""How many of the newest grants are kept, so that the store can wake their waiters. The store looks after each turn (a
+pass of the node's Raft work), and one turn makes fewer grants than this. They are not part of the replicated state.
 """
 
 
@@ -121,8 +125,9 @@ def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, 
 
 
 def renew_lock(name: str, id: str, ttl_ms: int, token: int, command_id: str = "") -> Command:
-    """Make the command that lets the grant ``token`` last for ``ttl_ms`` more. Raises ``BadRequest`` or
-    ``TooLarge``.
+    """Make the command that renews the grant with the fencing token ``token``, to last ``ttl_ms`` from then on.
+
+    Raises ``BadRequest`` or ``TooLarge``.
     """
     _validate(name, id, ttl_ms, command_id)
     return Command(Op.RENEW_LOCK, name, id, token, ttl_ms, command_id)
@@ -151,7 +156,7 @@ def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str 
 
 
 def claimant(command: Command) -> str:
-    """The id of the client in a command that ``lock`` made."""
+    """Return the id of the requesting client in a command made by ``lock``."""
     assert isinstance(command.value, bytes), f"{command.op.name} carries no claim"
     return _decode_request(command.value).id
 
@@ -212,7 +217,9 @@ class Locks:
         self.count = 0
         self.grants: deque[Grant] = deque(maxlen=GRANTS_KEPT)
         self.must_be_claimed = False
-        """Whether a lock that is passed on lasts ``UNCLAIMED_MS`` at most. The feature level decides."""
+        """Whether a lock that is passed on lasts at most ``UNCLAIMED_MS`` until it is renewed. True from feature level
+        5 on.
+        """
         self._kept_since = 0
         """The newest token that is no longer in ``grants``."""
         self._locks: dict[str, Lock] = {}
@@ -344,7 +351,7 @@ class Locks:
     # Reading
 
     def get(self, name: str, clock_ms: int) -> Lock | None:
-        """The lock with its remaining waiters, or None if it is free or its holder's time is over."""
+        """Return the lock with the waiters whose time is not over, or None if it is free or has expired."""
         lock = self._locks.get(name)
         if lock is None or lock.holder.until_ms <= clock_ms:
             return None
@@ -371,7 +378,9 @@ class Locks:
 
     @property
     def digest(self) -> int:
-        """What the locks add to the state's digest. It is 0 until the first grant, as in versions without locks."""
+        """What the locks add to the state's digest (hash). It is 0 until the first grant, as in versions without
+        locks.
+        """
         return self._digest + _hash_token(self.token)
 
     def recompute_digest(self) -> int:
@@ -391,7 +400,7 @@ class Locks:
             self._replace(name, lock)
 
     def retire(self, step: int) -> Iterator[None]:
-        """Drop everything, ``step`` locks at a time."""
+        """Drop everything, yielding after each ``step`` locks."""
         while self._locks:
             for _ in range(min(step, len(self._locks))):
                 self._locks.popitem()
@@ -406,8 +415,8 @@ def _waiting(lock: Lock, clock_ms: int) -> tuple[Claim, ...]:
 
 
 def _queue_with(waiting: tuple[Claim, ...], claim: Claim, *, wants_to_wait: bool) -> tuple[Claim, ...]:
-    """The queue after ``claim`` has asked. A client that asks again keeps its place, unless it no longer wants to
-    wait.
+    """Return the queue of waiters after a request by ``claim``'s client. A new client is appended. One that asks again
+    keeps its place, or leaves the queue if it no longer wants to wait.
     """
     if not wants_to_wait:
         return tuple(other for other in waiting if other.id != claim.id)

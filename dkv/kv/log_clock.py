@@ -12,15 +12,16 @@ from __future__ import annotations
 from typing import Final
 
 MARK_STEP_MS: Final = 100
-"""Marks are multiples of this. Successive requests then have identical HTTP heads, whose parsed form a node caches
-(``dkv.api.heads``).
+"""Marks (the times at which clients' calls begin, see ``idempotency``) are rounded down to multiples of this.
+Successive requests then have identical HTTP headers, whose parsed form a node caches (``dkv.api.heads``).
 """
 
 
 class LedTime:
     """A monotonic clock that runs only while this node knows that its group has a leader with a majority.
 
-    It never runs faster than ``now``, and no election sets it back. So a key expires even if leaders keep changing.
+    It never runs faster than the monotonic time ``now`` that it is given, and no election sets it back. So a key
+    expires even if leaders keep changing.
     """
 
     __slots__ = ("_lost_s", "_until")
@@ -29,7 +30,9 @@ class LedTime:
         self._lost_s, self._until = 0.0, now
 
     def run_until(self, until: float, now: float) -> None:
-        """Let the clock run from ``now`` to ``until``. Time since the previous ``until`` is not made up."""
+        """Let the clock run from ``now`` to ``until``. If the previous ``until`` has passed, the time since then does
+        not count.
+        """
         self._lost_s += max(0.0, now - self._until)
         self._until = max(until, now)
 
@@ -52,10 +55,10 @@ class LogClock:
         """How far the time of entries is ahead of the monotonic clock."""
 
     def follow(self, index: int, state_ms: int, now: float, *, leads: bool) -> None:
-        """Synchronize with the state's clock, once a turn. ``index`` is that of the last applied batch.
+        """Synchronize with the state's clock. Call once per turn (a pass of the node's Raft work).
 
-        Only another leader's batch sets the clock. A batch of our own was written a moment before it was applied, and
-        following it would lose that moment with each entry.
+        ``index`` is that of the last applied batch. Only a batch from another leader sets this clock. A batch of our
+        own got its time a moment before it was applied, so following it would lose that moment with each entry.
         """
         if index != self._index:
             self._index = index
@@ -75,10 +78,11 @@ class LogClock:
 
 
 class MarkClock:
-    """Gives out the marks that one node's replies carry (see ``idempotency``).
+    """Gives out the marks in one node's replies, which clients attach to their next calls (see ``idempotency``).
 
     A mark is the log's time, but never less than a mark that this node's groups have recorded, and always above their
-    floors. So new calls are accepted even if the groups' clocks differ, or a client has made up a mark.
+    floors (the greatest marks that they have forgotten). So new calls are accepted even if the groups' clocks differ,
+    or a client has made up a mark.
     """
 
     __slots__ = ("_clock",)
@@ -87,7 +91,7 @@ class MarkClock:
         self._clock = LogClock()
 
     def mark(self, least: int, floor: int, now: float) -> int:
-        """Return a mark that is never less than the previous one.
+        """Return a mark that is above ``floor``, and never less than the previous mark.
 
         ``least`` is the log's time, or the newest recorded mark if that is greater.
         """

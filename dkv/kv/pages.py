@@ -1,8 +1,9 @@
 """Reads one page of a scan: consecutive keys with their values, all from one state.
 
-A page is limited in keys, in bytes and in the names that are examined, so that it holds up the node no longer than a
-large batch does. The order may contain expired keys and the names of removed keys (``key_order``). So a page may have
-few keys or none, and still say where the next page begins.
+A page is limited in keys, in bytes and in the index items that are examined, so that it holds up the node no longer
+than a large batch does. The sorted index of keys (``key_order``) may still list expired and removed keys, so its items
+are called *names*, and only some of them yield a row. So a page may have few keys or none, and still say where the next
+page begins.
 """
 
 from __future__ import annotations
@@ -23,17 +24,21 @@ from dkv.kv.structs import Page, Query
 from dkv.slots import slot_of
 
 PAGE_KEYS_MAX: Final = 1000
-"""Reading and answering this many keys takes some 2 ms, as long as a turn's largest entry."""
+"""The most keys in a page. Reading and answering this many takes some 2 ms, as long as applying the largest entry."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""The limit for a page's values, equal to that of a single value. The first row is always served, however large."""
+"""The size limit of a page's values together, equal to that of a single value. The first row is always served, however
+large.
+"""
 
 PAGE_NAMES_MAX = 10_000
-"""Names examined for one page, with a row or without: some 3 ms."""
+"""The most names examined for one page, whether they have a row or not. That takes some 3 ms."""
 
 SLICE_NAMES = 256
 SLICE_NAMES_MIN: Final = 32
-"""A short page takes only about as many names from the order as it needs, since each may be a cache miss."""
+"""Names are fetched from the index in slices of ``SLICE_NAMES_MIN`` to ``SLICE_NAMES``. A short page fetches only about
+as many as it needs, since each may be a cache miss.
+"""
 
 
 _row = msgspec.msgpack.Decoder(Row).decode
@@ -43,7 +48,7 @@ _dates = msgspec.msgpack.Decoder(Dates).decode
 def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = None, visible: bytes = b"") -> Page:
     """Read a page of the current state or, if ``view`` is given, of the state when that view was opened.
 
-    ``visible`` says which slots may be shown: see ``Shard.visible``.
+    In a sharded cluster, ``visible`` says which slots' keys may be shown (see ``Shard.visible``); empty means all.
     """
     if view is not None:
         clock_ms, visible = view.clock_ms, view.visible
@@ -71,8 +76,8 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
 def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> bool:
     """Whether the row belongs on the page: it has not expired, and no deleted prefix hides it.
 
-    Hidden rows are not in the current order, so only a view needs the second check. Its names include hidden keys,
-    since the view may be older than their deletion.
+    Hidden rows are not in the current index, so only a view needs the second check. A view's names include the hidden
+    keys, since the view may be older than their deletion.
     """
     if row.expires_ms and row.expires_ms <= clock_ms:
         return False

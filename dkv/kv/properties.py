@@ -1,7 +1,7 @@
 """The properties of each kind of command, one row for each ``Op``.
 
-Batching, routing, the quota and the feature level all classify commands, and all of them ask here. No field has a
-default and nothing follows from an op's number, so a new op cannot be used before each question has been answered.
+Batching, routing, the quota and the feature level all classify commands, and all of them use this table. No field has a
+default and nothing follows from an op's number, so a new op cannot be used until all its properties are filled in.
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ class Space(Enum):
     NEUTRAL = auto()
     """The command is accepted when memory is full, and refused when the disk is."""
     FREES = auto()
-    """The command is always accepted: it frees room, or a lock's holder would lose the lock without it."""
+    """The command is accepted when memory is full, and may use the disk's reserve (``dkv.raft.space``). Either it frees
+    room, or a lock's holder would lose the lock without it.
+    """
 
 
 class Properties(NamedTuple):
@@ -47,7 +49,9 @@ class Properties(NamedTuple):
     revises_key: bool
     """The command gives ``Command.key`` a new revision, so no other request of its entry may write that key."""
     is_urgent: bool
-    """The command is proposed without a batch delay, since other requests may be waiting for its keys or its lock."""
+    """The command is exempt from pacing (``dkv.raft.pacing``), since other requests may be waiting for its keys or its
+    lock.
+    """
 
 
 # fmt: off
@@ -63,7 +67,8 @@ PROPERTIES: Final = {
     Op.LOCK:          Properties(Subject.LOCK,        2,     Space.TAKES,   False,       True),
     Op.RENEW_LOCK:    Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
     Op.UNLOCK:        Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
-    # A new group has no level until its first step is applied. Sharding checks the level before it makes a group.
+    # Level 1, because a new group has no level until its first step is applied. Sharding checks the level before it
+    # makes a group.
     Op.SHARD:         Properties(Subject.STEP,        1,     Space.TAKES,   False,       True),
     Op.REVOKE_LOCK:   Properties(Subject.LOCK,        5,     Space.FREES,   False,       True),
 }
@@ -74,7 +79,7 @@ def _ops(has: Callable[[Properties], bool]) -> frozenset[Op]:
     return frozenset(op for op in Op if has(PROPERTIES[op]))
 
 
-# The columns as sets, for the code that asks about every command.
+# The table's columns as sets of ops, for code that tests every command.
 KEYED: Final = _ops(lambda row: row.subject is Subject.KEY)
 ON_LOCKS: Final = _ops(lambda row: row.subject is Subject.LOCK)
 UNROUTED: Final = _ops(lambda row: row.subject in (Subject.LOCK, Subject.STEP))
@@ -86,4 +91,6 @@ FREEING: Final = _ops(lambda row: row.space is Space.FREES)
 LEVEL_OF_ALL: Final = max(row.level for row in PROPERTIES.values())
 """From this feature level on every op may be proposed."""
 LEVEL_OF_BATCHES: Final = max(PROPERTIES[op].level for op in KEYED)
-"""The same for the ops that a batch may contain. Any other command is a request of its own."""
+"""From this feature level on, every op that a client's batch may contain may be proposed. A command with any other op
+is a request of its own.
+"""

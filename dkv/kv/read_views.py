@@ -1,10 +1,12 @@
 """Read views, which keep the state of one moment readable while writes go on.
 
 A scan with ``snapshot`` reads all its pages through one view. Nothing is copied when a view is opened. While it is
-open, the first change of a key notes the key's old record, or that it had none. A reader looks in these notes first,
-and then in the tables. Several views can be open at once, each with its own moment. Checkpoints do not depend on them.
+open, the first change of a key notes the key's old record (its encoded row), or that it had none. A reader looks in
+these notes first, and then in the tables. Several views can be open at once, each with its own moment. Checkpoints do
+not depend on them.
 
-Invariant: a view either shows exactly the state of its moment or says that it is lost. It never shows a part.
+Invariant: a view either shows exactly the state of its moment or says that it is lost. It never shows only a part of
+that state.
 """
 
 from __future__ import annotations
@@ -15,17 +17,17 @@ from dkv.kv.deletions import Deletion, find
 from dkv.kv.key_order import KeyOrder
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""The limit for one view's notes. At 18,000 changes of 100 bytes a second it is reached after a quarter of a minute, in
-which two million keys can be read.
+"""The limit on the memory of one view's notes. At 18,000 changes per second of 100 bytes each it is reached after 15
+seconds, in which two million keys can be read.
 """
 
 NOTE_BYTES = 120
-"""What a note costs besides the record that it keeps alive: its place in a dict, its key, and its place in the
-order.
+"""The memory that a note takes besides the record that it keeps alive: its key, its place in a dict, and its place in
+the sorted index.
 """
 
 RELEASE_STEP = 2000
-"""Notes dropped in a turn: some 0.2 ms."""
+"""The number of notes that ``release`` drops in one step, which takes some 0.2 ms."""
 
 
 class ReadView:
@@ -46,8 +48,8 @@ class ReadView:
         self.size_bytes = 0
         self._notes: dict[str, bytes | None] = {}
         self._names = KeyOrder()
-        """The changed keys that had a record. They are needed here because the tables' own order forgets removed
-        keys.
+        """The sorted index of the changed keys that had a record. The view needs it because the state's own index
+        forgets removed keys.
         """
 
     def note(self, key: str, record: bytes | None) -> None:

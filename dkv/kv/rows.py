@@ -1,17 +1,17 @@
 """The in-memory storage of keys and their rows, which a snapshot can read while writes go on.
 
-A row is stored as a *record*: the hash that the row adds to the digest, followed by its MessagePack bytes. So a write
-encodes and hashes once, the hash of the replaced row is at hand, a snapshot is written and loaded without decoding, and
-only readers decode. One bytes object is also smaller than a row's two or three objects: 170 bytes instead of 240, for a
-value of 100 bytes.
+A row is stored as a *record*: the hash that the row adds to the state's digest (see ``digest``), followed by its
+MessagePack bytes. So a write encodes and hashes once, the hash of the replaced row is at hand, a snapshot is written
+and loaded without decoding, and only readers decode. One bytes object is also smaller than a row's two or three
+objects: 170 bytes instead of 240, for a value of 100 bytes.
 
 While a snapshot runs, the tables are left unchanged. Changes go into an overlay dict, which lookups check first, and
 are merged into the tables afterwards, a few with each entry. So a write during a snapshot costs no more than any other,
 and never waits. The few system keys have a table of their own, which is copied for a snapshot.
 
 Keys are spread over many tables by their hash, because a single dict of a million rows would stall the node when it
-grows. That hash may differ from process to process, since the tables are never seen from outside. Dicts that hold only
-text and bytes are invisible to the cyclic garbage collector, so a million rows cost it nothing.
+grows. That hash may differ from process to process, since nothing outside depends on which table holds a key. Dicts
+that hold only text and bytes are invisible to the cyclic garbage collector, so a million rows cost it nothing.
 """
 
 from __future__ import annotations
@@ -36,18 +36,23 @@ from dkv.kv.key_order import KeyOrder, end_of
 from dkv.kv.read_views import ReadView
 
 TABLES = 127
-"""With 1e6 rows each table has 8,000, and growing one takes a quarter of a millisecond. With 4096 small tables a
-checkpoint of 1e6 rows took a fifth longer to load, because of cache misses. The number is prime, so that the choice of
-the table says nothing about the hash's low bits, by which a dict finds its keys. With a power of two, all keys of a
-table would collide.
+"""The number of dicts over which users' keys are spread.
+
+With a million rows each has 8,000, and growing one takes a quarter of a millisecond. With 4096 small tables, a
+checkpoint of a million rows took a fifth longer to load, because of cache misses. The number is prime, so that the
+choice of the table is independent of the hash's low bits, by which a dict finds its keys. With a power of two, all keys
+of a table would collide.
 """
 
 UNCOUNTED_MAX: Final = 256
-"""How many hashes are added to the digest at once: enough to make it cheap, and few enough to stay in the cache."""
+"""Rows' hashes are added to the digest in batches of about this many: enough to make it cheap, and few enough to stay
+in the CPU's cache.
+"""
 
 MERGE_STEP = 256
-"""Changes that an entry merges from the overlay, plus one for each of its commands: some 0.2 ms. Checkpoints are many
-thousand entries apart, or as many bytes of commands, so the overlay is nearly always empty before the next one.
+"""Each log entry merges this many changes from the overlay into the tables, plus one for each of its commands. That
+takes some 0.2 ms. Checkpoints are many thousand entries or many megabytes of commands apart, so the overlay is nearly
+always empty before the next one.
 """
 
 
@@ -71,8 +76,9 @@ _EXPIRES: Final = b"\xdc\x00\x04"
 _AGED_HEADER: Final = b"\x94"
 _NO_EXPIRY_HEADERS: Final = (b"\x92", _AGED_HEADER)
 _AGE_BYTES: Final = 10
-"""The length of an aged row's end: a 0 for "never expires", and the creation as a type byte and eight bytes. The key's
-next row copies these bytes unchanged, because decoding them was a tenth of the cost of a set in a batch.
+"""The length of an aged row's last two elements: a 0 for "never expires", and the creation revision as a type byte and
+eight bytes. A set copies these bytes from the old row unchanged, because decoding them would be a tenth of the cost of
+a set in a batch.
 """
 
 _hash_of = itemgetter(slice(DIGEST_BYTES))
@@ -87,7 +93,9 @@ def hash_row(key: str, data: bytes) -> bytes:
 
 
 def rehashed(records: Table) -> tuple[Table, int]:
-    """Replace the hashes of records from an older format. Returns the new records, and the old sum less the new sum."""
+    """Recompute the hashes of records from an older checkpoint format. Return the new records, and the sum of the old
+    hashes minus the sum of the new ones.
+    """
     ours = {key: hash_row(key, _data_of(record)) + _data_of(record) for key, record in records.items()}
     return ours, _sum(records) - _sum(ours)
 
@@ -115,7 +123,7 @@ def _encoded(value: Value | msgspec.Raw, revision: int, expires_ms: int, created
 
 
 class Rows:
-    """All rows of one state, with their order, expiries and history.
+    """All rows of one state, with their sorted index (``order``), expiries and history.
 
     ``digest`` is the sum of the rows' hashes, ``size_bytes`` the sum of their encoded sizes, and ``count`` the number
     of users' rows.
@@ -154,7 +162,7 @@ class Rows:
         self.expiries = Expiries()
         self.history = History()
         self.order = KeyOrder()
-        """The users' keys that no deletion hides."""
+        """The sorted index of the users' keys, without those that a deleted prefix hides."""
         self.deletions: list[Deletion] = []
         """The deleted prefixes whose rows are not all removed yet, oldest first."""
         self.views: list[ReadView] = []
@@ -191,7 +199,7 @@ class Rows:
         """Return those of ``keys`` that have a row, expired or not."""
         if self._overlay:
             return [key for key in keys if self._find(key) is not None]
-        tables = self._tables  # System keys are never asked for, since they are in no order.
+        tables = self._tables  # No sorted index has system keys, so they are never passed in.
         return [key for key in keys if key in tables[hash(key) % TABLES]]
 
     def record(self, key: str) -> Record | None:
@@ -281,7 +289,9 @@ class Rows:
             self._tables[hash(key) % TABLES][key] = record
 
     def _prepare_to_replace(self, key: str, old: Record, clock_ms: int) -> tuple[bool, int]:
-        """Prepare to replace a row. Returns whether the row had not expired, and the ``created`` of the next row."""
+        """Drop the expiry of a row that is about to be replaced. Return whether the row was still alive, and the
+        ``created`` revision for the new row.
+        """
         dates = _decode_dates(old[DIGEST_BYTES:])
         if dates.expires_ms:
             self.expiries.discard(key, dates.expires_ms)
@@ -334,14 +344,16 @@ class Rows:
         return record
 
     def _remove_from_order(self, key: str, record: Record) -> bool:
-        """Take a key whose row was removed out of its order, and return whether the key was visible to readers."""
+        """Take a key whose row was removed out of its sorted index, and return whether the key was visible to
+        readers.
+        """
         if key < "\x01":
             return False
         deletion = self._hidden_by(key, record) if self.deletions else None
         (self.order if deletion is None else deletion.order).lost.append(key)
         return deletion is None
 
-    # Rows that move between groups. Watchers see no change.
+    # Rows that move between Raft groups. These changes are not added to the history, so watchers do not see them.
 
     def adopt(self, key: str, row: Row) -> None:
         """Store a user's row that arrives from another group, with its revisions."""
@@ -360,7 +372,7 @@ class Rows:
             self.expiries.add(key, row.expires_ms)
 
     def disown(self, key: str) -> None:
-        """Remove the key's row, if it has one."""
+        """Remove the key's row, if it has one, without recording a change in the history."""
         if self._find(key) is not None:
             self._remove_from_order(key, self._delete_with_expiry(key))
 
@@ -443,8 +455,8 @@ class Rows:
         """Add records from a checkpoint. None of the keys may be present yet; a duplicate shows in the digest.
 
         The records' hashes are trusted: ``share`` checked them, and the checkpoint has checksums of its own. Hashing
-        them again would make a start take half as long again. Raises ``commands.UNREADABLE`` for a malformed record of
-        an expiring row.
+        them again would make a node's startup 50 % slower. Raises ``commands.UNREADABLE`` for a malformed record of an
+        expiring row.
         """
         tables, fresh = self._tables, self.order.fresh
         before = len(fresh)
@@ -530,7 +542,9 @@ class Rows:
             self._overlay = {}  # An emptied dict keeps the memory of its largest size.
 
     def retire(self, step: int) -> Iterator[None]:
-        """Drop everything, ``step`` rows at a time. Tables that a snapshot is reading are left to the snapshot."""
+        """Drop everything, yielding after each ``step`` rows. Tables that a snapshot is reading are left to the
+        snapshot.
+        """
         tables: list[Table | dict[str, Record | None]] = [self._system, self._overlay]
         if not self._shared:
             tables += self._tables
@@ -559,7 +573,8 @@ def _popped_items(tables: list[Table]) -> Iterator[ItemsView[str, Record]]:
 
 
 def _checked(tables: Iterator[ItemsView[str, Record]], step: int) -> Iterator[Table]:
-    # No Python code runs for each row: a checkpoint checks all rows, and the node does nothing else meanwhile.
+    # Built from ``map`` calls so that no Python code runs per row: a checkpoint checks all rows, and blocks the event
+    # loop while it does.
     pairs = chain.from_iterable(tables)
     while part := dict(islice(pairs, step)):
         records = part.values()

@@ -57,18 +57,19 @@ from dkv.kv.structs import Answer, Page, Query
 from dkv.slots import SLOTS, slot_of
 
 SWEEP_ROWS_MAX = 1000
-"""Sweeping this many rows takes two to three milliseconds."""
+"""The most expired rows that one entry removes, which takes two to three milliseconds."""
 
 PREPARE_STEP = 2000
-"""Changes merged in a turn when a checkpoint is due: some two milliseconds."""
+"""The number of changes that one call of ``prepare`` merges, which takes some two milliseconds."""
 
 RETIRE_STEP: Final = 2000
-"""Rows or ids dropped in one step, in well under a millisecond."""
+"""The number of rows or ids that ``retire`` drops in one step, which takes well under a millisecond."""
 
 DIGEST_INTERVAL_ENTRIES: Final = 256
 DIGESTS_KEPT: Final = 16
-"""A replica keeps its digest at every 256th entry, for the last 16 of them. Busy replicas are never at the same entry,
-so they compare these digests. They have one in common as long as they are at most some seconds apart.
+"""A replica keeps its digest at every ``DIGEST_INTERVAL_ENTRIES``-th entry, and keeps the last ``DIGESTS_KEPT`` of
+these. Busy replicas are rarely at the same entry, so they compare these digests instead. They have one in common as
+long as they are at most some seconds apart.
 """
 
 _fields: Final[Callable[[Command], tuple[object, str, Value, int, int, Any]]] = astuple
@@ -108,30 +109,36 @@ class KeyValue:
     )
 
     cleared_rows_max: ClassVar[int] = CLEARED_ROWS_MAX
-    """How many rows of deleted prefixes an entry removes. It must be the same on all nodes of a cluster."""
+    """The most rows of deleted prefixes that one entry removes. It must be the same on all nodes of a cluster."""
 
     def __init__(self) -> None:
         self.applied_index = 0
-        """The last entry that ``apply`` saw, 0 for none."""
+        """The index of the last entry that ``apply`` saw, 0 for none."""
         self.revision = 0
-        """The revision of that entry's writes: its index, plus an offset once slots have arrived here."""
+        """The revision of that entry's writes: its index, plus an offset once keys have moved here from another
+        group.
+        """
         self.shard: Shard | None = None
-        """None as long as the cluster is not sharded, or this group is new."""
+        """The group's sharding state. None as long as the cluster is not sharded, or this group is new."""
         self.clock_ms = 0
         self._rows = Rows()
         self._answered = IdempotencyTable()
         self.locks = Locks()
-        """Changed by ``apply`` alone."""
+        """The locks. Only ``apply`` may change them."""
         self.recent_digests: dict[int, str] = {}
-        """Index → ``digest`` at that entry, for the latest multiples of ``DIGEST_INTERVAL_ENTRIES``. Not saved."""
+        """Maps the latest multiples of ``DIGEST_INTERVAL_ENTRIES`` to the ``digest`` at that index. Not saved in
+        checkpoints.
+        """
         self._freezing = False
         self._set_results = (Result(_OK, 0, False), Result(_OK, 0, True))
-        """The result of every set of the current entry, indexed by whether its key had a value."""
+        """The two possible results of a set in the current entry: for a key without a value, and for a key with one."""
         self._system: Mapping[str, Row] = {}
         self.feature_level = features.FIRST
-        """See ``features``. A new level takes effect with the entry after the one that wrote it."""
+        """The cluster's feature level (``features``). A new level takes effect with the entry after the one that wrote
+        it.
+        """
         self.value_bytes_max = VALUE_BYTES_MAX
-        """See ``settings``."""
+        """The size limit of a value (``settings``)."""
 
     # Writing
 
@@ -213,7 +220,8 @@ class KeyValue:
         self.feature_level = max(features.level_in(self._system), 0 if self.shard is None else features.SHARDED)
         self._rows.keeps_created = self.feature_level >= features.TRANSACTIONS
         self.locks.must_be_claimed = self.feature_level >= features.REVOCABLE_LOCKS
-        # Only home has settings. Values for the other groups are checked against them before they are sent there.
+        # Only the home group (group 1) stores the settings. Values for other groups are checked against its limit
+        # before they are sent there.
         is_home = self.shard is None or bool(self._system)
         self.value_bytes_max = settings.value_bytes_max(self._system) if is_home else VALUE_BYTES_MOST
 
@@ -234,7 +242,7 @@ class KeyValue:
             self._answered.note_mark(mark)
         command_id: Id = sent_id
         what = fingerprint_of(op, key, value, cas, ttl_ms)
-        if self.shard is not None:  # The same as ``votes.slotted_fingerprint``.
+        if self.shard is not None:  # ``votes.slotted_fingerprint``, inlined.
             what += _SLOT_BYTES[slot_of(key) if op is _SET else anchor_slot(command)]
         answer = self._answered.recall(command_id, what)
         if answer is None and self._answered.has_expired(mark):
@@ -295,7 +303,7 @@ class KeyValue:
         if branch is None:
             assert failed is not None, "the branch of a transaction that holds is never missing"
             return transactions.failure(failed, self.get(transaction.compares[failed].key))
-        self._rows.merge(len(branch))  # ``apply`` merged only one change for the whole transaction.
+        self._rows.merge(len(branch))  # ``apply`` counted the whole transaction as one command when it merged.
         return Result(_OK, self.revision, failed is None, [self.execute(each) for each in branch])
 
     def _set(self, command: Command) -> Result:
@@ -319,7 +327,8 @@ class KeyValue:
             return Result(_CAS_MISMATCH, row.revision, True)
         self._rows.renew(command.key, self.clock_ms + command.ttl_ms)
         if self.shard is not None:
-            self.shard.migration.note((command.key,))  # The journal is filled from the history, which has no renewals.
+            # A move learns of changed keys from the history, which omits renewals.
+            self.shard.migration.note((command.key,))
         return Result(_OK, row.revision, True)
 
     def _delete(self, command: Command) -> Result:
@@ -352,7 +361,8 @@ class KeyValue:
     def has_answered(self, command: Command) -> bool:
         """Whether this command with an idempotency id would be answered without being executed.
 
-        That is so if its first attempt is remembered, or if its mark has expired.
+        That is so if its first attempt is remembered, or if its mark is so old that the attempt may have been
+        forgotten.
         """
         id = command.id
         if isinstance(id, MarkedId) and self._answered.has_expired(id.mark):
@@ -408,10 +418,11 @@ class KeyValue:
         return self._rows.history
 
     def next_expiry_ms(self) -> int | None:
-        """When an entry is next needed to remove expired rows or locks, or None if nothing expires.
+        """Return the time on the state's clock at which an entry is next needed to remove rows or locks, or None.
 
-        If no write comes by then, the leader proposes a ``CLOCK``. The time is up to 64 ms after the first expiry. It
-        is in the past if the last entry did not remove everything that was due.
+        If no write comes by then, the leader proposes a ``CLOCK`` command. The time is up to 64 ms after the first
+        expiry. It is in the past if the last entry did not remove everything that was due, or if rows of a deleted
+        prefix remain.
         """
         if self._rows.deletions:
             return 0
@@ -438,13 +449,15 @@ class KeyValue:
         return digest_hex(rows + groups + others + _hash_clock(self.clock_ms))
 
     def tidy(self) -> bool:
-        """Free some memory of removed rows, and return whether all of it is freed. Called after each turn."""
+        """Free some memory of removed rows, and return whether all of it is freed. Called after each turn (a pass of
+        the node's Raft work).
+        """
         return self._rows.deferred_free.drop()
 
     # Snapshots
 
     def prepare(self) -> bool:
-        """Merge some of the writes made during the last snapshot, and return whether all are merged.
+        """Merge some of the writes made during the last snapshot (see ``rows``), and return whether all are merged.
 
         Otherwise ``freeze`` would merge them at once, which took 0.7 s after 400,000 sets during a busy node's
         checkpoint.
@@ -548,7 +561,7 @@ class KeyValue:
 
     def _verify(self, end: blocks.End, rehash_offset: int) -> None:
         """Check the loaded state against its last block. ``rehash_offset`` corrects the digest for rows that were
-        rehashed.
+        loaded from an older format and got new hashes.
         """
         loaded = blocks.End(
             self._rows.count, len(self.system), len(self._answered), digest_hex(self._hash() + rehash_offset)

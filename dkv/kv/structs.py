@@ -1,6 +1,6 @@
 """The state machine's structs that nodes decode: pages, answers to idempotency ids, and parts of a history.
 
-They have a module of their own because a compiled module cannot define such structs.
+They have a module of their own because a module compiled with mypyc cannot define such structs.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from dkv.kv.commands import Id, Result, Row
 
 BLOCK_BYTES = 128 * 1024
 BLOCK_ITEMS = 500
-"""The limits of a checkpoint's block. Rows of 100 bytes then make blocks of 75 kB, in 0.3 ms. A request needs two or
-three passes of the event loop, so it waits for that many blocks while a checkpoint is written.
+"""A checkpoint's block has at most about ``BLOCK_BYTES`` and ``BLOCK_ITEMS``. Rows of 100 bytes then make blocks of 75
+kB, which take 0.3 ms each. A request needs two or three passes of the event loop, so while a checkpoint is written it
+is delayed by two or three blocks.
 """
 
 
@@ -92,10 +93,11 @@ class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9, forbid_unknown_fields=True):
-    """What an idempotency table knows about the ids that it has forgotten. Saved once a marked id has been forgotten.
+    """What an idempotency table knows about the ids that it has forgotten.
 
-    ``floor`` is the greatest of their marks. ``inherited_ms``, on the state's clock, is the time up to which ids were
-    forgotten by the groups from which slots came here.
+    The block is saved once an id with a mark has been forgotten. ``floor`` is the greatest mark of any forgotten id
+    (see ``idempotency``). ``inherited_ms`` concerns the Raft groups from which keys have moved here: it is the time, on
+    this state's clock, up to which those groups had forgotten ids.
     """
 
     floor: int = 0

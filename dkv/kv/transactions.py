@@ -31,7 +31,7 @@ from dkv.kv.commands import (
 from dkv.kv.properties import REVISING
 
 TXN_OPERATIONS_MAX: Final = 128
-"""The limit for comparisons, and for the commands of each branch, as in etcd. They are applied without a pause."""
+"""The most comparisons, and the most commands in each branch, as in etcd. The node is blocked while it applies them."""
 
 
 class CompareTarget(IntEnum):
@@ -136,7 +136,7 @@ def _bytes(value: Value) -> bytes:
 
 
 def remembered(result: Result) -> Result:
-    """The result as it is remembered under an idempotency id: without the values that were read."""
+    """Return the result as the idempotency table stores it: without the values that were read."""
     if not isinstance(result.value, list):
         return result
     return msgspec.structs.replace(
@@ -146,9 +146,9 @@ def remembered(result: Result) -> Result:
 
 
 def repeated(result: Result, command: Command, get: Callable[[str], Row | None]) -> Result:
-    """Complete a remembered result for a repeated command.
+    """Rebuild the full result for a repeated command from the stored one, which lacks the values that were read.
 
-    A value that was read is returned again if the key still has it. Otherwise the value is None: the transaction took
+    A value is returned again if its key still has the same revision. Otherwise the value is None: the transaction took
     effect, but what it read is gone.
     """
     if not isinstance(result.value, list):

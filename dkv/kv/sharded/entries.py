@@ -1,7 +1,8 @@
 """The log entries of two-phase commit and of slot moves (*steps*), and the state that a group keeps for them.
 
-``dkv.sharding`` proposes the steps, and ``state`` applies them. A step is the value of one command (``Op.SHARD``).
-Every step is safe to repeat and to apply late, so any node can finish what a dead node began.
+``dkv.sharding`` proposes the steps, and ``state`` applies them. A step is the value of one command (``Op.SHARD``). A
+*slot* is a hash class of keys, and the unit that moves between Raft groups. Every step is safe to repeat and to apply
+late, so any node can finish what a dead node began.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Begin(_Stored, frozen=True, tag=1):
-    """The step that begins sharding. Home, the only group so far, then owns all slots."""
+    """The step that begins sharding. The home group (group 1), the only one so far, then owns all slots."""
 
 
 # Transactions over several groups
@@ -36,8 +37,8 @@ Placed = list[tuple[int, Result]]
 class TxnId(_Stored, frozen=True):
     """Identifies a transaction over several groups.
 
-    ``node`` is the coordinator, and ``number`` grows with each of its transactions. ``life`` differs between the node's
-    processes.
+    ``node`` is the coordinator, and ``number`` grows with each of its transactions. ``life`` is a random number that
+    changes when the node restarts.
     """
 
     node: str
@@ -46,7 +47,9 @@ class TxnId(_Stored, frozen=True):
 
 
 class Anchor(_Stored, frozen=True):
-    """The idempotency id and fingerprint of a whole transaction. One of the transaction's groups remembers them."""
+    """The idempotency id and fingerprint of a whole transaction. Only one of the transaction's groups, the one whose
+    ``Part`` has the anchor, stores them with the answer.
+    """
 
     id: Id | MarkedId
     fingerprint: bytes
@@ -84,7 +87,7 @@ class VoteKind(IntEnum):
 
     READY = 0
     BLOCKED = 1
-    """Another transaction holds the keys, or this one was aborted before its ``Prepare`` arrived."""
+    """Another transaction holds the keys, or this transaction was aborted before its ``Prepare`` arrived."""
     ELSEWHERE = 2
     """A slot of the transaction has moved, or is moving."""
     FORGOTTEN = 3
@@ -96,9 +99,11 @@ class Vote(_Stored, frozen=True):
     - ``failure``: the result for the first comparison that fails in this group.
     - ``is_final``: the transaction has no else branch, so a failure is its answer.
     - ``is_anchor``: this group remembers the transaction's idempotency id.
-    - ``earlier``: the earlier answer to that id, or the refusal if the mark of one of the ids has expired.
+    - ``earlier``: the earlier answer to that id, or the ``MARK_EXPIRED`` result if one of the ids is so old that it may
+      have been forgotten.
     - ``slots``: for the deletion of a prefix, how many slots this group owns.
-    - ``floor``: with ``FORGOTTEN``, the coordinator's floor in this group (see ``prepared``).
+    - ``floor``: with ``FORGOTTEN``, the number up to which this group refuses the coordinator's transactions (see
+      ``prepared``).
     """
 
     kind: VoteKind
@@ -126,7 +131,7 @@ class Verdict(_Stored, frozen=True):
     branch: Branch
     answer: Result | None = None
     cleared: int = 0
-    """The number of a deletion, by which a watch finds its parts in the groups' histories."""
+    """For the deletion of a prefix: its number, by which a watch finds its parts in the groups' histories."""
 
 
 class Prepare(_Stored, frozen=True, tag=2):
@@ -144,7 +149,9 @@ class Prepare(_Stored, frozen=True, tag=2):
 
 
 class Resolve(_Stored, frozen=True, tag=3):
-    """Ask for the group's vote during a recovery. A group that has not voted yet votes against."""
+    """Ask for the group's vote, in order to finish a transaction whose outcome is in doubt. A group that has not voted
+    yet votes against.
+    """
 
     txn: TxnId
     groups: list[int]
@@ -170,8 +177,9 @@ class Forget(_Stored, frozen=True, tag=5):
 class Record(_Stored, frozen=True):
     """What a group remembers of one transaction.
 
-    ``part`` is set while the group holds keys for the transaction. During that time ``results`` has the earlier answers
-    to marked commands, as found at the vote. After the finish it has the part's results.
+    ``part`` is set while the group holds keys for the transaction. During that time ``results`` has the stored answers
+    of those commands with a ``MarkedId`` that had already run when the group voted. After the finish ``results`` has
+    the part's results.
     """
 
     txn: TxnId
@@ -180,7 +188,7 @@ class Record(_Stored, frozen=True):
     part: Part | None = None
     results: Placed = []
     verdict: Verdict | None = None
-    """Set once the transaction has finished here. A recovery needs it when the votes of other groups are lost."""
+    """Set once the transaction has finished here. ``dkv recover`` needs it when the votes of other groups are lost."""
 
 
 # Moves of slots. Moves are numbered by their epoch, and a cluster makes one at a time.
@@ -189,8 +197,9 @@ class Record(_Stored, frozen=True):
 class CopyProgress(_Stored, frozen=True):
     """How much of a move the target has received.
 
-    The target has the rows up to the key ``after`` (None: all rows), the ids up to the entry ``ids_index``, and the
-    journal up to number ``change``. ``revision`` is the source's revision when it made the last copy.
+    The target has the rows up to the key ``after`` (None: all rows), the idempotency ids up to the entry ``ids_index``,
+    and the keys that changed during the move up to the change numbered ``change``. ``revision`` is the source's
+    revision when it made the last copy.
     """
 
     after: str | None = ""
@@ -219,10 +228,11 @@ class Arrive(_Stored, frozen=True, tag=7):
 
 
 class Copy(_Stored, frozen=True, tag=8):
-    """Rows and idempotency ids for a target whose progress is ``since``. It is answered like ``Arrive``.
+    """Rows and idempotency ids for the target of a move. The answer is the same as for ``Arrive``.
 
-    A row's ``expires_ms`` is the time that it has left, and a row of None means that the key was removed. With the last
-    copy the target owns the slots.
+    The copy applies only if the target's progress is ``since``, and advances it to ``until``. A row's ``expires_ms`` is
+    the time that it has left, and a row of None means that the key was removed. With the last copy the target owns the
+    slots.
     """
 
     epoch: int
@@ -234,7 +244,7 @@ class Copy(_Stored, frozen=True, tag=8):
 
 
 class MarkedCopy(Copy, frozen=True, tag=11):
-    """A ``Copy`` from a source whose idempotency table has marks or runs.
+    """A ``Copy`` from a source whose idempotency table has marks or runs (see ``dkv.kv.idempotency``).
 
     The added fields describe that table at the time of the copy (see ``IdempotencyTable.inherit``).
     """
@@ -253,7 +263,7 @@ class Freeze(_Stored, frozen=True, tag=9):
 
 
 class Drop(_Stored, frozen=True, tag=10):
-    """The source removes rows that the target has received."""
+    """The source removes its own copies of rows that the target has received."""
 
     epoch: int
     keys: list[str]
@@ -309,8 +319,8 @@ _decoder: Final[msgspec.msgpack.Decoder[Step]] = msgspec.msgpack.Decoder(Step)
 def command_of(step: Step) -> Command:
     """Wrap a step in a command.
 
-    A full store refuses only a step that prepares sets. Other steps get a system key, with which a command always
-    passes.
+    When memory or disk is short, only a step that prepares sets may be refused. All other steps therefore get a system
+    key, which exempts a command from those checks.
     """
     grows = isinstance(step, Prepare) and any(command.op in GROWING for command in step.part.commands())
     return Command(Op.SHARD, "" if grows else SYSTEM_PREFIX, _encode(step))
@@ -327,7 +337,9 @@ def step_of(command: Command) -> Step:
 
 
 def needs(step: Step) -> KeySet | None:
-    """The keys or slots that must be free of prepared transactions when the step is applied."""
+    """Return the keys or slots that no prepared transaction may hold when the step is applied, or None if there are
+    none.
+    """
     if isinstance(step, Prepare):
         return step.part.key_set()
     if isinstance(step, Freeze):

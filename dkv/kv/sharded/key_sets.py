@@ -1,6 +1,7 @@
 """Key sets, which say what a request reads and writes.
 
-Prepared transactions and a group's queue use them to tell whether two requests conflict.
+Prepared transactions and a group's queue of waiting requests (``dkv.sharding.local_group``) use them to tell whether
+two requests conflict.
 """
 
 from __future__ import annotations
@@ -71,5 +72,9 @@ def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id
 
 
 def anchor_slot(command: Command) -> int:
-    """The slot to which the command's idempotency id belongs. The id moves between groups with that slot."""
+    """Return the slot to which the command's idempotency id belongs.
+
+    That is the slot of its key, or of a transaction's smallest key. When that slot moves to another group, the id and
+    its stored answer move with it.
+    """
     return slot_of(min(key_set_of((command,)).keys, default="") if command.op is Op.TXN else command.key)

@@ -1,7 +1,8 @@
-"""One group's side of a move of slots, and its record of which slots it owns. ``state`` calls it for each step.
+"""One Raft group's side of a move of slots (hash classes of keys), and its record of which slots it owns.
 
-Rows are copied while the source goes on serving, and the source's *journal* notes which keys change meanwhile. Then the
-source freezes, the last changes are copied, and the target owns the slots.
+``state`` calls this module for each step of a move. Rows are copied while the source goes on serving, and the source's
+*journal* notes which keys change meanwhile. Then the source *freezes* (stops serving the slots), the last changes are
+copied, and the target owns the slots.
 
 Invariant: a slot has at most one owner, since only a frozen source makes the last copy. Readers and watchers never see
 rows of a slot that the group does not own.
@@ -37,13 +38,15 @@ from dkv.slots import slot_of
 
 COPY_ROWS_MAX: Final = 400
 COPY_BYTES_MAX: Final = 256 * 1024
-"""The limits of one copy or drop, which is then applied in about 2 ms. The row that exceeds the bytes is still
-taken.
+"""One copy or drop has at most ``COPY_ROWS_MAX`` rows and about ``COPY_BYTES_MAX``, and is applied in about 2 ms. The
+row that crosses the byte limit is still included.
 """
 NAMES_MAX: Final = 4000
-"""Keys or ids examined for one copy, of any slot: about 2 ms."""
+"""The most keys or ids examined for one copy, including those of slots that stay. That takes about 2 ms."""
 POSTPONE_MS: Final = 1000
-"""Only a slot's owner lets a key expire. A row that expires in a group that does not own it lives this much longer."""
+"""Only a slot's owner lets a key expire. If a row's time is up in a group that does not own it, its expiry is postponed
+by this long.
+"""
 
 
 class Migration:
@@ -89,8 +92,10 @@ class Migration:
                 self.journal[key] = number
 
     def close(self, index: int) -> None:
-        """End an entry. Slots that have arrived are served from the next entry on, whose revision is above all of
-        theirs.
+        """End the entry at ``index``. If it applied a move's last copy, take ownership of the slots.
+
+        The slots are served from the next entry on, and ``revision_offset`` is raised so that the next entry's revision
+        is above all revisions of the arrived rows.
         """
         if self._has_arrived:
             self._has_arrived = False
@@ -105,8 +110,8 @@ class Migration:
     def can_take(self, step: MoveStep, clock_ms: int) -> bool:
         """Whether the step can be applied now.
 
-        No move begins while a deleted prefix is pending, since it would hide arriving rows. No freeze happens while
-        expired keys are due, since it has to know every key that has expired.
+        No move begins while a deleted prefix is pending, since the deletion would hide arriving rows. No freeze happens
+        while expired keys are due, since the freeze has to know every key that has expired.
         """
         if isinstance(step, Leave | Arrive):
             return not self._rows.deletions
@@ -189,8 +194,8 @@ class Migration:
     # ---- what the source's leader reads
 
     def next_copy(self, since: CopyProgress, revision: int, clock_ms: int) -> tuple[Copy, bool]:
-        """Make the next copy for a target whose progress is ``since``. Also return whether the copy brings it up to
-        date.
+        """Make the next copy for a target whose progress is ``since``. Also return whether that copy brings the target
+        up to date.
         """
         assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
         if since.after is not None:
@@ -200,20 +205,20 @@ class Migration:
             return Copy(self.ownership.epoch, since, until, rows, [], False), False
         answers, runs, ids_index, has_all_ids = self._leaving_answers(since.ids_index)
         newer = list(takewhile(lambda key: self.journal[key] > since.change, reversed(self.journal)))
-        # The ids of one entry and the largest value would not fit into an entry together.
+        # Rows wait until all ids are sent: one entry's ids and the largest value would not fit into one copy.
         rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms) if has_all_ids else []
         until = CopyProgress(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
         is_caught_up = has_all_ids and len(rows) == len(newer)
         is_last = is_caught_up and self.ownership.phase is Phase.FROZEN
         epoch, ids = self.ownership.epoch, self._answered
-        if not ids.has_marks_or_runs:  # A member may still run a version that knows neither.
+        if not ids.has_marks_or_runs:  # A member may still run a version that does not know ``MarkedCopy``.
             return Copy(epoch, since, until, rows, answers, is_last), is_caught_up
         marks = (ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
         return MarkedCopy(epoch, since, until, rows, answers, is_last, runs, *marks), is_caught_up
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
-        """Return the next keys of the moving slots after ``after``, and the name after which to go on (None at the
-        end).
+        """Return the next batch of keys after ``after`` that are in the moving slots, and the ``after`` for the next
+        call, which is None at the end.
         """
         keys: list[str] = []
         size_bytes = 0

@@ -16,8 +16,8 @@ from dkv.kv.sharded.entries import Placed, Record, TxnId, Verdict, Vote, VoteKin
 from dkv.kv.sharded.key_sets import KeySet
 
 KEPT_VALUE_BYTES_MAX: Final = 64 * 1024
-"""How much of the values that a part has read is kept for a coordinator that missed the answer. If they are larger,
-they are reported as lost.
+"""The size limit of the values read by a finished transaction that the group keeps, in case the coordinator missed the
+answer and asks again. If the values are larger, a repeated answer has None in their place.
 """
 
 
@@ -58,8 +58,8 @@ class Prepared:
         self._finished.append(record.txn)
 
     def close(self) -> None:
-        """Unlock the keys of finished transactions when the entry ends. Within the entry, another write of such a key
-        would get the same revision.
+        """Unlock the keys of the transactions that finished in this entry. That waits for the entry's end, because
+        another write of such a key in the same entry would get the same revision.
         """
         while self._finished:
             del self.taken[self._finished.pop()]

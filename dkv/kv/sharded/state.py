@@ -2,8 +2,9 @@
 
 ``KeyValue`` asks ``Shard`` whether a request may run, and hands it the steps of ``entries``.
 
-Invariant: the table of slots only routes. Whether a group serves a key is decided here, when an entry is applied and
-when a read is answered. So a stale table costs another attempt, and never gives a wrong answer.
+Invariant: the placement table, which maps slots (hash classes of keys) to groups, is used only for routing. Whether a
+group serves a key is decided here, when an entry is applied and when a read is answered. So a stale table costs another
+attempt, and never gives a wrong answer.
 """
 
 from __future__ import annotations
@@ -60,14 +61,16 @@ class Shard:
         return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
 
     def admits_all(self, commands: Sequence[Command]) -> bool:
-        """The fast check for the usual entry: only single keys of this group, and no transaction holds any keys."""
+        """Whether a fast check admits the whole entry: each command is on a single key that this group owns, and no
+        transaction holds any keys. If not, use ``admits`` for each request.
+        """
         keys = [command.key for command in commands if command.op in KEYED]
         return len(keys) == len(commands) and not self.prepared.taken and self.owns(keys)
 
     def admits(self, commands: Sequence[Command]) -> bool:
         """Whether a request can be applied now, as a whole. The deletion of a prefix never can: it needs all groups."""
         if any(command.op is Op.SHARD for command in commands):
-            return len(commands) == 1  # A step changes what the commands after it may do.
+            return len(commands) == 1  # A step must be alone, since it changes what later commands may do.
         key_set = key_set_of(commands)
         return not key_set.clears and self.owns(key_set.keys) and not self.prepared.blocks(key_set)
 
@@ -81,15 +84,17 @@ class Shard:
 
     @property
     def visible(self) -> bytes:
-        """The slots whose rows a page may show, a byte for each. Empty if no slots are moving, so that all rows may be
-        shown.
+        """The slots whose rows a scan may show, as one byte per slot, 1 if this group owns it. Empty if no slots are
+        moving, which means that all rows may be shown.
         """
         return self.migration.ownership.owned if self.migration.moving else b""
 
     # ---- time
 
     def pass_time(self, before_ms: int, clock_ms: int) -> None:
-        """Before the clock advances, keep alive the keys that transactions hold, since their votes depend on them."""
+        """Before the clock advances, postpone the expiry of keys that transactions hold, since the votes on these
+        transactions depend on the keys.
+        """
         for key_set in self.prepared.taken.values():
             for key in self._expiring_in(key_set, before_ms, clock_ms):
                 self._rows.renew(key, clock_ms + 1)
@@ -146,7 +151,8 @@ class Shard:
         cannot_clear = self.migration.moving or len(self._rows.deletions) >= DELETIONS_MAX
         if not self.owns(key_set.keys) or (key_set.clears and cannot_clear):
             return self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.ELSEWHERE)))
-        # A key that is only kept alive for other transactions is not given to one more, or it might never expire.
+        # If a key's expiry is being postponed for other transactions, no further one may lock it, or it might never
+        # expire.
         if self.prepared.blocks(key_set) or self._expiring_in(key_set, machine.clock_ms, machine.clock_ms + 1):
             return None if step.is_patient else self.prepared.add(Record(step.txn, step.groups, Vote(VoteKind.BLOCKED)))
         answered, expired = self._answered_before(step.part, machine.clock_ms)
@@ -174,10 +180,11 @@ class Shard:
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
 
     def _answered_before(self, part: Part, clock_ms: int) -> tuple[Placed, Result | None]:
-        """Return the earlier results of a batch's marked commands, or the refusal if a mark has expired.
+        """Return the stored results of the part's commands that have a mark and have already run, and None.
 
-        Marks are judged at the vote and not at the finish. By then the table may have forgotten more, and the other
-        groups may have committed.
+        If a mark is so old that its id may have been forgotten, return no results and the refusal instead. Marks are
+        judged at the vote and not at the finish, because by then the idempotency table may have forgotten more, while
+        the other groups may already have committed.
         """
         answered: Placed = []
         for place, command in part.then:
@@ -190,8 +197,8 @@ class Shard:
         return answered, None
 
     def _without_mark(self, command: Command) -> Command:
-        """Strip the mark from a command that was voted for, so that it is not judged again. The table still notes the
-        mark.
+        """Strip the mark from the id of a command that the group has voted for, so that the mark cannot expire at the
+        finish. The idempotency table still notes the mark.
         """
         return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
 
@@ -234,8 +241,8 @@ class Shard:
     # ---- checkpoints
 
     def digest(self) -> int:
-        """What the shard adds to the state's digest. The journal may be long, so only its size and last number
-        count.
+        """Return what the shard adds to the state's digest (hash). A move's journal may be long, so only its size and
+        last number count.
         """
         migration, prepared = self.migration, self.prepared
         records = list(prepared.records.values())

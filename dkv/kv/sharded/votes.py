@@ -1,8 +1,8 @@
-"""Divides a request among groups, and combines their votes and results. Pure.
+"""Divides a request among groups, and combines their votes and results.
 
-The coordinator of two-phase commit calls these functions, and so does a recovery. A transaction over several groups is
-committed as soon as all of them have voted for it. No node makes a decision: the verdict follows from the votes, so
-every node that collects them reaches the same one.
+The coordinator of two-phase commit calls these functions, and so does any node that finishes an abandoned transaction.
+A transaction over several groups is committed as soon as all of them have voted for it. No node makes a decision: the
+verdict follows from the votes, so every node that collects them reaches the same one.
 """
 
 from __future__ import annotations
@@ -53,12 +53,17 @@ def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int,
 
 
 def slotted_fingerprint(command: Command) -> bytes:
-    """The command's fingerprint in a sharded cluster. One more byte names the slot with which the id moves."""
+    """Return the command's fingerprint in a sharded cluster, which has one more byte: the command's ``anchor_slot``.
+
+    When that slot moves to another group, the byte shows that the command's idempotency id has to move with it.
+    """
     return fingerprint(command) + bytes((anchor_slot(command),))
 
 
 def verdict_of(votes: Collection[Vote]) -> Verdict:
-    """The verdict that follows from the votes. These must be of all groups, unless one of them is against."""
+    """Return the verdict that follows from the votes. ``votes`` must include every group's, unless one of them is
+    against.
+    """
     if any(vote.kind is not VoteKind.READY for vote in votes):
         return Verdict(Branch.NONE)
     for vote in votes:
@@ -81,9 +86,10 @@ def in_order(placed: Placed) -> list[Result]:
 
 
 def without_values(placed: Placed) -> Placed:
-    """Strip the values that were read, but keep counts.
+    """Return the results without the values that were read. The counts of deleted keys are kept.
 
-    Values are not remembered under an id, and together they may be more than an entry holds.
+    The results are sent to the group that stores the answer for the transaction's idempotency id. That answer omits
+    read values anyway, and together they might exceed the size limit of a log entry.
     """
     return [(place, each if isinstance(each.value, int) else replace(each, value="")) for place, each in placed]
 
