@@ -1,7 +1,7 @@
-"""The batch delay: how long a leader holds new writes back while an entry is in flight. Pure.
+"""The batch delay: how long a leader holds new writes back while an entry is in flight.
 
 ``GroupStore`` checks it before it proposes. The held writes share the next entry, so a busy node makes few entries and
-fsyncs, and an idle one waits for nothing (Nagle's rule).
+fsyncs, and an idle one waits for nothing (as in Nagle's algorithm).
 
 An entry may be slow for two reasons. If the majority is far away, several entries should be in flight, so the delay is
 short. If the majority is near, the entry is waiting for a processor or a disk, and more entries would only make that
@@ -21,13 +21,17 @@ NEAR_DELAY_S = 0.01
 nothing.
 """
 NEAR_S: Final = 0.003
-"""An entry faster than this shows a near majority: a round trip within a region, and an fsync of a solid-state disk."""
+"""An entry that commits faster than this shows that the majority is near. It allows for a round trip within a region,
+and an fsync of a solid-state disk.
+"""
 MEMORY_S: Final = 10.0
-"""How long one fast entry counts. Under full load thousands of entries pass in this time, and some meet no queue."""
+"""How long the majority counts as near after one fast entry. Under full load thousands of entries pass in this time,
+and some of them meet no queue.
+"""
 
 
 class BatchDelay:
-    """Delays proposals so that writes share an entry, until ``until`` at the latest. Times are monotonic seconds."""
+    """Holds new writes back while an entry is in flight, but no longer than ``until``. Times are monotonic seconds."""
 
     __slots__ = ("_in_flight", "_near_until", "until")
 

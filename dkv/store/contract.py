@@ -32,7 +32,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
     term: int
     applied_index: int
     shards: int = 0
-    """The version of the node's table of slots, or 0 if the cluster is not sharded."""
+    """The version of the node's placement table (``dkv.placement.table``), or 0 if the cluster is not sharded."""
 
 
 class ReadReply(msgspec.Struct, frozen=True, gc=False):
@@ -87,7 +87,7 @@ class ScanReply(msgspec.Struct, frozen=True):
     """One page of a scan, with its tokens.
 
     - ``next``: the token of the next page, or None on the last page.
-    - ``token``: a watch that begins here misses nothing that came after the scan's first page.
+    - ``token``: a token for a watch, which then gets every change that came after the scan's first page.
     - ``time_ms``: the time from which the rows' times to live are counted.
     - ``index`` and ``level``: as in ``ReadReply``.
     - ``prefix``: the scan's prefix, which may have come from a token.
@@ -109,10 +109,10 @@ def elsewhere() -> SlotMoved:
 
 
 class Queue(Protocol):
-    """One group's store at this node, as the requests of a pipeline use it.
+    """One group's store at this node, as used by the pipelined requests of an HTTP connection.
 
-    Writes and reads through the log take effect in the order of the calls, or not at all. What the group refuses is not
-    retried.
+    Writes and reads through the log take effect in the order of the calls, or not at all. A request that the group
+    refuses is not retried. Each outcome goes to a ``ticket``, the request's callback.
     """
 
     @property
@@ -144,7 +144,9 @@ class Queue(Protocol):
 
 
 class Keys(Protocol):
-    """Access to keys, locks and system rows. Implemented by ``NotReadyStore``, ``GroupStore`` and ``ShardedStore``."""
+    """Access to keys, locks and system rows (dkv's own keys). Implemented by ``NotReadyStore``, ``GroupStore`` and
+    ``ShardedStore``.
+    """
 
     @property
     def cluster(self) -> str:
@@ -164,9 +166,10 @@ class Keys(Protocol):
         ...
 
     def mark(self, floor: int = 0) -> int | None:
-        """The mark for a call that begins now (``dkv.protocol.marks``), or None if this node has no state yet.
+        """Return the mark for a call that begins now, or None if this node has no state yet.
 
-        This mark and all later ones are above ``floor``, which may come from a group at another node.
+        A mark is the timestamp that a client sends along with an idempotency id (``dkv.protocol.marks``). This mark and
+        all later ones are above ``floor``, which may come from a group at another node.
         """
         ...
 
@@ -214,9 +217,10 @@ class Keys(Protocol):
         ...
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> Queue | None:
-        """The local store that would take these commands into its log at once.
+        """Return the store at this node that would take these commands into its log at once.
 
-        Returns None if there is none at this node, or if it is not that of ``group`` (0: any group will do).
+        Return None if there is no such store, or if it belongs to another group than ``group``. A ``group`` of 0
+        accepts any.
         """
         ...
 
@@ -225,7 +229,7 @@ class Keys(Protocol):
         ...
 
     def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """Like ``begin_write``, but each group's commands take effect independently.
+        """Like ``begin_write``, but not atomic across Raft groups: each group's commands take effect independently.
 
         For each command the ticket gets a ``Result``, or the ``DkvError`` of its group.
         """

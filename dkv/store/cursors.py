@@ -1,8 +1,8 @@
-"""Cursors, which say where a scan or a watch stands. Clients get a cursor as an opaque ``token`` and send it back.
+"""Cursors, which record the position of a scan or a watch.
 
-Scans and watches use the same form, so that a watch can continue from where a page was read. A cursor has a position
-for each Raft group. It also has a fingerprint of the cluster, because the same positions would mean something else in
-another cluster.
+Clients get a cursor as an opaque ``token`` and send it back. Scans and watches use the same form, so that a watch can
+continue from where a page was read. A cursor has a position for each Raft group. It also has a fingerprint of the
+cluster, because the same positions would mean something else in another cluster.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX, UNREADABLE
 
 TOKEN_CHARS_MAX = 8 * 1024
-"""Room for a key of 4 KiB in base64, and for positions in a few hundred groups."""
+"""The length limit of a token. It leaves room for a key of 4 KiB in base64, and for positions in a few hundred
+groups.
+"""
 
 NO_CUT = 0
-"""The group of a special ``Position``, which says that a scan's positions are not one consistent cut through all groups
-(``dkv.watch.resume``). Its index is the one slot that the scan covered, or the number of slots if it covered all.
+"""The group number of a special ``Position``, which flags that a scan's positions are not one consistent cut through
+all groups (``dkv.watch.resume``). That position's ``index`` is the one slot that the scan covered, or the number of
+slots if it covered all.
 """
 
 Natural = Annotated[int, msgspec.Meta(ge=0, le=REVISION_MAX)]
@@ -49,8 +52,8 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
     """The decoded form of a token.
 
     ``after`` is the last key of the previous page, or None in a cursor for a watch. Its first ``prefix_chars``
-    characters are the scan's prefix. ``held`` is set if all pages are read from one state, and is by group in a sharded
-    cluster.
+    characters are the scan's prefix. ``held`` is set if all pages are read from one state, and in a sharded cluster has
+    a ``Held`` for each group.
     """
 
     cluster: Natural

@@ -1,7 +1,8 @@
 """Serves the reads and writes of one Raft group.
 
 The HTTP routes call ``GroupStore``, directly or through the ``ShardedStore``. It collects writes and reads and hands
-them to the replica once a turn, so a turn's writes share one log entry and its reads one quorum round.
+them to the replica once per *turn* (a pass of the node's Raft work, see ``dkv.raft.host``), so a turn's writes share
+one log entry and its reads one quorum round. A request's outcome goes to its *ticket*, a callback.
 
 Invariants: a request that is refused here was never appended. A request that was handed over ends with the log's
 result, or as ``unknown``.
@@ -59,19 +60,22 @@ REQUESTS_MAX = 4096
 """How many writes, and likewise reads, may be in flight: half a second's work. A longer queue only adds latency."""
 
 TURN_COMMANDS_MAX = 2048
-"""How many commands are proposed in one turn, though always at least one request. A later turn applies them all, and no
-request is answered meanwhile. The rest waits for the next turn.
+"""The most commands that are proposed in one turn; further ones wait for the next. A single larger request is still
+proposed. The limit exists because a later turn applies all these commands at once, and answers no request meanwhile.
 """
 
 WRITE_BYTES_MAX = 64 * 1024 * 1024
-"""The limit for all writes in flight. Each is in memory three times: as request, as payload and in the log."""
+"""The size limit of all writes in flight together. Each is in memory three times: as request, as payload and in the
+log.
+"""
 
 RETRY_AFTER_S: Final = 1.0
-"""Draining a full queue takes about this long."""
+"""The retry delay that is suggested when a queue is full. Draining it takes about this long."""
 
 LEADER_WAIT_S: Final = 0.3
-"""How long a write waits if no leader is known. When a leader's process dies, its successor leads within some 50 ms. A
-client that is told the successor goes there at once, while one that is told to retry has to pause.
+"""How long a write waits for a leader if none is known. When a leader's process dies, its successor leads within some
+50 ms. Waiting is worth it: a client that is redirected to the successor goes there at once, while one that is told to
+retry has to pause.
 """
 
 
@@ -93,9 +97,9 @@ class GroupStore:
         commit_duration: Distribution,
         wall_ms: Callable[[], int],
     ) -> None:
-        """``cluster`` is the cluster's id. ``wall_ms`` is the wall clock, at which a new cluster's time begins."""
+        """``cluster`` is the cluster's id. ``wall_ms`` reads the wall clock, from which a new cluster's time starts."""
         self.cluster = cluster
-        """The label that replies carry. The node adds the origin of a restored cluster to it."""
+        """The cluster's label in replies. For a restored cluster, the node adds the origin to it."""
         self.scans = Scans(
             self, clock, cluster=cluster, group=replica.group, node=directory.me.name, first_number=wall_ms()
         )
@@ -121,7 +125,9 @@ class GroupStore:
         self._writing_commands = 0
         self._batch_delay = BatchDelay()
         self._is_urgent = False
-        """Whether a waiting write is exempt from pacing, because other requests may wait for its keys or locks."""
+        """Whether a waiting write is exempt from pacing (``dkv.raft.pacing``), because other requests may be waiting
+        for its keys or locks.
+        """
 
     # ---- status
 
@@ -139,12 +145,12 @@ class GroupStore:
 
     @property
     def pending(self) -> int:
-        """Writes that were accepted and are not answered yet."""
+        """The number of writes that were accepted and are not answered yet."""
         return self._writing
 
     def view(self) -> View:
         """The view as of the last turn. It is cached, so that all replies of that turn share it."""
-        # While a turn is stalled, the leader may still fall silent.
+        # The cache is bypassed while a turn is stalled, because the leader may fall silent meanwhile.
         if self._seen_turn != self._host.turns or self._host.phase is not Phase.IDLE:
             replica, seen = self._replica, self._seen
             self._seen_turn = self._host.turns
@@ -168,7 +174,9 @@ class GroupStore:
         return NotLeader(text, leader=leader)
 
     def explained(self, error: DkvError) -> DkvError:
-        """Copy a replica's error for one of the requests that share it. A refusal gets the leader's address."""
+        """Return a copy of a replica's error, for one of the requests that share it. A refusal for not being the leader
+        gets the current leader's address.
+        """
         if isinstance(error, NotLeader | NoLeader) and error.outcome is Outcome.NOT_APPLIED:
             return self.not_leader()
         return type(error)(error.message, outcome=error.outcome, leader=error.leader, retry_after_s=error.retry_after_s)
@@ -185,7 +193,7 @@ class GroupStore:
         return await self.scans.scan(scan, deadline=deadline)
 
     def follow(self) -> None:
-        """Update scans and lock waiters after each turn. Only home's store needs this."""
+        """Update scans and lock waiters after each turn. Only the store of the home group (group 1) needs this."""
         self.scans.follow()
         self._locks.follow()
 
@@ -198,7 +206,11 @@ class GroupStore:
         return self.mark_above(max(floor, ids.floor), ids.newest_mark)
 
     def mark_above(self, floor: int, newest: int) -> int:
-        """Give out a mark (only at home). The arguments are the greatest of all groups that this node knows of."""
+        """Return the mark for a new call (see ``Keys.mark``). Only the home group's store gives out marks.
+
+        ``floor`` is the greatest forgotten mark and ``newest`` the greatest recorded one, over all groups that this
+        node knows of.
+        """
         if self._replica.machine.feature_level < features.MARKED_CALLS:
             return marks.EARLIEST
         return self._mark_clock.mark(max(self.time_ms(), newest), floor, self._clock.now())
@@ -233,7 +245,9 @@ class GroupStore:
             raise self.not_leader()
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
-        """See ``Keys.write_queue``. Also None when room is short, which must not refuse or delay a pipelined get."""
+        """See ``Keys.write_queue``. Also returns None when memory, disk or the queue is nearly full, because a
+        pipelined get that goes through the log must not be refused or delayed for that.
+        """
         if (group and group != self._group) or not self._replica.is_leader or self._is_near_quota:
             return None
         is_full = self._writing >= REQUESTS_MAX or self._writing_bytes > WRITE_BYTES_MAX // 2
@@ -311,13 +325,17 @@ class GroupStore:
     def _within_quota(
         self, commands: Sequence[Command], ticket: Ticket, deadline: float
     ) -> tuple[Sequence[Command], Ticket]:
-        """Decide about a write when memory is short: return the commands to propose and their ticket, or raise."""
+        """Return the commands to propose for a write when memory is short, and their ticket. Raises if it is refused.
+
+        A write that may be a repetition is replaced by an empty entry, and judged again after it (``RecheckedWrite``).
+        """
         if not any(grows(command, self.machine) for command in commands):
             return commands, ticket
         if not self.quota.is_full:
             text = "The writes that wait at this node may fill the store. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
-        if not any(command.id or command.op is Op.LOCK for command in commands):  # A lock's claim has an id of its own.
+        # A lock request has an id in its value.
+        if not any(command.id or command.op is Op.LOCK for command in commands):
             raise self.quota.refusal()
         return [Command(Op.CLOCK)], RecheckedWrite(self, commands, deadline, ticket)
 
@@ -381,7 +399,9 @@ class GroupStore:
         return None
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
-        """Get a read index for the ticket: it is applied here, and covers all that was acknowledged before."""
+        """Complete the ticket with a read index, once this node has applied it. That index covers every write that was
+        acknowledged before this call.
+        """
         if len(self._readers) >= REQUESTS_MAX:
             raise Busy("Too many reads wait at this node already; try again shortly.", retry_after_s=RETRY_AFTER_S)
         reader = Waiter("read", deadline, ticket)
@@ -391,7 +411,9 @@ class GroupStore:
         return reader
 
     def finish_read(self, read: Read) -> None:
-        """Answer a read whose level is satisfied, once its ``min_index`` is applied here. May raise ``DkvError``."""
+        """Answer a read whose consistency level is satisfied, once its ``min_index`` is applied here. May raise
+        ``DkvError``.
+        """
         self._replica.attend()
         applied_index = self._replica.applied_index
         needed = read.min_index
@@ -411,7 +433,7 @@ class GroupStore:
             text = f"This node last heard of a leader {since}; its state may be older than the {freshness_s} s"
             raise Timeout(f"{text} that the read allows. Ask another node, or allow more.", outcome=Outcome.NOT_APPLIED)
 
-    # ---- Source: once a turn
+    # ---- Source: called once per turn
 
     def hand_over(self, replica: Replica[KeyValue]) -> None:
         self._timekeeper.follow(replica)
@@ -437,7 +459,8 @@ class GroupStore:
         self._leaderless += [waiter for waiter in waiting if not waiter.done]
 
     def _hand_over_writes(self, replica: Replica[KeyValue]) -> None:
-        # Writes that timed out or whose client hung up while they waited are left out. That makes "not applied" true.
+        # Leave out writes that timed out or whose client hung up while they waited, so that "not applied" is true for
+        # them.
         waiting = [write for write in self._writes if not write.done]
         if len(waiting) < len(self._writes):
             self._ended([write for write in self._writes if write.done])
@@ -476,7 +499,7 @@ class GroupStore:
         self._batch_delay.ended()
         if self._writes:
             self._host.wake(self._group)
-            self._host.linger()  # The replies have yet to leave.
+            self._host.linger()  # Let the replies go out first, so that their clients' next writes can join.
 
     def committed(self, writes: list[Write], began: float) -> None:
         """Account for one entry's applied writes. ``began`` is when the entry was proposed."""
@@ -515,12 +538,16 @@ class GroupStore:
 
 
 def _may_need_higher_level(commands: Sequence[Command], level: int) -> bool:
-    """Whether the request needs the full check of ``features.needed_by``. All writes outside home are tested here."""
+    """Whether the request needs the full check of ``features.needed_by``. This is a cheap filter, because every write
+    to a group other than the home group passes through it.
+    """
     return level < LEVEL_OF_BATCHES or PROPERTIES[commands[0].op].level > level
 
 
 def _room_needed(commands: Sequence[Command]) -> Room:
-    """How much room on the disk the request needs. Deletes free room, and membership must be written in any case."""
+    """Return the level of free disk space that the request needs. Deletes need less because they free space, and dkv's
+    own keys, such as the members, need least.
+    """
     if all(command.key.startswith(SYSTEM_PREFIX) for command in commands):
         return Room.UPKEEP
     return Room.DELETES if all(command.op in FREEING for command in commands) else Room.ALL

@@ -19,8 +19,8 @@ WAITERS_MAX: Final = 4096
 """How many requests may wait at once. Each keeps a connection open, and their deadlines cost 1 % of a core."""
 
 PLACE_S: Final = 5.0
-"""A waiter's place is kept this much longer than its request waits: time for an election and to reach the next
-leader.
+"""A waiter's place in the queue is kept this much longer than its request waits, which leaves time for an election and
+for reaching the next leader.
 """
 
 
@@ -36,7 +36,7 @@ class _Waiter(Waiter):
 class LockWaiters:
     """The requests that wait for locks at one group's store.
 
-    ``machine`` returns the current state, and ``leads`` whether this node is the leader.
+    ``machine`` returns the current state, and ``leads`` returns whether this node is the leader.
     """
 
     def __init__(self, machine: Callable[[], KeyValue], leads: Callable[[], bool], waiters: Waiters) -> None:
@@ -44,7 +44,7 @@ class LockWaiters:
         self._waiting: dict[tuple[str, str], list[Waiter]] = {}
         self._count = 0
         self._seen = 0
-        """The token of the newest grant that ``follow`` has seen."""
+        """The fencing token of the newest grant that ``follow`` has seen."""
 
     def __len__(self) -> int:
         return self._count
@@ -96,8 +96,8 @@ class LockWaiters:
                 waiter.fail(why())
 
     def follow(self) -> None:
-        """Wake the requests whose lock was granted, or fail all if this node no longer leads. Called after each
-        turn.
+        """Wake the requests whose lock was granted, or fail all of them if this node no longer leads. Called after each
+        turn (a pass of the node's Raft work).
         """
         locks, seen = self._machine().locks, self._seen
         self._seen = locks.token

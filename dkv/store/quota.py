@@ -24,7 +24,7 @@ CLAIM_BYTES: Final = 500
 """The memory for each holder of a lock, and each waiter."""
 
 RESUME_SHARE: Final = 0.95
-"""A full store accepts sets again below this share of the limit, so that it does not flap at the edge."""
+"""A full store accepts sets again once its use falls below this fraction of the limit, so that it does not flap."""
 
 OVERSHOOT_BYTES: Final = 4 * 1024 * 1024
 """Writes in flight may exceed the limit by this much. Otherwise a store just below its limit would accept only one
@@ -67,7 +67,7 @@ def grows(command: Command, machine: KeyValue) -> bool:
 
 
 class Quota:
-    """How full the store was after the last turn. ``room_bytes`` is what writes in flight may still add."""
+    """How full the store was at the last update. ``room_bytes`` is how much the writes in flight may still add."""
 
     __slots__ = ("is_full", "limit", "room_bytes", "used_bytes")
 
@@ -77,8 +77,8 @@ class Quota:
         self.follow(0, NO_LIMIT)
 
     def follow(self, used_bytes: int, limit: Limit) -> None:
-        """Update use and limit. If the limit was raised above the use, however slightly, writes are accepted again at
-        once.
+        """Update the memory use and the limit. If the limit was raised above the use, writes are accepted again at
+        once, without waiting for ``RESUME_SHARE``.
         """
         share = RESUME_SHARE if self.is_full and limit.size_bytes <= self.limit.size_bytes else 1
         self.used_bytes, self.limit = used_bytes, limit

@@ -24,13 +24,15 @@ from dkv.store.contract import HeldElsewhere, Inspector, InspectReply, Scan, Sca
 from dkv.store.cursors import Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 
 HOLDS_MAX = 8
-"""How many states a node keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
+"""The most states that one ``HeldStates`` keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
 
 IDLE_S_MAX = 60.0
 """The longest pause between two pages of a held scan: enough for a reader that writes to a slow disk."""
 
 LINGERING_S = 5.0
-"""How long a state is kept after its last page, which may have to be sent again: a request's default timeout."""
+"""How long a state is kept after its last page, in case that page is requested again. It equals a request's default
+timeout.
+"""
 
 AGAIN = "Nothing was changed; begin the scan again."
 
@@ -93,7 +95,7 @@ class HeldStates:
         return machine.page(query, reader.view)
 
     def tidy(self, now: float) -> None:
-        """Release lost and idle states, a little at a time. Called after each turn."""
+        """Release lost and idle states, a little at a time. Called after each turn (a pass of the node's Raft work)."""
         if self._readers:
             for number in [number for number, reader in self._readers.items() if _is_over(reader, now)]:
                 self._end(number)
@@ -201,7 +203,7 @@ class Scans:
         more = None
         if page.last is not None:
             more = encode_cursor(Cursor(cluster, positions, page.last, len(query.prefix), held))
-        # The clock of a held state stands still too.
+        # A held scan counts times to live from the clock of its state, not from now.
         time_ms = self._store.time_ms() if held is None else page.clock_ms
         return ScanReply(page, more, encode_cursor(Cursor(cluster, positions)), time_ms, index, level, query.prefix)
 

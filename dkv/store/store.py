@@ -1,8 +1,8 @@
 """The one object through which the HTTP routes reach the node's keys, for the whole life of the process.
 
 The server listens before there are any keys, while the node recovers or waits to join a cluster. So the node replaces
-what the object points to: first a ``NotReadyStore``, then home's ``GroupStore``, and a ``ShardedStore`` once the
-cluster is sharded.
+what the object points to: first a ``NotReadyStore``, then the ``GroupStore`` of the home group (group 1), and a
+``ShardedStore`` once the cluster is sharded.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Store:
             self.keys = keys
 
     def close(self, why: str) -> None:
-        """Refuse new requests with the sentence ``why``. Requests already accepted are still answered."""
+        """Refuse new requests, with ``why`` as the error's message. Requests already accepted are still answered."""
         self.keys = NotReadyStore(self.keys.view().node, why, self.keys)
 
     def check_open(self) -> None:
@@ -44,7 +44,8 @@ class Store:
 class NotReadyStore:
     """The ``Keys`` of a node that is starting or was closed. It refuses every request as not applied.
 
-    A closed node keeps its former keys in ``before``, for checking tokens and for the replies still in flight.
+    A closed node keeps its former ``Keys`` in ``before``, for checking access tokens and for the replies still in
+    flight.
     """
 
     def __init__(self, node: str, why: str = "", before: Keys | None = None) -> None:

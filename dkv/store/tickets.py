@@ -73,10 +73,10 @@ class PostponedWrite:
 
 
 class OverruledWrite:
-    """The ticket of a write that was not applied because its leader was deposed, mostly by a transfer.
+    """The ticket of a write that was not applied because its leader was deposed, usually by a leadership transfer.
 
-    It is refused once the successor is known, with that node's address. It is not tried again here, since later writes
-    of its pipeline may have been taken meanwhile.
+    The write waits until the successor is known, and is then refused with that node's address. It is not retried here,
+    since later writes of the same pipelined connection may have been accepted meanwhile.
     """
 
     __slots__ = ("_error", "_store", "_write")
@@ -95,8 +95,8 @@ class OverruledWrite:
 class RecheckedWrite:
     """The ticket of a write with an idempotency id that found the store full.
 
-    An earlier attempt may still be in flight, here or in the last leader's log, and then "not applied" would be false.
-    So an entry that changes nothing is committed first, and the write is judged again after it.
+    It cannot simply be refused as "not applied", because an earlier attempt may still be in flight, here or in the last
+    leader's log. So an entry that changes nothing is committed first, and the write is judged again after it.
     """
 
     __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
@@ -175,7 +175,7 @@ class StateRead(Read):
 
 
 class LogRead:
-    """The ticket of a ``strong`` read, which goes through the log. It reads the state that its entry has left."""
+    """The ticket of a ``strong`` read, which goes through the log. It reads the state after its entry is applied."""
 
     __slots__ = ("_keys", "_store", "_ticket")
 
@@ -243,7 +243,7 @@ class EntryTicket:
 
 
 class RoundTicket:
-    """The ticket of one read index, which serves all linearizable reads of a turn."""
+    """The ticket of one read index, which serves all linearizable reads that were handed to the replica together."""
 
     __slots__ = ("_readers", "_store")
 

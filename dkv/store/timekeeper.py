@@ -1,6 +1,6 @@
 """Gives one group's entries their time, and proposes a ``CLOCK`` entry when a key is due to expire and no write comes.
 
-``GroupStore`` calls it in each turn.
+``GroupStore`` calls it in each turn (a pass of the node's Raft work).
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 CLOCK_PAUSE_S: Final = 0.005
-"""The pause between two entries that only remove rows. A million rows need one or two thousand entries, each of which
-keeps the node busy for some milliseconds. Other requests get a turn in between.
+"""The pause between two ``CLOCK`` entries, which only remove rows. Removing a million rows takes one or two thousand
+entries, each of which keeps the node busy for some milliseconds. The pause lets other requests run in between.
 """
 
 CLOCK_RETRY_S: Final = 0.1
@@ -31,14 +31,14 @@ lost when all nodes restart, and in a quiet store a key would live that much lon
 """
 
 CONTACT_CHECK_S: Final = 0.02
-"""How often a busy node asks its replica whether a leader is still heard."""
+"""How often, at most, the timekeeper asks its replica whether the group still has a leader."""
 
 
 class Timekeeper:
-    """One group's source of log time.
+    """The source of the time in one group's log entries.
 
-    It is the ticket of its own ``CLOCK`` entry, and has only one in flight. ``wall_ms`` is the wall clock, at which a
-    new cluster's time begins.
+    It has at most one ``CLOCK`` entry in flight, and is itself that entry's ticket (callback). ``wall_ms`` reads the
+    wall clock, from which a new cluster's time starts.
     """
 
     def __init__(self, clock: Clock, wall_ms: Callable[[], int]) -> None:
