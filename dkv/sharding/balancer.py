@@ -1,7 +1,8 @@
-"""The balancer, which runs at home's leader and keeps the table of slots up to date.
+"""The balancer, which keeps the placement table up to date. It runs at the leader of *home* (group 1).
 
-It collects the nodes' reports, asks ``dkv.placement.planner`` for the next table, and writes that table. Invariant: the
-table is written by compare-and-set, so a decision never overwrites a newer table than it was made from.
+The table maps slots (hash classes of keys) to groups, and groups to nodes. The balancer collects the nodes' reports,
+asks ``dkv.placement.planner`` for the next table, and writes that table. Invariant: the table is written by
+compare-and-set, so a decision never overwrites a newer table than the one it was based on.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ from dkv.sharding.tasks import Bell, outcomes, successes
 
 POLL_INTERVAL_S, BUSY_POLL_INTERVAL_S = 0.5, 0.05
 BUSY_S: Final = 3.0
-"""The balancer polls at the first interval, and at the second for ``BUSY_S`` after a change that leaves more to do."""
+"""The balancer normally polls the nodes every ``POLL_INTERVAL_S``. For ``BUSY_S`` after a change it polls every
+``BUSY_POLL_INTERVAL_S``, as long as the planner has more to do.
+"""
 REPORT_TIMEOUT_S: Final = 0.5
 """How long the nodes have to send their reports."""
 LOAD_CHECK_INTERVAL_S: Final = 10.0
@@ -41,7 +44,9 @@ HANDOVER_PAUSE_S: Final = 5.0
 """The pause after a failed transfer of leadership, since each attempt holds up the group's writes."""
 
 Enable = Callable[[Sequence[Command], float], Awaitable[None]]
-"""Writes the commands together with the feature level that they need, if all members support it."""
+"""``enable(commands, deadline)`` writes the commands together with the feature level that they need, if all members
+support that level.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +66,7 @@ class Balancer:
         self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
         self.announce_choice: Callable[[NodeId], None] = lambda node: None
-        """Called with the node to which an operator moves a leadership. The node sets it."""
+        """A callback that the node installs. It is called with the target when an operator moves a leadership."""
 
     def wake(self) -> None:
         self._busy_until = self._clock.now() + BUSY_S
@@ -75,7 +80,7 @@ class Balancer:
                 except DkvError as error:
                     log.info("the placement stays for now: %s", error)
             await asyncio.sleep(BUSY_POLL_INTERVAL_S)
-            if not self._home.replica.is_leader:  # ``wake`` is called when that changes.
+            if not self._home.replica.is_leader:  # ``wake`` is called when this node becomes home's leader.
                 await self._bell.wait(BUSY_S)
             elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(POLL_INTERVAL_S)
@@ -88,7 +93,9 @@ class Balancer:
         )
 
     def _current_tracker(self) -> ReportTracker:
-        """The tracker of this term of home's leader. Raises ``NotLeader`` or ``NoLeader`` at any other node."""
+        """Return the ``ReportTracker`` for the current term. Raises ``NotLeader`` or ``NoLeader`` unless this node
+        leads home.
+        """
         term = self._routing.led(self._home.id).replica.term
         if term != self._term:
             self._tracker, self._term = ReportTracker(self._failed_after_s), term

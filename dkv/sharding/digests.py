@@ -1,4 +1,4 @@
-"""Periodic comparison of the replicas' digests, so that a wrong state does not go unnoticed.
+"""Periodic comparison of the replicas' digests (hashes of their states), to detect a wrong state.
 
 Checksums prove that files hold what was written, but not that what was written was right. So each node asks the other
 voters of its groups for their digests at recent indexes. A node judges only itself: it reports any difference, and it
@@ -25,7 +25,7 @@ ASK_TIMEOUT_S: Final = 2.0
 """How long the other voters have to answer. One that does not answer is compared the next time."""
 
 DigestsByIndex = Mapping[int, str]
-"""Index → the digest of one replica's state as of that entry."""
+"""Maps a log index to the digest of one replica's state as of that entry."""
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ class Comparison(NamedTuple):
 
 
 def compare(mine: DigestsByIndex, others: Mapping[NodeId, DigestsByIndex], voters: Collection[NodeId]) -> Comparison:
-    """Compare this node's digests with those of the other voters. Pure. ``others`` must not include this node."""
+    """Compare this node's digests with those of the other voters. ``others`` must not include this node."""
     common = {
         node: {index: digest for index, digest in digests.items() if index in mine}
         for node, digests in others.items()
@@ -72,7 +72,9 @@ def digests_of(machine: KeyValue) -> dict[int, str]:
 
 
 class Comparer:
-    """Compares this node's replicas with those of the other nodes. ``compared`` counts the replicas compared so far."""
+    """Compares this node's replicas with those of the other nodes. ``compared`` counts the comparisons with a peer's
+    replica so far.
+    """
 
     def __init__(self, routing: Routing, interval_s: float) -> None:
         self._routing, self._interval_s = routing, interval_s

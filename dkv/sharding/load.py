@@ -1,4 +1,4 @@
-"""Counts how many keys of each slot this node reads and writes in a second, for its report to the balancer."""
+"""Counts the keys per second that this node reads and writes in each slot, for its report to the balancer."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from typing import Final
 from dkv.slots import SLOTS, slot_of
 
 WINDOW_S: Final = 4.0
-"""Two windows fit between two of the balancer's checks for hot slots, so a check never sees the load from before the
-last move.
+"""The length of a measuring window. Two windows fit between two of the balancer's checks for hot slots, so a check
+never sees the load from before the last move of slots.
 """
 
 
 class Load:
-    """This node's load by slot. ``counts`` are of the current window, and ``rates`` of the last whole one."""
+    """This node's load by slot. ``counts`` has the keys of the current window, and ``rates`` the keys per second of the
+    last complete window.
+    """
 
     def __init__(self, now: float) -> None:
         self.counts = [0] * SLOTS

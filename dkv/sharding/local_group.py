@@ -1,8 +1,8 @@
 """A group of which this node has a replica, and the queue in which requests wait there for locked keys.
 
 Writes and reads join the queue before they go to the group's store. The queue only provides fairness: the state decides
-what is allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions could keep a scan, a
-freeze or a single write waiting for ever.
+what is allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions could keep a scan, a move
+of slots or a single write waiting for ever.
 """
 
 from __future__ import annotations
@@ -94,8 +94,8 @@ class LocalGroup:
             return True
         if self.ownership.phase is Phase.ARRIVING and not shard.migration.moving.isdisjoint(map(slot_of, key_set.keys)):
             return True
-        # Only a request that locks lets earlier ones go first. A reader must not, since they may be waiting for the
-        # reader's own read lock.
+        # Only a request that takes locks waits for conflicting requests ahead of it in the queue. A reader must not,
+        # since those requests may be waiting for the reader's own read lock.
         for other in self._queue if place.locks else ():
             if other is place:
                 break
@@ -104,7 +104,9 @@ class LocalGroup:
         return False
 
     def follow(self) -> None:
-        """Wake the waiting requests, or fail them if the leadership was lost. Called after each turn."""
+        """Wake the waiting requests, or fail them if the leadership was lost. Called after each turn (a pass of the
+        node's Raft work).
+        """
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:
             self.fail_waiting(self.store.not_leader)
@@ -113,9 +115,10 @@ class LocalGroup:
             self._checkpoint_if_shrunk()
 
     def _checkpoint_if_shrunk(self) -> None:
-        """Ask for a checkpoint once moves have taken away half of the state.
+        """Ask for a checkpoint once moves of slots have taken away half of the group's state.
 
-        Slots leave with little log, so none would be due. Each start and each new replica would go on loading them.
+        Dropping slots adds little to the log, so no checkpoint would be due for a long time. Until then, every restart
+        and every new replica would load the dropped rows from the old checkpoint.
         """
         phase, size_bytes = self.ownership.phase, self.replica.machine.size_bytes
         if phase is Phase.LEAVING:

@@ -1,12 +1,14 @@
-"""The reconciler, which keeps this node in step with the table. It runs at every node of a sharded cluster.
+"""The reconciler, which makes this node's replicas match the placement table.
 
-It opens and closes replicas, and reports to the balancer. For each group that this node leads, it runs the
-``LeaderDuties``: changing voters, moving slots away, and ending transactions that their coordinators abandoned. Each
-duty reads the current state and continues from there, so a new leader can take over at any point.
+It runs at every node of a sharded cluster. It opens and closes replicas, and reports to the balancer. For each group
+that this node leads, it runs the ``LeaderDuties``: changing voters, moving slots away, and ending transactions that
+their coordinators abandoned. Each duty reads the current state and continues from there, so a new leader can take over
+at any point.
 
-Invariant: a replica is closed only when a table that home has confirmed does not name this node. The replica's files
-stay, because a node that forgot its log could later vote for a candidate that lacks committed entries. The files are
-marked as closed, so that damage to them counts only if a confirmed table names this node again.
+Invariant: a replica is closed only when a *confirmed* table does not list this node for its group. Confirmed means read
+linearizably from the home group (group 1), which stores the table. The replica's files stay, because a node that forgot
+its log could later vote for a candidate that lacks committed entries. The files are marked as closed, so that damage to
+them counts only if a confirmed table lists this node again.
 """
 
 from __future__ import annotations
@@ -54,16 +56,17 @@ from dkv.store.contract import elsewhere
 
 POLL_INTERVAL_S: Final = 0.25
 POLL_AFTER_DUTY_S: Final = 0.02
-"""The interval between two polls, and the pause between the end of a duty and the next poll."""
+"""The reconciler polls every ``POLL_INTERVAL_S``, and also ``POLL_AFTER_DUTY_S`` after a duty has finished."""
 ORPHANED_S: Final = 1.0
 ORPHANED_S_MAX: Final = 5.0
-"""A transaction that has held keys for the first of these times is ended, unless its coordinator says that it is still
-working on it. After the second, a request's usual deadline, it is ended anyway. A mistake only costs a retry.
+"""A transaction that has held keys for ``ORPHANED_S`` is ended, unless its coordinator says that it is still working on
+it. After ``ORPHANED_S_MAX``, a request's usual deadline, it is ended anyway. Ending a live transaction by mistake only
+costs a retry.
 """
 STALE_S: Final = 10.0
 """How long a finished transaction is remembered, unless its coordinator says earlier that it has the results."""
 SETTLED_MAX: Final = 256
-"""How many transactions a group settles at once."""
+"""The most abandoned transactions that a group ends in one poll, and the most finished ones that it forgets."""
 
 log = logging.getLogger(__name__)
 
@@ -112,7 +115,7 @@ class Reconciler:
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
         self._is_stopping = False
         self.is_slow: Callable[[], bool] = bool
-        """Says whether this node is to be given no leadership. The node sets it."""
+        """A callback that the node installs. It says whether this node is too slow to be given a leadership."""
         routing.on_table.append(self._bell.ring)
         routing.rpc.serve(Report, self._report)
         routing.rpc.serve(HandOver, self._hand_over)
@@ -168,8 +171,8 @@ class Reconciler:
             self._tasks.spawn(carry_out())
 
     def _is_unclosed(self, group: GroupId) -> bool:
-        """Whether the replica is open, or has files that are not marked as closed because it moved while this node was
-        down.
+        """Whether the replica is open, or has files that are not marked as closed yet. The latter happens if the
+        replica moved away while this node was down.
         """
         stored = self._stored
         has_files = stored is not None and group in stored.groups and group not in stored.closed_replicas
@@ -182,7 +185,7 @@ class Reconciler:
 
     async def _open(self, group: GroupId) -> None:
         is_closed = self._stored is not None and group in self._stored.closed_replicas
-        if is_closed and not await self._is_confirmed_host(group):  # A start replays outdated tables.
+        if is_closed and not await self._is_confirmed_host(group):  # A restarting node replays outdated tables.
             return
         self._routing.local[group] = await self._open_group(group)
         log.info("this node has a replica of group %d", group)
@@ -233,14 +236,16 @@ class Reconciler:
 
 
 def _ended_epoch(local: LocalGroup) -> int:
-    """The epoch of the last move that is over for this group."""
+    """Return the epoch (number) of the last move of slots that this group has finished."""
     return local.ownership.epoch - (local.ownership.phase is not Phase.DONE)
 
 
 STEP_S: Final = 5.0
 """The timeout of one step of a duty. After it the duty starts again."""
 CATCH_UP_COPIES_MAX: Final = 200
-"""After this many copies of changes, which take some seconds, the slots are frozen even if writers are still ahead."""
+"""A move freezes its slots after this many copies of changed keys, which take some seconds, even if the target has not
+caught up with the writers.
+"""
 _CURSOR: Final = CopyProgress | None
 
 
@@ -278,8 +283,8 @@ class LeaderDuties:
             await self._host.remove_voter(group, spare[0], self._deadline())
 
     async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:
-        """End a transaction that holds keys here. With ``inquires``, it is spared if its coordinator is still working
-        on it.
+        """End a transaction that holds keys here. With ``inquires``, first ask its coordinator, and leave the
+        transaction alone if the coordinator is still working on it.
         """
         if inquires and await self._coordinator.is_still_coordinated(record.txn):
             await asyncio.sleep(INQUIRY_S)
@@ -291,7 +296,7 @@ class LeaderDuties:
     async def forget(self, local: LocalGroup, records: list[Record]) -> None:
         """Forget transactions that have finished here, after making sure that they have finished in all groups.
 
-        Until then their votes are needed.
+        Until then, the other groups may need this group's votes.
         """
         ends = await outcomes(
             {each.txn: self._coordinator.settle(each.txn, each.groups, self._deadline()) for each in records}
@@ -300,7 +305,9 @@ class LeaderDuties:
             await self._writes.step(local.id, Forget(txns), None, self._deadline())
 
     async def move(self, local: LocalGroup, move: Move) -> None:
-        """Drive a move from the source's leader: copy until the target has caught up, freeze, copy the rest, drop."""
+        """Drive a move of slots from the source's leader: copy until the target has caught up, freeze the slots, copy
+        the rest, and drop the source's rows.
+        """
         slots, epoch = list(move.slots), move.epoch
         await self._step(move.source, Leave(epoch, slots, move.target))
         cursor = await self._step(move.target, Arrive(epoch, slots, move.source))

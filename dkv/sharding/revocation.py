@@ -1,8 +1,8 @@
-"""Makes a revoked token stop working in all groups, although only home stores tokens.
+"""Makes a revoked access token stop working in all groups, although only *home* (group 1) stores tokens.
 
-A change of a token is answered once every member has applied it, or else after the time that a node needs to notice
-that it is cut off from home. If such a node knows any token, it serves no keys until it has caught up again. The
-sharded store checks that before each request.
+A request that changes a token is answered once every member has applied the change, or else after the time that a node
+needs to notice that it is cut off from home. If the cluster has any tokens, a node that is cut off serves no keys until
+it has caught up again. The sharded store checks that before each request.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Revocation:
     def __init__(self, routing: Routing, tasks: Tasks, notice_s: float) -> None:
         self._routing, self._tasks, self._notice_s = routing, tasks, notice_s
         self._gap_s = notice_s / 4
-        """How long the node goes on serving without knowing home's leader. This outlasts most elections."""
+        """How long the node goes on serving without knowing home's leader. That is longer than most elections take."""
         self._heard_at = float("-inf")
         self._is_behind = False
         self._system: Mapping[str, Row] = {}
@@ -42,7 +42,8 @@ class Revocation:
         """Note whether home's leader is known. Called after each turn."""
         now, system = self._routing.clock.now(), self._routing.home.replica.machine.system
         if self._routing.home.store.view().leader is not None:
-            # After a partition, a pause or a start, hearing a leader does not mean that the missed entries are applied.
+            # After a partition, a pause or a restart, hearing a leader does not mean that the missed entries are
+            # applied yet.
             if now - self._heard_at > self._gap_s and not self._is_behind:
                 self._is_behind = True
                 self._tasks.spawn(self._catch_up())

@@ -1,6 +1,7 @@
 """This node's view of where each slot and group is, and the sending of requests to a group's leader.
 
-All of ``sharding`` reaches other groups through ``Routing``.
+A slot is a hash class of keys. The placement table, which the home group (group 1) stores, maps slots to groups and
+groups to nodes. All of ``sharding`` reaches other groups through ``Routing``.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from dkv.sharding.rpc import Request, Rpc
 from dkv.slots import HOME
 
 PAUSE_S, PAUSE_S_MAX = 0.002, 0.05
-"""The pause between two attempts. It doubles from the time of one commit to the time that a group takes to replace a
-dead leader.
+"""The pause between two attempts. It starts at ``PAUSE_S``, about the time of one commit, and doubles up to
+``PAUSE_S_MAX``, about the time that a group takes to replace a dead leader.
 """
 LEADER_WAIT_S: Final = 1.5
 """How long a request waits for a group without a leader. This is longer than an election takes."""
 ATTEMPT_S: Final = 1.0
-"""The timeout of one attempt of a request that may be repeated. A frame may be lost, or the other node paused."""
+"""The timeout of one attempt of a request that may be repeated. It covers a lost frame, or a paused node."""
 
 T = TypeVar("T")
 
@@ -41,7 +42,7 @@ class GroupRequest(Request, frozen=True):
 
 
 class HasFrozen(GroupRequest, frozen=True):
-    """Asks the source of the move ``epoch`` whether it has given up the slots."""
+    """Asks the source group of the move numbered ``epoch`` whether it has given up the slots."""
 
     epoch: int
 
@@ -49,8 +50,8 @@ class HasFrozen(GroupRequest, frozen=True):
 class Routing:
     """Maps slots to groups and groups to nodes, and retries requests until they reach a leader.
 
-    ``local`` has this node's replicas. ``owners`` maps each slot to its group, and is ahead of the table at the end of
-    a move. The callbacks in ``on_table`` are called when the table has changed.
+    ``local`` has this node's replicas. ``owners`` maps each slot to its group, and near the end of a move it names the
+    target before the table does. The callbacks in ``on_table`` are called when the table has changed.
     """
 
     def __init__(self, home: LocalGroup, directory: Directory, rpc: Rpc, clock: Clock) -> None:
@@ -108,7 +109,8 @@ class Routing:
             self._frozen_epoch = max(self._frozen_epoch, move.epoch)
             self._route()
         elif attempt:
-            # A move ends within a few commits. A pause that doubled each time could make the wait twice as long.
+            # A move ends within a few commits, so during one the pause grows slowly. Doubling it each time could make
+            # the wait twice as long.
             await self.pause(attempt - 1 if move is None else attempt // 8, deadline)
 
     async def _is_frozen(self, move: Move, deadline: float) -> bool:
@@ -193,8 +195,8 @@ class Routing:
                 node = self.leader(group)
 
     def _leader_deadline(self, deadline: float) -> float:
-        """When to stop waiting for a leader. That is well before the client's deadline, so that the client still hears
-        that nothing was changed.
+        """Return when to stop waiting for a leader. That is well before the client's deadline, so that the client still
+        learns that nothing was changed.
         """
         now = self.clock.now()
         return now + min(LEADER_WAIT_S, (deadline - now) / 2)

@@ -44,13 +44,13 @@ from dkv.sharding.tasks import Tasks
 CHANNEL: Final[GroupId] = 0
 """The group id in the frames of RPCs. No Raft group has it."""
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The largest answer, which must fit into one frame."""
+"""The size limit of an answer, which must fit into one frame."""
 SERVED_MAX: Final = 8192
 """How many requests of other nodes are served at once: twice what one group accepts."""
 NUMBERS_KEPT: Final = 4096
 LIVES_KEPT: Final = 64
-"""How many request numbers are remembered for each process, and for how many processes. A request that this many later
-ones have overtaken is dropped, since it may have been served.
+"""To detect repeated frames, a node remembers the last ``NUMBERS_KEPT`` request numbers of each of ``LIVES_KEPT``
+processes. A request that has been overtaken by ``NUMBERS_KEPT`` later ones is dropped, since it may have been served.
 """
 MARGIN_S: Final = 0.05
 """The serving node times out this much earlier, so that its more exact error arrives before our own timeout."""
@@ -90,7 +90,7 @@ class _RequestFrame(msgspec.Struct, array_like=True, gc=False, tag=100):
     timeout_s: float
     body: bytes
     server_life: int | None = None
-    """The process that is to serve the request, or None for any."""
+    """The life of the process that is to serve the request, or None for any process."""
 
 
 class _AnswerFrame(msgspec.Struct, array_like=True, gc=False, tag=101):
@@ -135,7 +135,7 @@ class _Seen:
 
 
 class Rpc:
-    """One node's RPC client and server. ``life`` is a random number that tells this process from all others."""
+    """One node's RPC client and server. ``life`` is a random number that identifies this process."""
 
     def __init__(self, me: NodeId, life: int, links: Links, waiters: Waiters, tasks: Tasks, clock: Clock) -> None:
         self.me, self.life = me, life
@@ -145,7 +145,7 @@ class Rpc:
         self._seen: dict[int, _Seen] = {}
         self._outbox: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
         self._lives: dict[NodeId, int | None] = {}
-        """The life of the process that last answered at each node, since the links to it came up."""
+        """For each node, the life of the process that last answered from it. Forgotten when a link to the node ends."""
         self._number = self._serving = 0
         self.serve(Hello, _nothing)
 
@@ -176,7 +176,7 @@ class Rpc:
         except Timeout:
             text = f"{name_in(node)} did not answer in time. Nothing was sent; try again shortly."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
-        except DkvError as error:  # A refusal carries the life too.
+        except DkvError as error:  # An error answer also carries the life, which is all that is needed.
             log.debug("%s does not return our greeting: %s", node, error)
 
     async def _exchange(self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float) -> T:

@@ -1,6 +1,6 @@
 """Scans in a sharded cluster.
 
-Each group returns a page, and the pages are merged up to the key at which the first of them ends.
+Each group returns a page, and the pages are merged up to the smallest key at which any of them ends.
 """
 
 from __future__ import annotations
@@ -66,7 +66,9 @@ class LetGo(GroupRequest, frozen=True):
 
 
 def merged(pages: Collection[Page], limit: int) -> Page:
-    """Merge the groups' pages, up to the end of the page that ends first. Beyond it that group's keys are unknown."""
+    """Merge the groups' pages into one of at most ``limit`` keys. It stops where the first unfinished page ends,
+    because that group's later keys are unknown.
+    """
     last = min((page.last for page in pages if page.last is not None), default=None)
     rows = sorted([pair for page in pages for pair in page.rows if last is None or pair[0] <= last], key=itemgetter(0))
     size_bytes = 0
@@ -78,7 +80,7 @@ def merged(pages: Collection[Page], limit: int) -> Page:
 
 
 class ShardedScans:
-    """Implements ``Store.scan`` for a sharded cluster.
+    """Implements ``Keys.scan`` for a sharded cluster.
 
     ``unsharded`` continues the scans whose state was kept before the cluster was sharded.
     """
@@ -196,16 +198,20 @@ class ShardedScans:
 
 
 def effective(level: Level, min_index: int) -> Level:
-    """The read level that a sharded cluster uses in place of the requested one.
+    """Return the read level that a sharded cluster uses in place of the requested one.
 
-    ``min_index`` does not say which group it refers to, and ``weak`` needs a single leader. So both are served by a
-    linearizable read.
+    A read at level ``none`` with a ``min_index`` does not say which group's index is meant, and ``weak`` needs a single
+    leader. So both become linearizable reads.
     """
     return Level.LINEARIZABLE if level is Level.WEAK or (level is Level.NONE and min_index) else level
 
 
 async def _filled(read: Callable[[Query], Awaitable[list[Page]]], query: Query, groups: int) -> Page:
-    """Read each group's share of a page. If one group had more keys and the page is short, read again in full."""
+    """Read a page, asking each group for only its share of the keys.
+
+    If the merged page comes out short because one group had more than its share, ask all groups again for the full
+    limit.
+    """
     share = min(query.limit, 3 * query.limit // (2 * groups) + SPARE_KEYS)
     pages = await read(replace(query, limit=share))
     page = merged(pages, query.limit)

@@ -2,8 +2,8 @@
 
 The sharded store uses them for batches of gets and for scans. Each group is read, and then asked whether what was read
 is unchanged. If all groups say so, all values were current together between the two rounds. If not, the read is
-repeated under a read lock (a *hold*). Then it is also enough that the hold has lasted in every group. No clock is
-trusted.
+repeated under a read lock (a *hold*). Such a read is also valid if every group confirms that the hold was not released
+in between. No clock is relied on.
 
 Keys under a held prefix go on expiring, and a page may show the expiries of different groups in any order. That is
 safe, because no write to the page's keys can have depended on them.
@@ -37,7 +37,9 @@ from dkv.slots import SLOTS, slot_of, tag_of
 from dkv.store.contract import elsewhere
 
 FOLLOWER_WAIT_S: Final = 0.05
-"""How long a read waits at a follower for locked keys. Then it goes to the leader, whose queue gives it a fair turn."""
+"""How long a read waits at a follower for locked keys. It then goes to the leader, whose queue serves waiting requests
+fairly.
+"""
 
 T = TypeVar("T")
 
@@ -68,7 +70,8 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class StateVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies the state of a group that was read, and the node that read it.
 
-    ``ends_ms`` is when the first of the rows that were read expires, or 0.
+    ``epoch`` and ``owned`` are the group's last move and its slots (``Ownership``). ``ends_ms`` is the earliest expiry
+    among the rows that were read, or 0 if none of them expires.
     """
 
     node: NodeId
@@ -83,7 +86,8 @@ class StateVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How new the state for a read must be.
 
-    ``revision`` is the greatest that the reader has already seen. A replica that is behind it is read linearizably.
+    ``revision`` is the greatest revision that the reader has already seen. A replica that is behind it is read
+    linearizably.
     """
 
     level: Level = Level.LINEARIZABLE
@@ -102,7 +106,9 @@ class ReadKeys(GroupRequest, frozen=True):
 
 
 class StillStands(GroupRequest, frozen=True):
-    """Validates a read. The answer is whether the span is unchanged since ``mark``, and whether its hold has lasted."""
+    """Asks a group to validate a read. The answer is a pair: whether ``span`` is unchanged since the state ``mark``,
+    and whether the span's read lock is still held.
+    """
 
     span: Span
     mark: StateVersion
@@ -194,10 +200,9 @@ class SnapshotReads:
     # ---- the serving side
 
     async def readable(self, group: GroupId, key_set: KeySet, freshness: Freshness, deadline: float) -> LocalGroup:
-        """Wait until this node's replica is new enough, and no transaction locks ``key_set``. The level ``none``
-        ignores locks.
+        """Wait until this node's replica is new enough and no transaction locks ``key_set``, and return the replica.
 
-        Both stay true only until the caller awaits anything.
+        The level ``none`` ignores locks. Both conditions are guaranteed only until the caller's next ``await``.
         """
         local = self._routing.hosted(group)
         if freshness.level is Level.NONE and local.replica.machine.revision >= freshness.revision:
@@ -218,7 +223,9 @@ class SnapshotReads:
         return self._require_open(local)
 
     def _require_open(self, local: LocalGroup) -> LocalGroup:
-        """Raise ``SlotMoved`` if the replica was closed meanwhile, since its state is being freed."""
+        """Return ``local``, unless that replica was closed meanwhile and its state is being freed. In that case raise
+        ``NoLeader``, or ``SlotMoved`` if the group has been opened again.
+        """
         if self._routing.hosted(local.id) is not local:
             raise elsewhere()
         return local
@@ -256,7 +263,8 @@ class SnapshotReads:
 
 def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: StateVersion) -> bool:
     history, shard = machine.history, machine.shard
-    # Renewals are not in the history, and one may have made a key expire earlier.
+    # Expiries may be missing from the history: a key may not be swept yet, or a renewal, which the history omits, may
+    # have made it expire earlier.
     if 0 < then.ends_ms <= machine.clock_ms or (shard and shard.has_expired(is_read, then.clock_ms, machine.clock_ms)):
         return True
     if not history.reaches(Place(then.revision)) or any(history.cleared_between(then.revision, machine.revision)):
@@ -265,5 +273,7 @@ def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: StateV
 
 
 def slots_under(prefix: str) -> Sequence[int]:
-    """The slots that keys with this prefix can be in: only one, if the prefix contains a whole hash tag."""
+    """Return the slots that keys with this prefix can be in. That is a single slot if the prefix contains a whole hash
+    tag (``{...}``, the part of a key that alone decides its slot), and otherwise all.
+    """
     return [slot_of(prefix)] if tag_of(prefix) else range(SLOTS)

@@ -20,13 +20,15 @@ from dkv.slots import HOME, SLOTS
 
 
 def table_of(routing: Routing) -> Table:
-    """The table, with home's current voters. The stored table follows them a moment later."""
+    """Return the placement table, with the current voters of the home group (group 1). The stored table lags a moment
+    behind these voters.
+    """
     alone = unsharded(routing.home.replica.voters, routing.home.replica.leader)
     return replace(routing.table, groups=routing.table.groups | alone.groups) if routing.table.version else alone
 
 
 def can_lose(routing: Routing) -> int:
-    """How many nodes may fail, whichever they are, with all keys still being served."""
+    """Return how many nodes may fail, whichever they are, without any key becoming unavailable."""
     table = table_of(routing)
     return min(table.groups[group].can_lose for group in (HOME, *table.owners()))
 
@@ -138,8 +140,8 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
 
 
 class Totals:
-    """Sums of the groups' counters. A sum does not fall when a replica leaves, which Prometheus would take for a
-    restart.
+    """Sums of the groups' counters. Unlike a plain sum, these do not fall when a replica leaves the node; Prometheus
+    would take a fall for a restart.
     """
 
     def __init__(self) -> None:
@@ -147,8 +149,8 @@ class Totals:
         self._sums: dict[str, int] = {}
 
     def of(self, name: str, groups: Iterable[GroupFigures]) -> int:
-        """Update and return the sum of the counter ``name``. What a replica counted after the last call is lost if it
-        leaves.
+        """Update and return the sum of the counter ``name``. If a replica leaves the node, whatever it counted since
+        the previous call is lost.
         """
         total = self._sums.get(name, 0)
         for group in groups:

@@ -1,8 +1,8 @@
 """The store that serves the HTTP routes once the cluster is sharded, using the groups' own stores.
 
 A request for one group goes straight to that group's store if this node can serve it, without a task. This is the
-*short* path. Any other request takes the *long* path in a task: it is relayed, waits for its keys, follows a slot that
-has moved, or spans several groups.
+*short* path. Any other request takes the *long* path in a task: it is relayed, waits for its keys, follows a slot (a
+hash class of keys) that has moved, or spans several groups. A request's outcome goes to its *ticket*, a callback.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ from dkv.store.group import GroupStore
 from dkv.store.locks import LockWaiters
 
 SPLIT_SPARE_SHARE: Final = 0.2
-"""The share of a split batch's time that is held in reserve. A stalled group is given up this much earlier, so that the
-client still gets the results of the others.
+"""A batch that is split among groups (``begin_split_write``) gives each group a deadline that is earlier by this
+fraction of the time left. If one group stalls, the client then still gets the results of the others.
 """
 
 _SEVERAL: Final[GroupId] = 0
@@ -104,7 +104,7 @@ class _ShortRead:
 
 
 class ShardedStore:
-    """Implements ``dkv.store.contract.Keys`` over many groups. Locks and system rows stay in home."""
+    """Implements ``dkv.store.contract.Keys`` over many groups. Locks and dkv's own keys stay in *home* (group 1)."""
 
     def __init__(
         self,
@@ -181,7 +181,9 @@ class ShardedStore:
         return None
 
     def _check(self, commands: Sequence[Command]) -> None:
-        """Check what only home knows: that the tokens are current, and the limit for values."""
+        """Make the checks that need home's state: that this node has missed no revocation of an access token, and that
+        no value exceeds the cluster's limit.
+        """
         self._revocation.check()
         limit = self._home.replica.machine.value_bytes_max
         if (len(commands) > 1 or 4 * len(commands[0].value) > limit) and validate_request(commands) > limit:
@@ -236,7 +238,8 @@ class ShardedStore:
         try:
             verdict, placed = await self._coordinator.commit(parts, deadline, is_patient=is_patient)
         except NoSpace as error:
-            if any(command.id for command in commands):  # A full group cannot tell a repetition from a new write.
+            # A full group refuses even a repetition, whose first attempt may have run.
+            if any(command.id for command in commands):
                 error.outcome = Outcome.UNKNOWN
             raise
         if first.op not in (_TXN, _DELETE_PREFIX):
@@ -304,8 +307,8 @@ class ShardedStore:
         return ReadReply(self.by_home_clock(rows, 0), self._home.replica.applied_index, freshness.level)
 
     def by_home_clock(self, rows: list[Row | None], time_ms: int) -> list[Row | None]:
-        """Convert the rows' expiries to home's clock, which the HTTP layer uses. ``time_ms`` is now on the rows' own
-        clock.
+        """Convert the rows' expiry times to home's clock, which the HTTP layer uses. ``time_ms`` is the current time on
+        the clock that the rows use.
         """
         ahead_ms = self._home.store.time_ms() - time_ms
         return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
@@ -349,8 +352,9 @@ class ShardedStore:
     def _redirect(self, group: GroupId, slots: list[int]) -> None:
         """Raise ``NotLeader`` to send the client to the group's leader, unless this node should relay the request.
 
-        Home's leader always relays, since programs that know only one group take it for the leader of all keys. Any
-        node relays while the slot moves, since two different tables could send a client back and forth.
+        Home's leader always relays, since clients that know nothing of sharding take it for the leader of all keys. Any
+        node relays while the slot moves, since nodes with different placement tables could send a client back and
+        forth.
         """
         routing, move = self._routing, self._routing.table.move
         if group == _SEVERAL or self._home.replica.is_leader or (move is not None and slots[0] in move.slots):

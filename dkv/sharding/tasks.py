@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Tasks:
-    """Runs background tasks beside the node's turns.
+    """Runs and supervises background tasks.
 
     A ``DkvError`` ends a task quietly. Any other error is a broken invariant, and ends the node by calling ``die``.
     """
@@ -26,7 +26,7 @@ class Tasks:
         self._is_closed = False
 
     def spawn(self, work: Coroutine[Any, Any, T], ticket: Ticket | None = None) -> asyncio.Task[T]:
-        """Run ``work`` in a task. Its result or its ``DkvError`` goes to ``ticket``."""
+        """Run ``work`` in a task. Its result or its ``DkvError`` goes to the callback ``ticket``, if there is one."""
         task = asyncio.get_running_loop().create_task(work)
         self._running[task] = ticket
         task.add_done_callback(self._ended)
@@ -65,7 +65,7 @@ class Bell:
 
 
 async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
-    """Await all ``works`` concurrently, each to its end, and return each one's result or ``DkvError``."""
+    """Await all ``works`` concurrently, even if some fail, and return each one's result or ``DkvError`` by its key."""
     ends: dict[K, T | DkvError] = {}
     for key, end in zip(works, await asyncio.gather(*works.values(), return_exceptions=True), strict=True):
         if isinstance(end, BaseException) and not isinstance(end, DkvError):
@@ -75,7 +75,7 @@ async def outcomes(works: Mapping[K, Awaitable[T]]) -> dict[K, T | DkvError]:
 
 
 def values(ends: Mapping[K, T | DkvError]) -> dict[K, T]:
-    """The results in what ``outcomes`` returned. Raises the first error among them."""
+    """Return the results from a mapping made by ``outcomes``, or raise its first error if it has one."""
     for end in ends.values():
         if isinstance(end, DkvError):
             raise end

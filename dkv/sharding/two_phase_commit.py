@@ -29,8 +29,8 @@ from dkv.sharding.writes import Writes
 from dkv.store.contract import elsewhere
 
 FORGET_MAX: Final = 1024
-"""How many finished transactions may wait for a later ``Prepare`` to tell a group to forget them. The group's leader
-forgets older ones by itself.
+"""The most finished transactions that are queued for one group, to be listed in the ``forget`` field of the next
+``Prepare``. Older ones drop out of the queue, and the group's leader forgets those by itself.
 """
 INQUIRY_S: Final = 0.5
 """How long a coordinator has to say that it is still working on a transaction. Keys stay locked meanwhile."""
@@ -47,7 +47,8 @@ class Ended(NamedTuple):
 class _Ballot(NamedTuple):
     """The outcome of phase one.
 
-    ``votes`` has the groups that voted. ``refusal`` is the error of a group that certainly never will.
+    ``votes`` has the votes that were received, by group. ``refusal`` is the error of a group that certainly has not
+    voted and never will.
     """
 
     txn: TxnId
@@ -65,8 +66,9 @@ class StillAtWork(Request, frozen=True):
 class Coordinator:
     """Coordinates this node's transactions, and finishes those that other nodes have abandoned.
 
-    ``first_number`` should be above the numbers that this node's earlier processes used. If it is not, the groups'
-    votes carry their floor, and the numbers continue from there.
+    ``first_number`` should be above the numbers that this node's earlier processes used. If it is not, a group refuses
+    the transaction and reports its *floor* (the greatest number of this node that it has forgotten), and numbering
+    continues above that.
     """
 
     def __init__(self, routing: Routing, writes: Writes, tasks: Tasks, first_number: int) -> None:
@@ -111,9 +113,10 @@ class Coordinator:
 
     @asynccontextmanager
     async def read_lock(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
-        """Keep writers from the parts' held keys during the ``with`` block.
+        """Lock the parts' ``held_keys`` or ``held_prefix`` against writers during the ``with`` block.
 
-        A read lock that lasts long is released by the groups, so the caller has to check that it has lasted.
+        The groups release a read lock that is held for too long, so the caller has to check afterwards that it was
+        still held.
         """
         with self._attempt() as txn:
             ballot = await self._prepare(txn, parts, deadline, is_patient=True)
@@ -206,11 +209,11 @@ class Coordinator:
     async def _finish(
         self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
     ) -> Placed | None:
-        """Send ``Finish`` to the groups that voted for the transaction, the anchor's group last, and return their
-        results.
+        """Send ``Finish`` to the groups that voted for the transaction, and return their results.
 
-        Returns None if a group has forgotten its results. No group does that before all have finished, including the
-        anchor's.
+        The group that stores the answer for the idempotency id (the *anchor*) comes last, because it needs the others'
+        results. Returns None if a group has forgotten its results, which happens only after all groups have finished,
+        including the anchor.
         """
         ready = [group for group, vote in votes.items() if vote.kind is VoteKind.READY]
         last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
@@ -227,8 +230,8 @@ class Coordinator:
     def _settle_soon(self, txn: TxnId, groups: list[GroupId]) -> None:
         """Settle a transaction in the background, without waiting for the groups' leaders to notice it.
 
-        Otherwise its locked keys would make the waiting requests time out too, and these would leave locked keys in
-        turn.
+        Otherwise its locked keys would make the waiting requests time out too, and those would leave more locked keys
+        behind.
         """
         self._tasks.spawn(self.settle(txn, groups, self._routing.clock.now() + 3 * ATTEMPT_S))
 
@@ -248,9 +251,10 @@ class Coordinator:
             self._finished[group].append(ballot.txn)
 
     def _to_forget(self, group: GroupId) -> list[TxnId]:
-        """Take the finished transactions that the group may forget now.
+        """Remove and return the finished transactions that the group may forget now.
 
-        None is newer than a transaction that is still preparing, because the group's floor would then refuse that one.
+        Transactions newer than one that is still preparing are held back. Forgetting them would raise the group's
+        floor, and the group would then refuse the older one.
         """
         finished, oldest, txns = self._finished[group], next(iter(self._preparing)), []
         while finished and finished[0].number < oldest:
@@ -270,17 +274,19 @@ def _unknown() -> LeadershipLost:
 
 
 REMEMBERED_S: Final = 1.0
-"""After this long all contended keys are forgotten, and the next request finds out whether the contention is over."""
+"""All contended keys are forgotten this long after the first was noted. The next request then finds out whether the
+contention is over.
+"""
 NAMES_MAX: Final = 4096
-"""How many keys and prefixes are remembered: those of four of the largest batches."""
+"""About the most keys and prefixes that are remembered: those of four of the largest batches."""
 
 
 class Contention:
-    """The keys that this node has recently found locked. Pure; ``now`` is monotonic time in seconds.
+    """The keys that this node has recently found locked. ``now`` is monotonic time in seconds.
 
     An attempt that asks all groups at once and finds a key locked has cost each group two entries, and has kept other
-    requests from the keys that it did lock. So the next request for such a key queues from the start. This only affects
-    speed, never correctness.
+    requests from the keys that it did lock. So the next request for such a key is patient from its first attempt. This
+    only affects speed, never correctness.
     """
 
     def __init__(self) -> None:

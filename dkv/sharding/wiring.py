@@ -1,6 +1,7 @@
 """Creates and connects one node's components for sharding.
 
-The node does this at its start. The components stay idle until home's state has a table of slots.
+The node does this at its start. The components stay idle until the state of the home group (group 1) has a placement
+table, which means that the cluster is sharded.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class Dependencies:
     notice_s: float
     zone: str = ""
     stored: StoredReplicas | None = None
-    """None for a node that has no files."""
+    """The node's stored replicas, or None for a node that has no files."""
 
 
 class Sharding:
@@ -88,7 +89,9 @@ class Sharding:
         host.after_turn.append(self._follow)
 
     def when_sharded(self, call: Callable[[], None]) -> None:
-        """Call ``call`` once the cluster is sharded: now, or at the end of the turn in which this node learns of it."""
+        """Call ``call`` once the cluster is sharded: now, or right after this node has applied the entry that shards
+        it.
+        """
         if self._has_begun:
             call()
         else:
@@ -103,7 +106,8 @@ class Sharding:
         if home.machine.shard is None:
             return
         self.routing.follow()
-        if self.routing.table.move is not None:  # Writers of the moving slots wait for the next table.
+        # Get home's entries promptly: writers of the moving slots wait for the next table.
+        if self.routing.table.move is not None:
             home.attend()
         self.revocation.follow()
         now = self._dependencies.clock.now()
@@ -117,7 +121,7 @@ class Sharding:
             self.balancer.wake()
         if not self._has_begun:
             self._has_begun = True
-            home.apply_eagerly()  # All groups depend on home's table and tokens.
+            home.apply_eagerly()  # All groups depend on home's placement table and access tokens.
             self.tasks.spawn(self.reconciler.run())
             self.tasks.spawn(self.balancer.run())
             for call in self._when_sharded:

@@ -34,7 +34,9 @@ class TakeStep(GroupRequest, frozen=True):
 
 
 class Writes:
-    """Both sides of such a write: ``write`` and ``step`` send it, and the other methods serve it at the leader."""
+    """Both sides of a write to a group: ``write`` and ``step`` send it, and the other methods serve it at the
+    leader.
+    """
 
     def __init__(self, routing: Routing, load: Load) -> None:
         self._routing, self._load = routing, load
@@ -66,7 +68,7 @@ class Writes:
                     raise elsewhere()
                 try:
                     results = await local.store.write(request.commands, deadline=deadline)
-                except SlotMoved:  # A prepare or a freeze was ahead of it in the log.
+                except SlotMoved:  # An earlier entry in the log has locked the keys or frozen their slot.
                     await self._routing.pause(0, deadline)
                 else:
                     self._load.count(key_set.keys)
@@ -91,9 +93,9 @@ class Writes:
                     await self._routing.pause(next(attempts), deadline)
 
     async def _led(self, group: GroupId, deadline: float) -> LocalGroup:
-        """This node's replica as the group's leader, once it has applied everything that earlier leaders committed.
+        """Return this node's replica of the group, once it has applied everything that earlier leaders committed.
 
-        Only then does it know which slots its group owns.
+        Only then does it know which slots its group owns. Raises ``NotLeader`` or ``NoLeader`` unless it is the leader.
         """
         local = self._routing.led(group)
         if not local.replica.can_serve_reads:
