@@ -66,8 +66,9 @@ def check(table: Table, order: MoveOrder) -> None:
 
 
 def shift_of(table: Table, picture: ClusterReport, order: MoveOrder) -> Shift:
-    """Return the ``Shift`` for an order to move a replica or leadership. Raises ``BadRequest``,
-    ``MembershipRefused``.
+    """Return the ``Shift`` for an order to move a replica or a leadership.
+
+    Raises ``BadRequest`` for an unknown node, and ``MembershipRefused`` if the move is not possible now.
     """
     group, placement = order.group, table.groups[order.group]
     name = order.leader or order.target

@@ -1,8 +1,9 @@
-"""Computes the next table from the current one and the nodes' reports. The balancer at the home group's leader calls
-it.
+"""Computes the next placement table from the current one and the nodes' reports (the ``picture``).
 
-Invariants: there is one move of slots at a time, and one change of replicas in each group. A node stays in the table
-until its group's leader, knowing of the change, has reported committed voters without it.
+The balancer calls this at the leader of the home group (group 1).
+
+Invariants: there is one move of slots at a time, and one change of replicas in each group. A removed node stays in the
+table until its group's leader has seen the table with that change, and has reported committed voters without the node.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ DECISIONS_MAX: Final = 16
 
 
 class Plan(NamedTuple):
-    """The planner's result. ``table`` is written with the next version if it differs; then ``handover`` is made."""
+    """The planner's result. If ``table`` differs from the current table, the caller writes it with the next version.
+    The caller then carries out the leadership transfer ``handover``, if there is one.
+    """
 
     table: Table
     handover: Shift | None = None
@@ -32,12 +35,12 @@ class Plan(NamedTuple):
 def plan(
     table: Table, picture: ClusterReport, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
 ) -> Plan:
-    """Plan the next step: record finished changes, found and repair groups, and balance replicas, slots and leaders.
+    """Plan the next step: record finished changes, create and repair groups, and balance replicas, slots and leaders.
 
     ``minds_load``: whether to look for hot slots this time. ``moves`` and ``hands_over``: whether slots and leaderships
     may move now.
     """
-    was_moving = table.move is not None or not moves  # Between two moves, deletions of prefixes get their turn.
+    was_moving = table.move is not None or not moves  # Leave a gap between two moves, in which prefixes can be deleted.
     table = _with_new_groups(_observe(table, picture), picture)
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
         if not table.groups[group].is_changing and (shift := replicas.repair(table, picture, group)):
@@ -88,7 +91,7 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
     if report.is_steady and set(report.voters) == set(placement.replicas):
         return replace(placement, adding=(), removing=())
     missing = [node for node in placement.replicas if node not in report.voters]
-    # Give the change up, and go back to the current voters.
+    # If a node that is being added has failed or must leave, give the change up and go back to the current voters.
     if any(node in picture.failed or picture.must_go(node) for node in missing):
         removing = tuple(node for node in placement.hosts if node not in report.voters)
         return replace(placement, replicas=report.voters, adding=(), removing=removing, version=table.version + 1)

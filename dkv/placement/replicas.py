@@ -1,8 +1,8 @@
-"""Chooses which nodes hold and lead each group. The planner asks here for the next step towards an even cluster.
+"""Chooses which nodes hold and lead each group. The planner gets from here the next step towards an even cluster.
 
-For the sake of numbers, a node gives a replica up only if another node has two fewer. So a node that joins gets its
-share, and nothing else moves. The home group is left alone: every node votes in it, and Raft or an operator chooses its
-leader.
+Replicas move to even out their counts only if one node has at least two more than another. So a node that joins gets
+its share, and nothing else moves. The home group (group 1) is left alone: every node votes in it, and Raft or an
+operator chooses its leader.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ class Shift(NamedTuple):
 
 
 def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
-    """Choose the nodes of a new group: in different zones if possible, and those with the fewest replicas."""
+    """Choose the nodes of a new group, preferring different zones first, and then the nodes with the fewest
+    replicas.
+    """
     chosen: list[str] = []
     while len(chosen) < table.settings.replicas and (node := _best_new_node(table, picture, chosen, chosen)):
         chosen.append(node)
@@ -78,9 +80,10 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
     last = max(placement.version for placement in table.groups.values())
 
     def cost(shift: Shift) -> tuple[bool, bool, int]:
-        """Rank a shift: avoid the group that changed last (an operator may have moved it), and leaders' replicas.
+        """Return a sort key that puts last the shifts of the group that changed last, and shifts of a leader's replica.
 
-        Among the rest, prefer the group whose leader leads most, so that the new replica can relieve it.
+        The group that changed last may have been moved by an operator. Among the other shifts, prefer the group whose
+        leader leads the most groups, so that the new replica can take a leadership from it.
         """
         leader = picture.groups[shift.group].leader
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
@@ -92,10 +95,10 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
-    """Return a shift that gives a node which leads too few groups a replica of another group, if one is needed.
+    """Return a shift that gives a further replica to a node that leads too few groups, or None.
 
-    It is needed where handovers alone cannot even the leaderships out. The replica comes from a node with more, so the
-    replicas stay even.
+    This is needed where leadership transfers alone cannot even out the leaderships. The replica comes from a node with
+    more replicas, so their counts stay even.
     """
     led, held = _led_counts(table, picture), _replica_counts(table, picture)
     if not picture.is_level or handover(table, picture):
@@ -108,7 +111,9 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
 
 
 def handover(table: Table, picture: ClusterReport) -> Shift | None:
-    """Return a leadership that should move, if any: away from an unfit node first, then to even out the numbers."""
+    """Return a leadership transfer that is due, or None. Transfers away from a node that is leaving or short of disk
+    come first, and then those that even out the counts.
+    """
     led = _led_counts(table, picture)
     shifts: list[Shift] = []
     for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
@@ -125,9 +130,9 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
-    """Find the shortest chain of shifts from a node to one whose ``count`` is two lower, and return its last shift.
+    """Return the last shift of the shortest chain from a node to one whose ``count`` is at least two lower.
 
-    A chain is needed where the two nodes have no group in common.
+    A chain is needed where no single shift leads from the one node to the other. Returns None if there is no chain.
     """
     for most in sorted({count(node) for node in nodes}, reverse=True):
         reached = {node for node in nodes if count(node) == most}
@@ -140,7 +145,7 @@ def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts
 
 
 def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
-    """Count the groups that each node leads, except those that are to have no slots and so are no work."""
+    """Count the groups that each node leads, leaving out the groups that are to have no slots and so cause no work."""
     idle = table.groups.keys() - table.sharing(picture.size)
     return Counter(report.leader for group, report in picture.groups.items() if group not in idle)
 

@@ -1,4 +1,7 @@
-"""The reports of nodes on themselves and on the groups that they lead, and their sum, which is the planner's input."""
+"""The nodes' reports on themselves and on the groups that they lead, and the ``ClusterReport`` made from them.
+
+The ``ClusterReport`` is the planner's input. A *slot* is a hash class of keys, and the *home* group is group 1.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,13 @@ import msgspec
 from dkv.slots import SLOTS
 
 SILENT_S: Final = 2.0
-"""A node that has not reported for this long is given nothing new. A busy one may miss a round or two."""
+"""A node that has not reported for this long is given no new replicas or leaderships. The limit lets a busy node miss a
+round or two.
+"""
 DRAIN_S: Final = 60.0
-"""A node stops counting as leaving, and takes its share again, when its removal was last asked for this long ago."""
+"""A node counts as leaving for this long after its removal was last asked for. After that it is given its share of
+replicas again.
+"""
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
@@ -21,8 +28,8 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 
     ``is_steady``: whether the voters are committed, and no change of them is in progress.
     ``heirs``: the voters that could take the leadership over at once.
-    ``version``: the version of the table at the leader's node.
-    ``epoch``: the epoch of the last move of slots that the group has finished.
+    ``version``: the version of the placement table at the leader's node.
+    ``epoch``: the number of the last move of slots that the group has finished.
     """
 
     leader: str
@@ -38,8 +45,9 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """A node's report on itself and on the ``groups`` that it leads.
 
-    ``is_fit``: whether it has room on its disk and is not stopping. ``load``: the requests a second that it serves, by
-    slot. ``is_slow``: whether it would hand a leadership over again (``dkv.raft.slowness``).
+    ``is_fit``: whether it has room on its disk and is not stopping.
+    ``load``: the requests per second that it serves, by slot.
+    ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.raft.slowness``).
     """
 
     zone: str
@@ -61,18 +69,18 @@ class ClusterReport:
     able: Sequence[str]
     groups: Mapping[int, GroupReport]
     late: Collection[str] = ()
-    """The nodes that are fit by a recent report, but did not report in this round."""
+    """The nodes that did not report in this round, but were fit in a report less than ``SILENT_S`` ago."""
     failed: Collection[str] = ()
     leaving: Collection[str] = ()
     slow: Collection[str] = ()
-    """The nodes that are given no leadership for the sake of even numbers. They keep their replicas."""
+    """The slow nodes, which get no leadership just to even out the counts. They keep their replicas."""
     zones: Mapping[str, str] = field(default_factory=dict)
     load: Sequence[float] = (0.0,) * SLOTS
     wall_ms: int = 0
 
     @property
     def size(self) -> int:
-        """The number of nodes. One that is being replaced under its name counts once."""
+        """The number of nodes. A node that is being replaced by a new identity with the same name counts once."""
         return len({node.partition(".")[0] for node in self.members})
 
     def zone(self, node: str) -> str:
@@ -90,7 +98,9 @@ class ClusterReport:
 
     @property
     def is_calm(self) -> bool:
-        """Whether every member is able, failed or leaving, so that none may be back in a moment."""
+        """Whether every member is able, failed or leaving. Otherwise some member is unavailable, but may be back in a
+        moment.
+        """
         return all(node in self.able or node in self.failed or node in self.leaving for node in self.members)
 
 
@@ -111,7 +121,7 @@ def load_of(reports: Collection[NodeReport]) -> list[float]:
 class ReportTracker:
     """Remembers each node's last report, and builds the ``ClusterReport`` from them.
 
-    There is one instance for each leadership of the home group. Times are the clock's seconds.
+    The home group's leader makes a new tracker in each term. Times are in seconds on the node's clock.
     """
 
     def __init__(self, failed_after_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Chooses which slots the planner moves to which group: for equal numbers first, then for equal load."""
+"""Chooses which slots (hash classes of keys) move to which group: to even out their numbers first, then their load."""
 
 from __future__ import annotations
 
@@ -10,24 +10,31 @@ from dkv.placement.table import Move, Table
 from dkv.slots import SLOTS
 
 MOVE_KEYS_MAX: Final = 20_000
-"""About this many keys move together, in a second or two. Deletions of prefixes wait for the end of a move."""
+"""One move takes along at most about this many keys, and so ends in a second or two. Moves are kept short because
+deletions of prefixes have to wait for them.
+"""
 HOT_RATE_MIN: Final = 200.0
-"""The cluster's requests a second below which load is not balanced: no node suffers, and chance makes it uneven."""
+"""Load is not balanced while the cluster serves fewer requests per second than this. No node is overloaded then, and
+the differences are mostly chance.
+"""
 HOT_EXCESS: Final = 1.2
 """A node is *hot* if the load of the groups that it leads is at least this multiple of the mean."""
 HOT_GAIN_MIN: Final = 0.05
-"""The least share of a hot node's load that a move must take away, to be worth its pause."""
+"""A move must take at least this fraction of a hot node's load away, to be worth pausing the slots' requests."""
 HOT_SLOTS_MAX: Final = 8
 WARM_EXCESS: Final = 1.3
 CHANCE_RATE: Final = 3.0
-"""A slot is *warm* if its load is at least ``WARM_EXCESS`` times the mean plus ``CHANCE_RATE`` requests a second.
+"""A slot is *warm* if its load is at least ``WARM_EXCESS`` times the mean plus ``CHANCE_RATE`` requests per second.
 
-A node that leads one group more than others is always hot, and must not trade slots that differ only by chance.
+Only warm slots are moved for load. A node that leads one group more than the others is always hot, and would otherwise
+keep trading slots whose loads differ only by chance.
 """
 
 
 def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: int, reason: str) -> Move:
-    """Return a move of the first of ``slots``, and of as many more from its group as ``MOVE_KEYS_MAX`` allows."""
+    """Return a move to ``target`` of the first of ``slots``, and of as many others of them from the same group as
+    ``MOVE_KEYS_MAX`` allows.
+    """
     source = table.slots[slots[0]]
     keys = picture.groups[source].keys if source in picture.groups else 0
     count = max(1, MOVE_KEYS_MAX * table.slots.count(source) // max(1, keys))
@@ -36,7 +43,9 @@ def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: 
 
 
 def even(table: Table, picture: ClusterReport) -> Move | None:
-    """Return a move from the group with most slots to that with fewest, no larger than either needs; or None."""
+    """Return a move from the group with the most surplus slots to the group that lacks most, or None if all have their
+    share. It moves no more slots than the one can spare and the other needs.
+    """
     groups = sorted(table.sharing(picture.size), key=lambda group: (-table.slots.count(group), group))
     share, extra = divmod(SLOTS, len(groups))
     surplus = {group: table.slots.count(group) - share - (place < extra) for place, group in enumerate(groups)}
@@ -44,7 +53,8 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
     source, target = max(surplus, key=surplus.__getitem__), min(surplus, key=surplus.__getitem__)
     if not surplus[source]:
         return None
-    # The coldest slots go, and those that have just come go last: that would undo a move for load, or an operator's.
+    # Move the least loaded slots first. Those that arrived most recently come last, because moving them would undo a
+    # move made for load or by an operator.
     owned = table.slots_of(source)
     last = max(table.epochs[slot] for slot in owned)
     owned.sort(key=lambda slot: (table.epochs[slot] == last, picture.load[slot], table.epochs[slot], -slot))
@@ -52,7 +62,10 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
 
 
 def cool(table: Table, picture: ClusterReport) -> Move | None:
-    """Return a move of warm slots from a hot leader to the coldest one, or None. ``even`` then gives cold ones back."""
+    """Return a move of warm slots from a hot leader's group to a group of the least loaded leader, or None.
+
+    ``even`` later moves cold slots the other way, to restore equal numbers.
+    """
     load, leaders = picture.load, {group: picture.groups[group].leader for group in table.sharing(picture.size)}
     if sum(load) < HOT_RATE_MIN or not leaders.keys() >= set(table.slots):
         return None

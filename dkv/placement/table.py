@@ -1,6 +1,7 @@
-"""The table of a sharded cluster, which maps slots to groups and groups to nodes.
+"""The placement table of a sharded cluster, which maps slots (hash classes of keys) to groups, and groups to nodes.
 
-It is one system row of the home group. The balancer writes it, and every node routes by it.
+It is stored under one of dkv's own keys in the home group (group 1). The balancer writes it, and every node routes by
+it.
 """
 
 from __future__ import annotations
@@ -18,10 +19,14 @@ PER_NODE: Final = "per-node"
 """The setting for one group per node. Versions before 0.7 cannot read a table that has it."""
 Groups = int | Literal["per-node"]
 GROUPS_MAX: Final = 64
-"""The limit of groups. Each has its own heartbeats, history and idempotency ids, and should own several slots."""
+"""The most groups in a cluster. Each has its own heartbeats, history and idempotency ids, and should own several
+slots.
+"""
 REPLICAS: Final = 5
 REPLICAS_MAX: Final = 9
-"""More voters than these only slow a group down."""
+"""``REPLICAS`` is the default number of replicas in a group, and ``REPLICAS_MAX`` the most. More voters only slow a
+group down.
+"""
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -43,7 +48,7 @@ class Placement(msgspec.Struct, frozen=True):
     ``founders``: the voters with which every log of the group begins.
     ``replicas``: the nodes that are to vote. ``adding``: those of them that are still being added.
     ``removing``: the nodes that keep their replica open until they have lost their vote.
-    ``version``: the version of the table that last changed these or ordered a handover.
+    ``version``: the version of the table that last changed these nodes or ordered a leadership transfer.
     ``leader``: the node that was last seen leading.
     """
 
@@ -64,12 +69,16 @@ class Placement(msgspec.Struct, frozen=True):
 
     @property
     def can_lose(self) -> int:
-        """How many replicas may fail without costing the majority. During a change, the worse of before and after."""
+        """How many replicas may fail without the group losing its majority. During a change of replicas, the smaller of
+        the numbers before and after it.
+        """
         return (min(len(self.replicas), len(self.hosts) - len(self.adding)) - 1) // 2
 
 
 class Move(msgspec.Struct, frozen=True):
-    """A move of slots from one group to another. It stays in the table until the source has dropped its rows."""
+    """A move of slots from one group to another. ``epoch`` numbers the cluster's moves. A move stays in the table until
+    the source has dropped its rows.
+    """
 
     epoch: int
     slots: tuple[int, ...]
@@ -109,7 +118,8 @@ class Table(msgspec.Struct, frozen=True):
     def sharing(self, nodes: int) -> list[int]:
         """Return the groups that are to share the slots.
 
-        Groups cannot be merged. So with one group per node, the groups of nodes that have gone stay, and are empty.
+        Groups cannot be merged. So if a cluster with one group per node shrinks, the surplus groups remain, but get no
+        slots.
         """
         count = self.settings.groups_for(nodes) if self.settings.groups == PER_NODE else len(self.groups)
         return sorted(self.groups)[:count]
