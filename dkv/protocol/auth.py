@@ -1,6 +1,6 @@
-"""Access tokens and their rights. Nodes check requests by them, and clients read and make tokens. Pure.
+"""Access tokens and their rights. Nodes check requests against them; clients read and create tokens. Does no I/O.
 
-The cluster keeps only the SHA-256 of a token. Tokens are drawn at random, so a slow hash would add nothing.
+The cluster stores only the SHA-256 of a token. Tokens are random, so a slow password hash would add no protection.
 """
 
 from __future__ import annotations
@@ -17,13 +17,15 @@ import msgspec
 from dkv.errors import BadRequest, Forbidden
 
 ROW_PREFIX: Final = "\0token/"
-"""The key prefix of the system rows that hold tokens."""
+"""The key prefix of the system rows (dkv's own keys in the replicated state) that hold tokens."""
 KEEPS_TOKEN: Final = "X-DKV-Keeps-Token"
-"""With this header a client says that it sends its token along on a redirect, which most do not."""
+"""A client sends this header to say that it resends its token when it follows a redirect. Most HTTP clients do not."""
 
 ROOT_CHARS_MIN: Final = 16
 ROOT_CHARS_MAX: Final = 1024
-"""A shorter root token could be guessed, and a longer one is some other file."""
+"""The allowed length of a root token. A shorter one could be guessed; a longer one means that the wrong file was
+given.
+"""
 
 PREFIXES_MAX: Final = 256
 """The most prefixes of one token, because each key of a request is compared with all of them."""
@@ -44,7 +46,9 @@ class Rights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TokenRow(msgspec.Struct, frozen=True):
-    """The value of a token's system row. It is stored as JSON, because nodes of every version can keep text."""
+    """The value of a token's system row. It is stored as JSON text, because nodes of every version can store text
+    values.
+    """
 
     sha256: str
     rights: Rights
@@ -97,7 +101,7 @@ def hash_of(token: str) -> str:
 
 
 def bearer(header: str) -> str:
-    """The token in an ``Authorization`` header (RFC 6750 §2.1); empty if it holds something else."""
+    """Return the token in an ``Authorization`` header (RFC 6750 §2.1), or "" if the header has no bearer token."""
     scheme, _, token = header.partition(" ")
     return token.strip() if scheme.lower() == "bearer" else ""
 
@@ -109,7 +113,7 @@ def tokens_in(content: bytes) -> list[str]:
 
 
 def first_token_in(content: bytes) -> str:
-    """Return the token that a client sends: the file's first, or "". A file has several during a rotation."""
+    """Return the token that a client sends: the file's first, or "". A file has several while tokens are rotated."""
     return next(iter(tokens_in(content)), "")
 
 

@@ -24,13 +24,15 @@ MAGIC: Final = b"dkv-back"
 FORMAT: Final = 2
 
 MANIFEST_BYTES_MAX: Final = 64 * 1024
-"""A manifest has some 300 bytes, and 100 more for each group. A longer one is refused before it takes memory."""
+"""The size limit of a manifest. A real one has about 300 bytes, plus 100 for each Raft group. A longer one is refused
+before it is read into memory.
+"""
 
 CHUNK_BYTES: Final = 512 * 1024
-"""How much of a backup is in memory at a time. Encrypting this for TLS blocks a node's loop for under 1 ms."""
+"""How much of a backup is in memory at a time. Encrypting one chunk for TLS blocks the event loop for under 1 ms."""
 
 PREPARE_S_MAX: Final = 600.0
-"""How long a node may take to write a checkpoint before it sends. A million keys take seconds."""
+"""How long a node may take to write a checkpoint before it starts sending the backup. A million keys take seconds."""
 
 _PROLOGUE: Final = struct.Struct("<8sII")
 _CRC: Final = struct.Struct("<I")
@@ -63,7 +65,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     keys: Count
     feature_level: Count
     checkpoint_bytes: Count
-    # Format 1 has none of the following.
+    # The fields below exist only from format 2 on.
     log_bytes: Count = 0
     term: Count = 0
     fencing_token: Count = 0
@@ -83,7 +85,7 @@ class Checked(NamedTuple):
     size_bytes: int
 
     def document(self) -> dict[str, Any]:
-        """Return the description for ``-o json``."""
+        """Return the backup's description, as commands print it with ``-o json``."""
         told = msgspec.to_builtins(self.manifest)
         return {**told, "created": self.manifest.created, "format": self.format, "size_bytes": self.size_bytes}
 
@@ -118,7 +120,9 @@ class Reader:
     """Reads a backup once, from its first byte to its last. The constructor and ``body`` raise ``BadBackup``."""
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
-        """``read(size)`` returns fewer bytes only at the end."""
+        """Read the header and manifest. ``read(size)`` must return fewer than ``size`` bytes only at the end of
+        input.
+        """
         self._read = read
         self.format, self.manifest, head = _read_head(read)
         self._digest = hashlib.sha256(head) if self.format == 1 else xxh3_128(head)

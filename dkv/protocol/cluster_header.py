@@ -1,8 +1,9 @@
-"""The header ``X-DKV-Cluster``, which keeps a client from using two clusters that began with the same data. Pure.
+"""The header ``X-DKV-Cluster``, which keeps a client from mixing up two clusters that began with the same data.
 
-Each reply names its cluster, and a client repeats that in its requests. A cluster that was restored or recovered names
-its origin too. The origin's nodes may come back, so no client passes between such a cluster and any other. Between two
-clusters that both began empty it may, as it does when a cluster for tests is wiped and started again.
+Each reply names its cluster, and a client repeats that name in its requests. A cluster that was restored or recovered
+also names its *origin*, the cluster whose data it began with. The origin's nodes may come back, so a client must not
+switch between a restored or recovered cluster and any other. It may switch between two clusters that both began empty,
+as happens when a test cluster is wiped and started again.
 """
 
 from __future__ import annotations
@@ -19,12 +20,14 @@ _ORIGIN: Final = "; origin="
 
 
 def label(cluster: str, origin: str) -> str:
-    """The header's value."""
+    """Return the header's value for ``cluster``. ``origin`` is "" unless the cluster was restored or recovered."""
     return f"{cluster}{_ORIGIN}{origin}" if origin else cluster
 
 
 def check(held: str, met: str) -> None:
-    """Raise ``WrongCluster`` if a client that has used the cluster labelled ``held`` must not use ``met``."""
+    """Raise ``WrongCluster`` if a client that has used cluster ``held`` must not use ``met``. Both are header
+    values.
+    """
     if held and met and held != met and (_ORIGIN in held or _ORIGIN in met):
         raise WrongCluster(
             f"This client has used cluster {held[:100]!r}, and this node is of {met[:100]!r}. One of them was restored "

@@ -1,7 +1,9 @@
-"""The header ``X-DKV-Mark``, which tells the cluster whether it can still recognize a retried write as a duplicate.
+"""The header ``X-DKV-Mark``, which lets the cluster tell whether it can still detect a retried write as a duplicate.
 
-Each reply has a mark, a number that grows with the log's clock. A client takes its newest mark when a call begins, and
-sends it with every attempt of that call. ``dkv.kv.idempotency`` has the rule that uses it.
+Each reply carries a *mark*, a number that grows with the time recorded in the Raft log. When a call begins, the client
+takes the newest mark that it has seen, and sends that mark with every attempt of the call. If the cluster does not know
+the call's idempotency id, and has forgotten any id with the same or a later mark, it refuses the attempt rather than
+risk applying the write twice (``dkv.kv.idempotency``).
 """
 
 from __future__ import annotations
@@ -11,12 +13,13 @@ from typing import Final
 HEADER: Final = "X-DKV-Mark"
 
 EARLIEST: Final = 0
-"""The mark of a cluster below feature level 6, where marks have no effect, and of a client that has seen none. From
-level 6 on it counts as too old, so an attempt with it can only fetch an earlier attempt's answer.
+"""The mark sent by a cluster below feature level 6, where marks have no effect, and by a client that has not seen a
+mark yet. From level 6 on it counts as too old: an attempt with this mark is never applied, and can only fetch the
+stored result of an earlier attempt.
 """
 
 DIGITS_MAX: Final = 18
-"""The most digits of a mark, so that it fits the 64 bits that the log has for it."""
+"""The maximum number of digits in a mark, so that it fits into the 64 bits that a log entry has for it."""
 
 
 def parse(text: str) -> int | None:

@@ -1,12 +1,13 @@
-"""How a client learns that pipelining pays on a connection, and how calls that are independent share one.
+"""The ``Keep-Alive`` header, with which a client and a node negotiate HTTP pipelining on a connection.
 
-A client asks with ``Keep-Alive: pipeline``, and a node that serves that connection's requests together answers with
-``Keep-Alive: pipeline=1024``. The header is hop-by-hop (RFC 9110 §7.6.1), so a proxy, which may serve a pipeline one by
-one, should pass on neither the question nor the answer. HAProxy passes both, but drops the ``Connection: keep-alive``
-that goes with them, so an answer counts only beside that.
+A client asks with ``Keep-Alive: pipeline``. If the node serves that connection's requests concurrently, it answers with
+``Keep-Alive: pipeline=1024``. A proxy may serve pipelined requests one by one, so it should pass on neither header, and
+``Keep-Alive`` is hop-by-hop (RFC 9110 §7.6.1). HAProxy does pass both on, but it drops the accompanying ``Connection:
+keep-alive``. So the answer counts only if that header is present too.
 
-``Keep-Alive: pipeline, group=3`` says that others wait behind this request. The node puts it into the queue of that
-group at once, or refuses it with 421. So it waits for nothing that the others do not wait for as well.
+``Keep-Alive: pipeline, group=3`` says that the connection is shared by independent calls to Raft group 3. The node
+either puts the request into that group's queue at once, or refuses it with 421. So a request never delays those behind
+it by waiting for something that they do not need as well.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ HEADER: Final = "Keep-Alive"
 QUESTION: Final = "pipeline"
 
 REQUESTS_MAX: Final = 1024
-"""The most requests of one connection that a node serves together; more wait unread. So many sets fill a log entry."""
+"""The maximum number of one connection's requests that a node serves concurrently; further ones stay unread. 1024 sets
+fill one log entry.
+"""
 
 ANNOUNCEMENT: Final = f"{QUESTION}={REQUESTS_MAX}"
 
@@ -28,20 +31,20 @@ _ANNOUNCED: Final = re.compile(rf"{QUESTION}=([0-9]{{1,6}})")
 
 
 def shared_by(group: int) -> str:
-    """Return the header for a request on a connection that is shared by calls to ``group``."""
+    """Return the header's value for a request on a connection that is shared by calls to the Raft group ``group``."""
     return f"{QUESTION}, group={group}"
 
 
 def asked_group(header: str) -> int | None:
-    """Return the group in a request's header: 0 for a bare ``pipeline``, and None if the header means something
-    else.
+    """Return the Raft group in a request's header: 0 for a bare ``pipeline``, or None for any other use of the
+    header.
     """
     asked = _ASKED.fullmatch(header)
     return None if asked is None else int(asked[1] or 0)
 
 
 def announced(headers: Mapping[str, str]) -> int:
-    """Return how many requests may be in flight, or 0 if the reply does not say. Header names are in lower case."""
+    """Return how many requests a reply's headers allow in flight, or 0 if they do not say. Names must be lower case."""
     if headers.get("connection") != "keep-alive":
         return 0
     header = headers.get("keep-alive", "")
