@@ -1,9 +1,13 @@
 """The server's side of watches: streams of changes, from one Raft group or from many.
 
-A watch resumes from the cursor in its last event (``dkv.store.cursors``). ``feed`` turns that cursor into offsets in
-the groups' histories (``dkv.kv.history``), in a sharded cluster with ``sharded_feed`` and ``resume``.
-``history_search`` asks other nodes if this one's history is too short. ``merge`` reads on from the offsets, and
-``watchers`` writes to the connections. The client's side is ``dkv.client.watching``.
+Each group keeps its newest changes in a *history* (``dkv.kv.history``). Each event carries a *token*, an encoded cursor
+(``dkv.store.cursors``) from which the watch can resume.
 
-The *home* group is group 1, of which every node has a replica. A *beat* is one tick of the watchers' timer.
+- ``feed`` turns a token into a position in each history; in a sharded cluster it uses ``sharded_feed`` and ``resume``.
+- ``history_search`` asks other nodes if this node's history does not go back far enough.
+- ``mirrors`` copies the histories of other groups to this node, and ``merge`` reads all of them as one stream.
+- ``watchers`` writes the changes to the connections, and ``contact`` detects that the node is cut off.
+
+The client's side is ``dkv.client.watching``. The *home* group is group 1, of which every node has a replica. A *beat*
+is one tick of the watchers' timer.
 """

@@ -1,8 +1,11 @@
-"""Detects that a node no longer gets its cluster's changes, which to a watcher looks like a quiet cluster. Pure.
+"""Detects that a node no longer receives its cluster's changes, which a watcher could not tell from an idle cluster.
 
-The proof of contact is a linearizable read: when it ends, all that was committed before it began is applied here. A
-leader's heartbeats would prove less, since a node that cannot answer them may receive them and still fall behind. Time
-is counted in the watchers' beats, so a process that was paused does not blame the cluster for it.
+The node proves its contact with the leader by regular linearizable reads: when such a read succeeds, everything that
+was committed before it began has been applied here. The leader's heartbeats would prove less, because a node whose
+replies are lost still receives them while it falls behind.
+
+Time is counted in *beats*, the ticks of the watchers' timer (``BEAT_S``), and not on a clock. So a process that was
+paused does not conclude that it was cut off. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -14,18 +17,20 @@ PROBE_BEATS = round(1.0 / BEAT_S)
 """The number of beats between two reads. One read serves all watchers of the node."""
 
 CUT_OFF_S = 4.0
-"""A node without a successful read for this long is cut off: a second between two reads, and time for two elections."""
+"""A node without a successful read for this long is cut off. It allows for the second between two reads, plus two
+elections.
+"""
 CUT_OFF_BEATS = round(CUT_OFF_S / BEAT_S)
 
 
 class Contact:
-    """Schedules the reads that prove a node's contact with the home group's leader, and tracks the last success."""
+    """Schedules the reads that prove a node's contact with the leader of group 1, and tracks the last success."""
 
     def __init__(self) -> None:
         self._beats = self._proven_beat = 0
 
     def beat(self) -> Probe | None:
-        """Count a beat of ``BEAT_S``, and return the ticket for a read if one is due."""
+        """Count one beat. If a read is due, return the ticket (callback) with which the caller should start it."""
         self._beats += 1
         return None if self._beats % PROBE_BEATS else self.probe()
 
@@ -48,7 +53,7 @@ class Contact:
 
 
 class Probe:
-    """The ticket of one read, which reports a success to ``Contact``."""
+    """The ticket (callback) of one linearizable read. It reports a success to ``Contact``."""
 
     def __init__(self, contact: Contact, beat: int) -> None:
         self._contact, self._beat = contact, beat
@@ -57,4 +62,4 @@ class Probe:
         self._contact.prove(self._beat)
 
     def fail(self, error: DkvError) -> None:
-        """A read that fails proves nothing, and the next one follows."""
+        """Ignore the failure. The next read is started on schedule."""

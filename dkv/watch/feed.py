@@ -1,8 +1,14 @@
 """Publishes a node's changes to its watchers, and finds the position at which a watch begins or resumes.
 
-Invariants: nothing is published that a turn has not made durable. Offsets are valid on every node of the cluster, and a
-token holds them with the cluster's fingerprint, so a watcher may resume at any node. A node that may be missing changes
-takes no new watch, and ends the open ones.
+Each Raft group keeps its newest changes in a *history*. A *place* is a position in one history, a *cursor* has a place
+for each group, and a *token* is a cursor encoded for clients. The *home* group is group 1, which every node has.
+
+Invariants:
+
+- A change is published only after the *turn* (one pass of the node's Raft work) that made it durable.
+- A cursor means the same on every node of the cluster, so a watcher may resume at any node. A token also has the
+  cluster's fingerprint, so that other clusters refuse it.
+- A node that may be missing changes accepts no new watch, and ends the open ones.
 """
 
 from __future__ import annotations
@@ -30,11 +36,11 @@ class Groups(Protocol):
     """The feed's extension for a sharded cluster, implemented by ``dkv.watch.sharded_feed.ShardedFeed``."""
 
     def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
-        """Like ``Feed.begin``, with the token decoded. Without ``places`` the watch begins now."""
+        """Like ``Feed.begin``, with the token decoded. If ``places`` is empty, the watch begins at the present."""
         ...
 
     def follow(self) -> None:
-        """Called after each turn (one round of the Raft host)."""
+        """Publish changes that were held back, if that is allowed by now. Called after each turn."""
         ...
 
     def publish(self) -> None:
@@ -42,12 +48,15 @@ class Groups(Protocol):
         ...
 
     def beat(self) -> GroupId | None:
-        """Count a beat, and return a group whose leader has not been heard of for too long, if there is one."""
+        """Count one tick of the watchers' timer. Return a group whose leader has been silent for too long, or None."""
         ...
 
 
 class ReplicaTrack:
-    """Presents a replica as a ``dkv.watch.merge.Track``. It looks the machine up each time, as snapshots replace it."""
+    """Adapts a replica to ``dkv.watch.merge.Track``.
+
+    The state machine is looked up on each access, because installing a snapshot replaces it.
+    """
 
     def __init__(self, replica: Replica[KeyValue]) -> None:
         self._replica = replica
@@ -83,9 +92,10 @@ def _cut_off(whose: str) -> NoLeader:
 
 
 class Beginning:
-    """A request for a watch that waits for a read index, or for an index of the home group to be applied.
+    """A request for a watch that is waiting for a read index, or for an index of the home group to be applied.
 
-    It is the ticket of that wait. Its own ``ticket`` gets the cursor from which the watch begins.
+    This object is the ticket (callback) of that wait. Its attribute ``ticket`` is the requester's callback, which gets
+    the cursor from which the watch begins.
     """
 
     __slots__ = ("deadline", "feed", "places", "prefix", "probe", "ticket")
@@ -93,7 +103,7 @@ class Beginning:
     def __init__(self, feed: Feed, places: dict[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
         self.feed, self.places, self.prefix, self.ticket, self.deadline = feed, places, prefix, ticket, deadline
         self.probe: Probe | None = None
-        """Set if the watch waits for a read, which is a proof of contact too."""
+        """Set if the watch waits for a read index. Getting one also proves the node's contact with the leader."""
 
     def complete(self, value: int | None) -> None:
         """Admit the watch. ``value`` is the read index, which a watch without a token begins from."""
@@ -115,7 +125,7 @@ class Feed:
     """
 
     def __init__(self, host: Host, replica: Replica[KeyValue], store: GroupStore, cluster: str) -> None:
-        """``replica`` and ``store`` are those of the home group. ``cluster`` is the cluster's id."""
+        """Create the feed. ``replica`` and ``store`` belong to the home group, and ``cluster`` is the cluster's id."""
         self._host, self._replica, self._store, self._cluster = host, replica, store, cluster
         self._fingerprint = fingerprint(cluster)
         self._applied = replica.applied_index
@@ -130,13 +140,13 @@ class Feed:
         host.after_turn.append(self._follow)
 
     def shard(self, groups: Groups) -> None:
-        """Switch to all groups, because the cluster is sharded now. Open watches go on."""
+        """Switch from the home group to all groups, because the cluster is sharded now. Open watches continue."""
         self._groups = groups
         while self._deferred:
             self._deferred.pop().complete(None)
 
     def follow(self, follower: Callable[[], None], audience: Callable[[], int]) -> None:
-        """Register ``follower``, to be called whenever more was published, and the counter of watchers."""
+        """Register ``follower``, which is called whenever changes are published. ``audience()`` counts the watchers."""
         self._followers.append(follower)
         self.audience = audience
 
@@ -149,7 +159,10 @@ class Feed:
             self.catch_up()
 
     def catch_up(self) -> None:
-        """Publish what the home group has applied. Without watchers, the turns of an unsharded node skip this."""
+        """Publish what the home group has applied since the last call.
+
+        It is called after each turn, except on an unsharded node without watchers.
+        """
         if self._applied != self._replica.applied_index:
             self._applied = self._replica.applied_index
             (self._groups or self).publish()
@@ -160,7 +173,10 @@ class Feed:
                 follow()
 
     def beat(self, now: float) -> NoLeader | None:
-        """Check the contact; call every ``BEAT_S`` while there are watchers. An error means: end all watches."""
+        """Check that this node still hears from the leaders. Call it every ``BEAT_S`` while there are watchers.
+
+        If the node is cut off, return the error with which the caller must end all watches.
+        """
         if (probe := self._contact.beat()) is not None:
             with suppress(Busy):
                 self._store.begin_index(probe, deadline=now + CUT_OFF_S)
@@ -175,7 +191,9 @@ class Feed:
         return encode_cursor(Cursor(self._fingerprint, tuple(positions)))
 
     def places(self, token: str) -> dict[GroupId, Place]:
-        """Decode a token into a place for each group. Raises ``BadRequest`` unless it is this cluster's."""
+        """Decode a token into a place for each group. Raises ``BadRequest`` if it is invalid or from another
+        cluster.
+        """
         places = {each.group: Place(each.index, each.place) for each in decode_cursor(token, self._cluster).positions}
         if not places.keys() - {NO_CUT}:
             raise _no_place()
@@ -193,7 +211,8 @@ class Feed:
         """
         places = self.places(token) if token else {}
         beginning = Beginning(self, places, prefix, ticket, deadline)
-        # Other nodes may know already that the cluster is sharded.
+        # A read index is needed for a watch from now on, and for a token that names other groups: the cluster may have
+        # been sharded without this node knowing it yet.
         needs_index = self._groups is None and places.keys() != {HOME}
         needs_proof = self._replica.leader is None or self._contact.is_overdue
         if needs_index or (needs_proof and (not token or self.keeps(token))):
@@ -203,11 +222,13 @@ class Feed:
             self.admit(beginning, 0)
 
     def admit(self, beginning: Beginning, index: int) -> None:
-        """Go on with a watch once contact is proven. ``index`` is the read index, for a watch without a token."""
+        """Continue ``begin`` once contact with the leader is proven. A watch without a token uses the read
+        ``index``.
+        """
         places = beginning.places
         if self._groups is not None:
             self._groups.begin(places, beginning.prefix, beginning.ticket, beginning.deadline)
-        elif self._replica.machine.shard is not None:  # ``shard`` is called at the end of this turn.
+        elif self._replica.machine.shard is not None:  # ``shard()`` will be called at the end of this turn.
             self._deferred.append(beginning)
         elif places.keys() - {HOME}:
             raise _no_place()
@@ -218,10 +239,12 @@ class Feed:
             beginning.ticket.complete(self.checked((places.get(HOME) or self._now(index),)))
 
     def _now(self, index: int) -> Place:
-        """Return the place for a watch from now on, given the read index. Writes acknowledged before lie before it.
+        """Return the place at which a watch without a token begins, given the read index ``index``.
 
-        A leader has acknowledged all that it applied, and nothing else. A follower may have applied a write that its
-        leader has not acknowledged yet, and a client that gets that acknowledgement later must also get the change.
+        Writes that were acknowledged before the watch was requested lie before this place. On a leader it is the
+        applied index, because a leader has acknowledged exactly what it has applied. On a follower it is the read
+        index: a follower may have applied a write that the leader has not acknowledged yet, and a client that gets that
+        acknowledgement later must also get the change.
         """
         index = self._replica.applied_index if self._replica.is_leader else index
         return Place(max(index, self.home.history.oldest))

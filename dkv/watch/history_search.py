@@ -16,7 +16,7 @@ from dkv.errors import DkvError, LeaderHint
 from dkv.runtime.clock import Clock
 
 KNOWN_S = 1.0
-"""How long the answers are cached. A history that reached far enough a moment ago mostly still does."""
+"""How long the answers are cached. A history that went back far enough a moment ago usually still does."""
 
 ASK_S = 1.0
 """The timeout for the other nodes' answers. A slower node would not help a watcher."""

@@ -1,9 +1,15 @@
-"""Merges the histories of all groups into one stream for watchers, in which each key's changes are in order. Pure.
+"""Merges the histories of all Raft groups into one stream for watchers, in which each key's changes are in order.
 
-A reader's *offsets* are a place in each history. Groups are read independently, except at barriers
-(``dkv.kv.barriers``). A reader passes the arrival of moved slots only when it has read their source group up to the
-move, and passes the deletion of a prefix in all groups at once. So a stalled group holds up only what depends on it. A
-cluster of one group has one track and no barriers.
+A *track* is one group's history of changes, and a *place* is a position in it. A reader's cursor (``Offsets``) has a
+place for each track. Tracks are read independently, except at *barriers* (``dkv.kv.barriers``), of which there are two
+kinds:
+
+- Slots have moved to another group. A reader passes their arrival only after it has read the source group up to the
+  move.
+- A prefix was deleted. A reader passes the deletion in all its groups at once.
+
+So a stalled group delays only the changes that depend on it. A ``Crossing`` is a barrier together with its position in
+one track. A cluster of one group has one track and no barriers. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,7 +21,9 @@ from dkv.kv.barriers import Arrived, Cleared, Left
 from dkv.kv.history import CLEARED, Change, Crossing, History, Place, last_whole_entry
 
 Offsets = tuple[Place, ...]
-"""A place in group 1, in group 2, and so on. Groups beyond the tuple's end are newer, and are read from ``START``."""
+"""A cursor: a place in group 1, in group 2, and so on. Groups that were created later are missing from the tuple, and
+are read from ``START``.
+"""
 
 START: Final = Place(0)
 
@@ -28,9 +36,10 @@ class PlacedChange(NamedTuple):
 
 
 class Track(Protocol):
-    """One group's history as this node has it, up to ``revision``.
+    """This node's view of one group's history, up to ``revision``.
 
-    ``cleared`` is the number of the group's last deletion of a prefix up to that revision.
+    Deletions of prefixes are numbered across all groups. ``cleared`` is the number of this group's last one up to
+    ``revision``.
     """
 
     @property
@@ -47,7 +56,7 @@ class Merge:
     """Reads the groups' tracks as one stream.
 
     ``published`` is the cursor after all changes that can be put in order so far, and no reader goes beyond it.
-    ``jumps`` counts how often it has skipped changes: at ``begin``, or because a history lacked them.
+    ``jumps`` counts how often ``published`` has skipped changes: in ``begin``, or because a history no longer had them.
     """
 
     def __init__(self, tracks: Sequence[Track]) -> None:
@@ -66,11 +75,14 @@ class Merge:
         return cursor + (START,) * (len(self.tracks) - len(cursor))
 
     def reaches(self, cursor: Offsets) -> bool:
-        """Whether all changes after ``cursor`` are kept here, or have not arrived yet."""
+        """Whether no change after ``cursor`` has been dropped here. Changes that have not arrived yet do not count."""
         return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
 
     def first_kept(self, cursor: Offsets) -> Offsets:
-        """Return the first cursor from ``cursor`` on that ``reaches`` accepts and that has no barrier half passed."""
+        """Return the earliest cursor, at or after ``cursor``, from which a watch can still be served.
+
+        All changes after it are kept, and it is not past a barrier in one group and before the same barrier in another.
+        """
         pairs = zip(self.tracks, self.padded(cursor), strict=False)
         places = [place if track.history.reaches(place) else Place(track.history.oldest) for track, place in pairs]
         before: list[Place] = []
@@ -97,7 +109,7 @@ class Merge:
                 places[at] = Place(crossing.revision)
 
     def publish(self) -> bool:
-        """Move ``published`` as far as the tracks allow, and say whether it has moved."""
+        """Advance ``published`` as far as the tracks allow, and return whether it has moved."""
         before, places = self.published, list(self.padded(self.published))
         goes_on = True
         while goes_on:
@@ -122,7 +134,7 @@ class Merge:
         """
         places, groups = list(self.padded(cursor)), len(self.published)
         told: list[PlacedChange] = []
-        first = hash(cursor)  # If one group always came first, a slow reader might never get to the others.
+        first = hash(cursor)  # Vary the group that is read first, or a slow reader might never get to the others.
         for turn in range(groups):
             at = (first + turn) % groups
             if not self._read_track(places, at, prefix, told, count_max) or len(told) == count_max:
@@ -130,7 +142,11 @@ class Merge:
         return told, tuple(places)
 
     def _read_track(self, places: list[Place], at: int, prefix: str, told: list[PlacedChange], count_max: int) -> bool:
-        """Read one track up to its next barrier, and across it if possible. False if this ``read`` should stop."""
+        """Append the changes of track ``at`` to ``told``, up to its next barrier, and cross that barrier if possible.
+
+        Updates ``places``. Returns False if the history returned only a part of those changes, so that ``read`` should
+        stop.
+        """
         place, history, until = places[at], self.tracks[at].history, self.published[at].index
         if last_whole_entry(place) >= until:
             return True
@@ -149,7 +165,10 @@ class Merge:
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:
-        """Move ``places`` across the barrier and return its crossings; none if other groups must be read first."""
+        """Move ``places`` past the barrier ``crossing`` of track ``at``, and return its crossings in all moved tracks.
+
+        Returns an empty list, and moves nothing, if other groups must be read first.
+        """
         barrier, crossed = crossing.barrier, {at: crossing}
         if isinstance(barrier, Arrived):
             if barrier.source > len(self.tracks) or last_whole_entry(places[barrier.source - 1]) < barrier.revision:
@@ -161,9 +180,10 @@ class Merge:
         return list(crossed.values())
 
     def _parts(self, places: list[Place], deletion: Cleared) -> dict[int, Crossing]:
-        """Return a deletion's crossing in each of its groups, or nothing unless all of them stand right before it.
+        """Return a deletion's crossing in each of its groups, by track index, if ``places`` is right before all of
+        them.
 
-        A group whose track begins after the deletion is not waited for.
+        Otherwise return an empty dict. A group whose track begins after the deletion is left out, and not waited for.
         """
         if max(deletion.groups) > len(self.tracks):
             return {}
@@ -179,7 +199,9 @@ class Merge:
         return parts
 
     def changed_behind(self, cursor: Offsets) -> tuple[list[str], set[str]]:
-        """Return the keys and deleted prefixes published after ``cursor``, and also those prefixes alone."""
+        """Return what was published after ``cursor``: a list of keys and deleted prefixes, and a set of the
+        prefixes.
+        """
         keys: list[str] = []
         cleared: set[str] = set()
         for track, after, until in zip(self.tracks, self.padded(cursor), self.published, strict=False):
@@ -191,9 +213,9 @@ class Merge:
 
 
 def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:
-    """Return the number and crossing of the group's first deletion of a prefix after ``place``.
+    """Return the number and crossing of the track's first deletion of a prefix after ``place``.
 
-    If none has arrived yet, return the least number that it can have, and None.
+    If there is none yet, return the lowest number that the next one can have, and None.
     """
     crossing = track.history.next_deletion(place)
     if crossing is not None and crossing.revision <= track.revision and isinstance(crossing.barrier, Cleared):
@@ -207,7 +229,10 @@ def groups_of(deletion: Crossing) -> list[int]:
 
 
 def _deletion_in(crossed: list[Crossing], prefix: str) -> Change | None:
-    """Return one change for all parts of a deletion that concerns ``prefix``, with the revision of its reply."""
+    """Return a single change for the deletion of a prefix in ``crossed``, or None if it does not affect ``prefix``.
+
+    The change has the same revision as the reply to the deletion: the highest of any group that had such keys.
+    """
     for revision, _, part in sorted(crossed, key=lambda each: -each.revision):
         if isinstance(part, Cleared) and part.had_keys:
             concerns = part.prefix.startswith(prefix) or prefix.startswith(part.prefix)

@@ -1,9 +1,9 @@
-"""Copies the history of a Raft group to a node that has watchers. Such a copy is a *mirror*.
+"""Copies a Raft group's history (its newest changes) to a node that has watchers. Such a copy is a *mirror*.
 
-The sharded feed keeps a mirror of each group except group 1, the *home* group, which is at every node anyway. A mirror
-pulls from any replica: this node's if it has one, else the leader's. Watchers read only the mirror, so they do not
-notice when a replica opens, closes or is given a snapshot. A mirror has the same size limits as any ``History``, and
-shares its keys and values with a replica at this node.
+``ShardedFeed`` keeps a mirror of each group except group 1, of which every node has a replica anyway. A mirror pulls
+from any replica: this node's if it has one, else the leader's. Watchers read only the mirror, so they do not notice
+when a replica opens, closes or installs a snapshot. A mirror has the same size limits as any ``History``. If it pulls
+from a replica on this node, the two share their key and value objects.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.watch.feed import ReplicaTrack
 
 POLL_S: Final = 0.5
-"""The timeout of a long poll. A replica that has nothing new answers after it, which shows that it is still there."""
+"""The timeout of a long poll. A replica with no new changes answers after this time, which shows that it is alive."""
 PACE_S: Final = 0.002
 """The pause between two pulls of a mirror that has caught up, so that one pull carries many entries of a busy group."""
 RETRY_S: Final = 0.05
@@ -33,14 +33,19 @@ RETRY_S: Final = 0.05
 EXHAUSTED_CACHE_S: Final = 1.0
 """How long a mirror remembers that no replica has older changes, since thousands of watchers may ask at once."""
 PULL_BYTES: Final = 256 * 1024
-"""The size of the changes in one answer, which shares its link with Raft. The change that exceeds it is the last."""
+"""The size limit for the changes in one answer, which travels on the same link as Raft's messages. The change that
+crosses the limit is still included.
+"""
 
 
 class Pull(GroupRequest, frozen=True):
     """A request for a part of a group's history.
 
-    With ``after`` it asks for the first entries after that revision, with ``until`` alone for the last ones up to it,
-    and with neither only for where the history ends. The first ``skip`` changes came with earlier answers.
+    - With ``after``, it asks for the first entries after that revision, up to ``until`` if that is given too.
+    - With ``until`` alone, it asks for the last entries up to that revision.
+    - With neither, it asks only where the history ends.
+
+    The first ``skip`` changes are left out of the answer, because earlier answers had them.
     """
 
     after: int | None = None
@@ -69,7 +74,7 @@ class HistoryServer:
         routing.rpc.serve(Pull, self._pull)
 
     def follow(self) -> None:
-        """Wake the long polls whose group has new entries. Call this after each turn (one round of the Raft host)."""
+        """Wake the long polls whose group has new entries. Call this after each turn (pass of the node's Raft work)."""
         for news, (track, after) in self._polls.items():
             if track.revision > after:
                 news.set()
@@ -106,8 +111,9 @@ class HistoryServer:
 
 
 def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
-    """Drop the first ``skip`` changes and cut the rest to ``PULL_BYTES``: one entry may change more than fits a
-    frame.
+    """Drop the first ``skip`` changes, and cut the rest to about ``PULL_BYTES``.
+
+    The changes of a single log entry may be too large for one message between nodes.
     """
     keys, records = excerpt.keys[skip:], excerpt.records[skip:]
     end, size_bytes = len(keys), sum(map(len, keys)) + sum(map(len, records))
@@ -117,13 +123,14 @@ def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
 
 
 class Mirror:
-    """A local copy of one group's history, which ``run`` keeps up to date; a ``dkv.watch.merge.Track``.
+    """A local copy of one group's history, which ``run`` keeps up to date. Implements ``dkv.watch.merge.Track``.
 
-    If ``is_placed`` is set from the outset, the mirror copies its group from the start. Otherwise it begins at the
-    revision of the first replica that answers. ``on_news`` is called after each pull that it has applied.
+    ``is_placed`` says that the mirror knows the revision from which to copy. If it is passed as True, the mirror copies
+    the history from its start. Otherwise it begins at the current revision of the first replica that answers.
+    ``on_news`` is called after each pull that was applied.
 
-    ``silent_beats`` tells the sharded feed when the mirror is cut off. The feed increments it at each of its beats, and
-    each answer from a replica that knows a leader resets it.
+    ``silent_beats`` lets ``ShardedFeed`` detect that the mirror is cut off. The feed increments it at each tick of the
+    watchers' timer, and each answer from a replica that knows a leader resets it.
     """
 
     def __init__(self, routing: Routing, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
@@ -164,7 +171,7 @@ class Mirror:
         excerpt = pulled.excerpt
         if excerpt.after < self.revision:
             return
-        # A gap: the history starts anew, so that watchers learn that changes are missing.
+        # There is a gap. Start a new history, so that watchers learn that changes are missing.
         if excerpt.after > self.revision:
             self.history = History()
             self.history.begin_after(excerpt.after)
@@ -175,7 +182,7 @@ class Mirror:
         self._on_news()
 
     async def reach_back(self, place: Place) -> None:
-        """Fetch older changes until those after ``place`` are here, or no replica has more. Raises ``NoLeader``."""
+        """Fetch older changes until the mirror goes back to ``place``, or no more can be had. Raises ``NoLeader``."""
         while not self.history.reaches(place):
             async with self._reach_back_lock:
                 history = self.history
@@ -196,7 +203,10 @@ class Mirror:
         return sorted(self._routing.table.groups[self.group].hosts, key=lambda node: (node != me, node != leader))
 
     async def _fetch_anywhere(self, pull: Pull) -> Pulled:
-        """Try each replica. Raises ``Compacted`` if all that answer have dropped the changes, else ``NoLeader``."""
+        """Try each replica until one has the changes.
+
+        If none has, raises ``Compacted`` if any replica has dropped them, and otherwise ``NoLeader``.
+        """
         failure: DkvError = NoLeader(
             f"No replica of group {self.group} answers. Nothing is lost; ask another node, or again shortly."
         )

@@ -1,8 +1,11 @@
-"""Finds the offsets from which a watch resumes after a scan that was not a snapshot of all groups. Pure.
+"""Finds the cursor from which a watch continues a scan that was not a consistent snapshot of all Raft groups.
 
-Such a scan has left out the groups that had none of its slots, or has read each group at an arbitrary moment
-(``level=none``). The barriers that came after the scan show where the watch must begin in the other groups, and whether
-the states that the scan saw fit together. The sharded feed is the caller.
+Such a scan has either skipped the groups that had none of its slots, or read each group at a different moment
+(``level=none``). The groups' histories record *barriers*: moves of slots between groups, each numbered by an *epoch*,
+and deletions of prefixes, which are numbered too. The barriers after the scan show where the watch must begin in the
+skipped groups, and whether the states that the scan saw are consistent with each other.
+
+``ShardedFeed`` is the caller. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,9 +21,11 @@ from dkv.watch.merge import Offsets, Track, groups_of, next_deletion
 
 
 class Onset(msgspec.Struct, frozen=True, array_like=True):
-    """A place from which a group may be read.
+    """A possible starting point for a watch in one group's history.
 
-    ``deletion`` is the number of the next deletion of a prefix after that place, and ``groups`` are its groups.
+    ``deletion`` is the number of the first deletion of a prefix after ``place``, and ``groups`` are the groups which
+    that deletion affects. If there is none yet, ``deletion`` is the lowest number that it can get, and ``groups`` is
+    empty.
     """
 
     place: tuple[int, int]
@@ -29,10 +34,10 @@ class Onset(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outline(msgspec.Struct, frozen=True, array_like=True):
-    """A summary of a group's barriers from ``onset`` up to its current ``revision``.
+    """A summary of one group's barriers, from ``onset`` up to the group's current ``revision``.
 
-    ``moves`` gives for each move's epoch the other group, and the onset right before the move. ``epoch`` is that of the
-    last move whose barrier the group has reached.
+    ``moves`` maps the epoch of each move to the other group of that move, and to the ``Onset`` right before the move.
+    ``epoch`` is that of the last move whose barrier this group has recorded.
     """
 
     revision: int
@@ -56,14 +61,17 @@ def _onset(track: Track, place: Place) -> Onset:
 
 
 def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets | None:
-    """Return offsets for all groups that continue a scan of the groups ``read``.
+    """Return a cursor, with a place for every group, that continues a scan of the groups in ``read``.
 
     Returns None if the scan saw a move or a deletion in one group and not in another, or if a history has dropped a
     move.
 
-    ``outlines`` cover all groups: from the scan's place for a group that was read, else from the group's start. The
-    latter must have been made first, so that no slot has reached those groups by a move which the former do not show.
-    An unread group begins before its first move with a group that is followed by then, or else at its end.
+    ``outlines`` has an ``Outline`` for every group. For a scanned group it starts at the scan's place, and for any
+    other at the start of the group's history. The outlines of the unscanned groups must have been made first, so that
+    every move into those groups also shows in the outlines of the scanned groups.
+
+    In an unscanned group, the watch begins right before the group's first move to or from a group that the watch covers
+    by then. If there is no such move, it begins at the end of the group's history.
     """
     onsets = {group: outlines[group].onset for group in read}
     moves = [(epoch, group, other) for group, each in outlines.items() for epoch, (other, _) in each.moves.items()]
@@ -86,7 +94,11 @@ def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets
 
 
 def _was_seen(onset: Onset, read: Collection[int], seen_epoch: int, outlines: Mapping[int, Outline]) -> bool:
-    """Whether the scan saw the deletion that lies ahead: in one of its groups, or in slots that have left one since."""
+    """Whether the scan has already seen the effect of the next deletion of a prefix after ``onset``.
+
+    It has if it read one of the deletion's groups after the deletion, or read slots that left such a group after it.
+    ``seen_epoch`` is the last move that the scan is known to have seen.
+    """
     for group in outlines.keys() & onset.groups:
         behind = [before for epoch, (_, before) in outlines[group].moves.items() if epoch <= seen_epoch]
         if group in read:

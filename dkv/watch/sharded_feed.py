@@ -1,6 +1,7 @@
-"""Extends a node's feed to all groups: keeps mirrors while there are watchers, and finds where a new watch begins.
+"""Extends a node's ``Feed`` of changes to all Raft groups of a sharded cluster, and finds where a new watch begins.
 
-The home group needs no mirror, because every node has a replica of it.
+While the node has watchers, it keeps a *mirror* (a local copy) of each group's history. The *home* group, group 1,
+needs no mirror, because every node has a replica of it.
 """
 
 from __future__ import annotations
@@ -28,22 +29,23 @@ from dkv.watch.resume import Outline, completed, outline_of
 LINGER_S: Final = 30.0
 """Mirrors are kept for at least this long after the last watcher has left, since it may come back."""
 LAG_S: Final = 0.25
-"""How long a watch waits for this node to catch up with its token, before the lagging groups are asked if they
-answer.
+"""How long a watch waits for this node to catch up with its token. After that, the lagging groups are asked whether
+they are reachable, and the watch waits only for those that are.
 """
 
 
 class Survey(GroupRequest, frozen=True):
-    """A request for a group's ``Outline`` after the revision ``after``, or after its current one.
+    """A request for a group's ``Outline``, the summary of its slot moves and prefix deletions after revision ``after``.
 
-    It is answered from a linearizable state in which no deletion of a prefix is in progress.
+    If ``after`` is None, the group's current revision is used. The request is answered from a linearizable state in
+    which no deletion of a prefix is in progress.
     """
 
     after: int | None = None
 
 
 def serve_other_nodes(sharding: Sharding) -> None:
-    """Serve the pulls and surveys of the nodes whose watchers follow a group of this node."""
+    """Register the handlers of ``Pull`` and ``Survey``, which nodes with watchers send to this node's replicas."""
     routing, snapshot_reads = sharding.routing, sharding.snapshot_reads
     sharding.host.after_turn.append(HistoryServer(routing).follow)
 
@@ -56,7 +58,10 @@ def serve_other_nodes(sharding: Sharding) -> None:
 
 
 def feed_of(sharding: Sharding, cluster: str) -> Feed:
-    """Return the node's feed: of the home group, and of all groups once the cluster (this id) is sharded."""
+    """Create the node's feed, which covers the home group at first, and all groups once the cluster is sharded.
+
+    ``cluster`` is the cluster's id.
+    """
     home = sharding.routing.home
     feed = Feed(sharding.host, home.replica, home.store, cluster)
     sharding.when_sharded(lambda: feed.shard(ShardedFeed(feed, sharding)))
@@ -64,7 +69,7 @@ def feed_of(sharding: Sharding, cluster: str) -> Feed:
 
 
 class ShardedFeed:
-    """The ``dkv.watch.feed.Groups`` of a sharded cluster. It starts the mirrors with the first watch."""
+    """Implements ``dkv.watch.feed.Groups`` for a sharded cluster. The mirrors are started by the first watch."""
 
     def __init__(self, feed: Feed, sharding: Sharding) -> None:
         self._feed, self._merge = feed, feed.merge
@@ -116,10 +121,11 @@ class ShardedFeed:
             self.publish()
 
     def beat(self) -> GroupId | None:
-        """Count a beat, and return a group that has been silent for ``CUT_OFF_BEATS``, at most once in that time.
+        """Count one tick of the watchers' timer, and return a group that has been silent for ``CUT_OFF_BEATS``, or
+        None.
 
-        The group may be down for all nodes, so watches are still accepted in between, and get the other groups'
-        changes.
+        The caller then ends all watches. The group may be down for every node, so all counters start again: until the
+        next report, watches are accepted and get the changes of the other groups.
         """
         for mirror in self._mirrors:
             mirror.silent_beats += 1
@@ -131,7 +137,10 @@ class ShardedFeed:
         return silent[0].group
 
     def publish(self) -> None:
-        """Publish new changes, unless this node is cut off from the home group, where it would miss a revoked token."""
+        """Publish new changes, unless this node is cut off from the home group.
+
+        It would not learn there that a watcher's access token was revoked.
+        """
         if not self._is_awake:
             return
         try:
@@ -171,10 +180,11 @@ class ShardedFeed:
             self._was_used = True
 
     async def _now(self, deadline: float) -> Offsets:
-        """Return the cursor for a watch from now on, from a round of surveys that began after this call.
+        """Return the cursor for a watch that starts at the present.
 
-        All callers that came before a round share its result. A lock would let only one of them go on with each pass of
-        the event loop.
+        The cursor comes from a *round*, a ``Survey`` of every group, that began after this call. All callers that
+        arrived before a round began share its result. They wait on an event, because a lock would let only one of them
+        continue in each pass of the event loop.
         """
         asked = self._rounds
         while self._present[0] <= asked:
@@ -195,7 +205,7 @@ class ShardedFeed:
         jumps = self._merge.jumps
         outlines = await self._survey(dict.fromkeys(self._routing.table.groups), deadline)
         await self._catch_up_to({group: Place(each.revision) for group, each in outlines.items()})
-        if jumps == self._merge.jumps:  # A jump may have ended in the middle of a move or a deletion.
+        if jumps == self._merge.jumps:  # After a jump, the cursor may be inside a move or a deletion.
             self._present = (self._rounds, self._merge.published)
 
     async def _resume(self, places: dict[GroupId, Place], deadline: float) -> Offsets:
@@ -229,10 +239,11 @@ class ShardedFeed:
         return cursor
 
     async def _within_reach(self, places: dict[GroupId, Place], deadline: float) -> dict[GroupId, Place]:
-        """Return the lagging ``places`` without the groups that do not answer, whose changes follow later.
+        """Return the part of ``places`` to keep waiting for: that of the groups which lag on this node but are
+        reachable.
 
-        If the home group does not answer, all places are returned: this node is then more likely cut off itself, and
-        the watcher is better off elsewhere.
+        The changes of unreachable groups are sent later. But if the home group is unreachable, all of ``places`` is
+        returned: this node is then probably cut off itself, and the watcher should time out and try another node.
         """
         lagging = self._lagging(places)
         until = min(deadline, self._routing.clock.now() + ATTEMPT_S)

@@ -1,15 +1,17 @@
-"""Tracks each watcher's place in the shared history, and decides what is written to which watcher next. Pure.
+"""Tracks each watcher's place (position) in the history of changes, and decides what to write to which watcher next.
 
-Watchers of one prefix at the same place form a *cohort*: their next events are encoded once, and the same bytes are
-written to each. A cohort that has been sent everything is idle, and is indexed by its prefix. So a change costs one
-lookup for each distinct length of prefix, however many watchers there are.
+Watchers of the same prefix at the same place form a *cohort*: their next events are encoded once, and the same bytes
+are written to each. A cohort that has been sent everything is *idle*, and is indexed by its prefix. So a change costs
+one lookup for each distinct prefix length, however many watchers there are.
 
-No watcher has a queue. One that does not read stays at its place, and goes on from the history when it reads again. Its
-watch is ended if the history has dropped that place meanwhile.
+Watchers have no queues. One that stops reading stays at its place, and continues from the history when it reads again.
+Its watch is ended if the history has dropped that place meanwhile.
 
-Invariant: a watcher gets each change under its prefix after its place once, in the key's order, or its watch is ended
-with the place up to which it got everything. The work is done in slices, so that neither a turn nor a write waits for
-watchers. The watch routes drive this module.
+Invariant: a watcher gets each change under its prefix after its place exactly once, and each key's changes in order.
+Otherwise its watch is ended, and it is told the place up to which it got everything.
+
+The work is done in short *slices*, so that neither Raft nor clients' writes wait for watchers. Time is counted in
+*beats*, the ticks of a timer. ``dkv.api.watches`` drives this module, which does no I/O itself.
 """
 
 from __future__ import annotations
@@ -23,23 +25,25 @@ from dkv.kv.history import CHANGES_MAX
 from dkv.watch.merge import Merge, Offsets, PlacedChange
 
 SLICE_WRITES = 32
-"""The writes or reads of the history in one slice, between two passes of the event loop: half a millisecond."""
+"""The budget of one slice: the number of socket writes and history reads before the event loop runs again. They take
+about half a millisecond.
+"""
 
 CHANGES_PER_WRITE: Final = 8
-"""Encoding this many changes takes as long as one write."""
+"""Encoding this many changes takes as long as one socket write, and counts as one against ``SLICE_WRITES``."""
 
 CHUNK_CHANGES = 64
-"""The limit of the changes in one write. ``Wording`` limits their size in bytes."""
+"""The maximum number of changes in one socket write. ``Wording`` also limits their size in bytes."""
 
 BEAT_S: Final = 0.1
 HEARTBEAT_S = 3.0
-"""How often an idle watcher gets a heartbeat with its place. A client leaves a node after three missed heartbeats. For
-10,000 watchers they take a twentieth of a processor.
+"""How often an idle watcher gets a heartbeat with its place. A client switches to another node after three missed
+heartbeats. Heartbeats for 10,000 watchers take 5 % of a processor.
 """
 
 TURNOVER: Final = 4
-"""A heartbeat also comes before 1/``TURNOVER`` of the history is replaced, so the place is still kept at a
-reconnect.
+"""Under many writes, heartbeats come more often: before 1/``TURNOVER`` of the history has been replaced. So the last
+place that a watcher was sent is still in the history when it reconnects.
 """
 
 STUCK_S: Final = 30.0
@@ -47,7 +51,7 @@ STUCK_BEATS = round(STUCK_S / BEAT_S)
 """A watcher that has read nothing for this long is disconnected."""
 
 HALTED_CHECK_BEATS = 10
-"""The number of beats between two checks of the watchers that do not read."""
+"""The number of beats between two checks of the *halted* watchers, those that have stopped reading."""
 
 
 class Watcher(Protocol):
@@ -56,11 +60,11 @@ class Watcher(Protocol):
     cohort: Cohort | None
 
     def write(self, data: bytes) -> bool:
-        """Write ``data``. False if the connection took it, but takes no more until ``Watchers.resume``."""
+        """Write ``data``. Return False if it was buffered, and no more may be written until ``Watchers.resume``."""
         ...
 
     def end(self, data: bytes) -> None:
-        """Write the last ``data``, and close the connection once they are read."""
+        """Write the final ``data``, and close the connection once it has been sent."""
         ...
 
     def abort(self) -> None:
@@ -72,7 +76,7 @@ class Wording(Protocol):
     """Encodes the events that are sent to watchers."""
 
     def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, int]:
-        """Encode the first of ``changes``, at least one, and return the bytes and how many they are."""
+        """Encode as many of ``changes`` as fit one write, at least one. Return the bytes and the number encoded."""
         ...
 
     def progress(self, place: Offsets) -> bytes:
@@ -84,15 +88,18 @@ class Wording(Protocol):
         ...
 
     def farewell(self, place: Offsets | None, why: DkvError) -> bytes:
-        """Encode the last event when this node ends a watch. Without ``place``, it resumes from its last change."""
+        """Encode the last event of a watch that this node ends with the error ``why``.
+
+        If ``place`` is None, the client resumes from the last change that it received.
+        """
         ...
 
 
 class Cohort:
-    """The watchers of one prefix that are at the same place, and share their writes.
+    """The watchers of one prefix that are at the same place, and so are all sent the same bytes.
 
-    All changes up to ``place`` were sent. ``chunk`` is the data being sent, ``left`` the watchers that have not got it
-    yet, and ``until`` the place after it. ``ends``: whether the chunk ends the watches.
+    All changes up to ``place`` were sent. ``chunk`` is the data being sent, ``left`` are the watchers that have not got
+    it yet, and ``until`` is the place after it. ``ends`` says that the chunk is the last event of these watches.
     """
 
     __slots__ = ("chunk", "ends", "is_idle", "left", "place", "prefix", "until", "watchers")
@@ -127,17 +134,21 @@ class Watchers:
         self._all: set[Watcher] = set()
         self._idle: dict[str, Cohort] = {}
         self._lengths: dict[int, int] = {}
-        """For each length of prefix, how many idle cohorts have it."""
+        """For each prefix length, the number of idle cohorts whose prefix has that length."""
         self._ready: deque[Cohort] = deque()
         self._early: dict[tuple[str, Offsets], Cohort] = {}
-        """The cohorts that have been sent everything, and in some group are ahead of what is published here."""
+        """The cohorts that have been sent everything, and in some Raft group are ahead of what this node has
+        published.
+        """
         self._halted: dict[Watcher, int] = {}
-        """For each watcher that does not read, the beat since which it has not."""
+        """For each watcher that has stopped reading, the beat at which it stopped."""
         self._round: list[Watcher] = []
         self._due: deque[Watcher] = deque()
-        """The watchers whose heartbeat is due. They are taken from ``_round``, the rest of the current round."""
+        """The watchers whose heartbeat is due. They are taken from ``_round``, which has the watchers that have not had
+        a heartbeat in the current round.
+        """
         self._owed = 0.0
-        """How many heartbeats are owed by now."""
+        """The number of heartbeats still to be scheduled. Its fraction carries over to the next beat."""
         self._leaving: list[tuple[Watcher, DkvError]] = []
         self._heard = source.published
         self._progress: tuple[Offsets, bytes] = ((), b"")
@@ -150,7 +161,7 @@ class Watchers:
     # ---- adding and removing watchers
 
     def add(self, watcher: Watcher, prefix: str, place: Offsets) -> None:
-        """Add a watcher that is to get all changes after ``place``, which the history must reach."""
+        """Add a watcher that is to get all changes after ``place``. The history must still have them."""
         if not self._all:
             self._heard = self._source.published
         self._all.add(watcher)
@@ -181,7 +192,9 @@ class Watchers:
         return self._early.get((cohort.prefix, cohort.place)) is cohort
 
     def send_away(self, why: DkvError) -> None:
-        """End all current watches with the error ``why`` and their place. ``step`` does that in slices."""
+        """Schedule the end of all current watches, each with the error ``why`` and its place. ``step`` does the
+        work.
+        """
         self._leaving = [(watcher, why) for watcher in self._all if watcher.cohort is not None]
 
     @property
@@ -192,7 +205,7 @@ class Watchers:
     # ---- new changes
 
     def follow(self) -> bool:
-        """Wake the cohorts that newly published changes concern. Returns whether ``step`` has work."""
+        """Wake the cohorts whose prefixes match newly published changes. Returns whether ``step`` has work."""
         heard, self._heard = self._heard, self._source.published
         self._ready += self._early.values()
         self._early = {}
@@ -245,7 +258,7 @@ class Watchers:
         while self._leaving and self._budget > 0:
             watcher, why = self._leaving.pop()
             self._send_away(watcher, why)
-        # Only half of the slice, so that both heartbeats and changes get their turn.
+        # Heartbeats may use only half of the slice, so that changes are sent too.
         while self._due and self._budget > SLICE_WRITES // 2:
             self._send_heartbeat(self._due.popleft())
         while self._ready and self._budget > 0:
@@ -315,7 +328,7 @@ class Watchers:
         """End a watch with ``words`` as its last data."""
         self._budget -= 1
         self._leave_cohort(watcher)
-        self._halted[watcher] = self._beats  # Until the watcher has read them.
+        self._halted[watcher] = self._beats  # Abort the connection later if it does not read ``words``.
         watcher.end(words)
 
     def _send_away(self, watcher: Watcher, why: DkvError) -> None:
@@ -341,14 +354,15 @@ class Watchers:
         while self._owed >= 1:
             self._round = self._round or list(self._all)
             watcher = self._round.pop()
-            if watcher in self._all:  # Thousands that have left must not use up the turns of the rest.
+            if watcher in self._all:  # Removed watchers must not use up the heartbeats owed to the others.
                 self._owed -= 1
                 self._due.append(watcher)
         return bool(self._due)
 
     def _share(self) -> float:
-        """Return the share of watchers that get a heartbeat in this beat. It grows with the writes, which age
-        places.
+        """Return the fraction of all watchers that get a heartbeat in this beat.
+
+        It is at least ``BEAT_S / HEARTBEAT_S``, and more if writes replace a history quickly (see ``TURNOVER``).
         """
         share = BEAT_S / HEARTBEAT_S
         for at, track in enumerate(self._source.tracks):
