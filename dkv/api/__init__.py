@@ -1,7 +1,10 @@
 """The HTTP API.
 
-A request takes one of two paths. The frequent (*hot*) requests stay in the *lane* (``lane``, ``heads``, ``hot``), a
-small HTTP server of our own that needs no task for most of them. All others take the *full path* through aiohttp
-(``server``, ``connection``). Both paths share ``plans`` for parsing, ``guard`` for access, and ``replies`` and
-``envelope`` for answers.
+A request is served in one of two ways:
+
+- The frequent, simple requests, called *hot*, are served by the *lane* (``lane``, ``heads``, ``hot``). It is dkv's own
+  small HTTP server, which needs no asyncio task for most of them.
+- All other requests are served by aiohttp, which is called the *full path* (``server``, ``connection``).
+
+Both use ``plans`` for parsing, ``guard`` for access control, and ``replies`` and ``envelope`` for responses.
 """

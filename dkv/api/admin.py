@@ -60,7 +60,7 @@ class TransferRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 _NOT_VERBOSE: Final = re.compile(r"(^|&)verbose=(0|false)(&|$)")
-"""A probe's query must never be refused, so it is matched and not parsed."""
+"""``/readyz`` must not refuse a health probe for its query, so ``verbose`` is found by a pattern and not parsed."""
 
 _transfer: Final = msgspec.json.Decoder(TransferRequest)
 _join: Final = msgspec.json.Decoder(JoinRequest)
@@ -84,7 +84,7 @@ class AdminRoutes:
         self._metrics = metrics
 
     def resources(self) -> list[Resource]:
-        """All routes except ``GET /``, whose path also has a POST."""
+        """Return all of this module's routes except ``GET /``, which the server registers together with ``POST /``."""
         return [
             Resource("/livez", {"GET": self.livez}, always=True, need=Need.PROBE),
             Resource("/readyz", {"GET": self.readyz}, always=True, need=Need.PROBE),
@@ -108,8 +108,10 @@ class AdminRoutes:
         return self._envelope.json(exchange, document)
 
     async def livez(self, exchange: Exchange) -> Response:
-        """``GET /livez``: 200 as long as the event loop runs. It ignores quorum, which killing healthy members cannot
-        restore.
+        """``GET /livez``: 200 as long as the event loop runs.
+
+        It does not check for a quorum. A supervisor kills a node that fails this probe, and that cannot restore a
+        quorum.
         """
         return self._envelope.json(exchange, {"status": "ok"})
 

@@ -16,11 +16,11 @@ from dkv.backup.take import Backup
 from dkv.errors import Busy, DkvError
 
 BACKUPS_MAX: Final = 4
-"""How many backups one node sends at once. Each may keep a checkpoint on the disk that would otherwise be deleted."""
+"""How many backups one node sends at once. Each may keep a checkpoint file on disk that would otherwise be deleted."""
 
 HAND_OVER_S: Final = 5.0
-"""The timeout for getting the connection. It comes in the same pass of the event loop, or never if the client has
-left.
+"""How long ``Download.send`` waits for the server to hand it the connection. That happens in the same pass of the event
+loop, or never if the client has disconnected.
 """
 
 _NO_LENGTH: Final = "Content-Length: 0\r\n"
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 class Download(asyncio.Protocol):
-    """The connection that carries one backup. The next chunk is read only when the kernel has taken the last."""
+    """The connection that carries one backup. A chunk is read only after the kernel has accepted the previous one."""
 
     def __init__(self, timeout_s: float) -> None:
         """A client that reads nothing for ``timeout_s`` is disconnected."""
@@ -46,8 +46,9 @@ class Download(asyncio.Protocol):
             transport.set_write_buffer_limits(high=0)
 
     def eof_received(self) -> bool:
-        """Keep the connection: a client that has closed its side may still read. If it is gone, the next write
-        fails.
+        """Keep the connection open, because a client that has half-closed it may still read.
+
+        If the client is really gone, the next write fails.
         """
         return True
 
@@ -93,7 +94,7 @@ class BackupRoutes:
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(frozenset())
-        if exchange.method == "HEAD":  # HEAD takes no backup, and may omit the length (RFC 9110 §9.3.2).
+        if exchange.method == "HEAD":  # HEAD makes no backup, and may omit the length (RFC 9110 §9.3.2).
             reply = self._envelope.reply(exchange, b"", content_type=BYTES)
             return Response(reply.status, reply.head.replace(_NO_LENGTH, ""), b"")
         if self._preparing + len(self._sending) >= BACKUPS_MAX:

@@ -77,7 +77,10 @@ class FailedReply(msgspec.Struct, gc=False):
 
 
 class PlainSet(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A set without optional fields, short enough to be within the limits even at four bytes a character."""
+    """A set command without optional fields, for the fast path of batches.
+
+    The lengths are limited in characters, to a quarter of the limits in bytes, since a character has up to four bytes.
+    """
 
     cmd: Literal["set"]
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX // 4)]

@@ -23,7 +23,7 @@ from dkv.kv.commands import REVISION_MAX
 ANY: Final = "*"
 
 NEVER: Final = REVISION_MAX
-"""The ``cas`` for tags that cannot match. No log ever gets as long as this revision."""
+"""The ``cas`` used for tags that cannot match. No key ever reaches this revision, so the write fails."""
 
 _TAG: Final = r'(?:W/)?"[\x21\x23-\x7e]*"'
 _TAGS: Final = re.compile(rf"{_TAG}(?:[ \t]*,[ \t]*{_TAG})*", re.ASCII)
@@ -93,6 +93,9 @@ def _tags(name: str, text: str | None) -> frozenset[str]:
 
 
 def _revisions(tags: Iterable[str]) -> set[int]:
-    """The revisions that the tags name. Weak tags (§13.1.1: If-Match compares strongly) and foreign tags name none."""
+    """Return the revisions that the tags name.
+
+    Weak tags name none, because ``If-Match`` compares strongly (§13.1.1). Nor do tags that dkv cannot have issued.
+    """
     found = (_REVISION.fullmatch(tag) for tag in tags)
     return {min(int(match[1]), NEVER) for match in found if match}

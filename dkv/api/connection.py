@@ -1,6 +1,7 @@
-"""A client connection on the full path, which aiohttp serves, and the limit on the number of connections.
+"""A client connection that aiohttp serves, and the limit on the number of connections.
 
-Every connection begins in the lane (``dkv.api.lane``), which counts it in ``Places``.
+Every connection starts in the *lane* (``dkv.api.lane``), dkv's own fast HTTP handler. The lane counts the connection in
+``Places``, and hands it to aiohttp at the first request that it cannot serve itself.
 """
 
 from __future__ import annotations
@@ -13,15 +14,16 @@ from typing import Any, Final, cast
 from aiohttp import web
 
 DESCRIPTORS_RESERVED: Final = 256
-"""File descriptors that clients cannot take, kept for the log, checkpoints and links to peers. Unauthenticated
-connections to the other ports may hold up to 192 of them. If the process has few descriptors, half are reserved.
+"""The number of file descriptors that client connections cannot use. They are kept for the Raft log, checkpoints and
+links to peers. Unauthenticated connections to the node's other ports may hold up to 192 of them. If the process has
+fewer than twice this number, half of its descriptors are reserved instead.
 """
 
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
 
 
 def descriptors_for_clients() -> int:
-    """How many of this process's file descriptors clients may take, or 0 if there is no limit."""
+    """Return how many of this process's file descriptors client connections may use, or 0 if there is no limit."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if descriptors == resource.RLIM_INFINITY:
         return 0
@@ -35,7 +37,7 @@ class Places:
         self._descriptors = descriptors_for_clients() or connections_max + watchers_max
         self.limit = min(connections_max, self._descriptors)
         self.watchers_limit = min(watchers_max, self._descriptors * 3 // 4)
-        """If descriptors are scarce, a quarter of them is left for ordinary requests."""
+        """Watchers may use at most three quarters of the descriptors, so that some are left for ordinary requests."""
         self.taken = 0
         self.watching = 0
 
@@ -50,7 +52,10 @@ class Places:
 
 
 def pass_eof_on(transport: asyncio.Transport) -> None:
-    """Tell the connection's new protocol that the client has closed its side. The transport reports that only once."""
+    """Tell the transport's new protocol that the client has half-closed the connection.
+
+    The transport reports that only once, and has already reported it to the previous protocol.
+    """
     if not transport.is_closing() and not cast(asyncio.Protocol, transport.get_protocol()).eof_received():
         transport.close()
 
@@ -58,8 +63,8 @@ def pass_eof_on(transport: asyncio.Transport) -> None:
 class Connection(web.RequestHandler):
     """aiohttp's protocol for one connection, with two changes.
 
-    A malformed request is answered with dkv's JSON error, and logs no traceback. A client that closes its side
-    (``has_ended``) still gets its replies, where aiohttp would close at once.
+    A malformed request is answered with dkv's JSON error, and logs no traceback. A client that half-closes the
+    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once.
     """
 
     __slots__ = ("_answered", "_on_malformed", "_places", "has_ended")
@@ -72,9 +77,9 @@ class Connection(web.RequestHandler):
         self.has_ended = False
 
     def eof_received(self) -> bool:  # type: ignore[override]
-        """Return whether to keep the connection open for outstanding replies. An incomplete body now fails."""
+        """Return whether to keep the connection open for outstanding replies. Reading an incomplete body now fails."""
         self.has_ended = True
-        if not (self._reading_paused or self._buffer_paused):  # Otherwise the parser may still hold the rest.
+        if not (self._reading_paused or self._buffer_paused):  # If paused, the body's rest may be in a buffer.
             request = self._current_request
             body = self._messages[-1][1] if self._messages else None if request is None else request.content
             if body is not None and not body.is_eof():
@@ -84,7 +89,7 @@ class Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Called by aiohttp to send each reply."""
+        """Send a reply for aiohttp, and close a half-closed connection after its last reply."""
         sent = await super().finish_response(request, resp, start_time)
         self._answered += 1
         if self.has_ended and self._answered == self._request_count:
@@ -99,7 +104,7 @@ class Connection(web.RequestHandler):
         return transport
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Free the connection's place, which the lane took."""
+        """Stop counting the connection in ``Places``, where the lane counted it when it was accepted."""
         self._places.free()
         super().connection_lost(exc)
 
@@ -110,7 +115,10 @@ class Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Called by aiohttp for bytes that are no HTTP request (400). Any other status would be a bug of ours."""
+        """Answer input that is not a valid HTTP request (400) with dkv's error.
+
+        aiohttp calls this with another status only for a bug in dkv, which is left to aiohttp's own handling.
+        """
         if status != web.HTTPBadRequest.status_code:
             return super().handle_error(request, status, exc, message)
         return self._on_malformed(request, exc, message or str(exc) or "unreadable")

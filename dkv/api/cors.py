@@ -1,11 +1,11 @@
 """Decides which web pages may use this node from a browser. The server calls it before and after each request. Pure.
 
 A browser hides a reply from a page of another origin unless the node allows it (CORS, in the Fetch standard). But the
-browser still sends that page's forms and simple requests, so the node itself refuses changes from such a page. A page
-whose own name was made to resolve to the node (DNS rebinding) counts as the same origin, and only ``Host`` gives it
-away.
+browser still sends that page's forms and simple requests, so the node itself must refuse writes from such a page. A
+page whose own host name was made to resolve to the node (DNS rebinding) counts as the same origin, and can be detected
+only by the ``Host`` header.
 
-Invariant: a page is admitted only if the operator has listed its origin or ``*``. Otherwise no CORS header is ever
+Invariant: a page is *admitted* only if the operator has listed its origin or ``*``. Otherwise no CORS header is ever
 sent. All admitted pages may send and read the same headers. dkv uses no cookies, so none are allowed.
 """
 
@@ -37,7 +37,7 @@ from dkv.protocol.addresses import host_in, is_name
 
 ANY: Final = "*"
 KEPT_S: Final = 600
-"""How long a browser may cache the answer to a preflight. Some browsers allow no more."""
+"""How long a browser may cache the answer to a preflight request. Some browsers allow no longer."""
 
 _METHOD: Final = "Access-Control-Request-Method"
 _SENT: Final = ", ".join(
@@ -60,7 +60,7 @@ _READ: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
     "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )
-"""The reply headers that a script may read, besides those that it always may."""
+"""The reply headers that a script may read, in addition to those that CORS always allows."""
 
 _SAFE: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _OWN: Final = frozenset({"same-origin", "none"})
@@ -71,13 +71,16 @@ class Cors:
     """One node's rules for origins and host names."""
 
     def __init__(self, origins: Collection[str], hosts: Collection[str] = ()) -> None:
-        """``origins`` are parsed by ``addresses.parse_origin``, and ``hosts`` by ``addresses.host_in``.
+        """Store the admitted ``origins``, and the ``hosts``, the names by which the node may be addressed.
 
-        ``hosts`` are the names by which the node may be addressed. If there are none, any name is accepted.
+        If ``hosts`` is empty, any name is accepted. The caller must have normalized ``origins`` with
+        ``addresses.parse_origin``, and ``hosts`` with ``addresses.host_in``.
         """
         self._hosts = frozenset(hosts)
         self._good_host = ""
-        """The last ``Host`` that passed. Nearly all requests have the same."""
+        """The last ``Host`` header that passed the check. It is cached because nearly all requests have the same
+        one.
+        """
         self._origins = frozenset(origins)
         self._any = ANY in self._origins
 
@@ -97,8 +100,9 @@ class Cors:
             self._check_origin(exchange)
 
     def _check_host(self, header: str) -> None:
-        """Refuse an unknown name. An IP address passes, since it cannot be rebound. So does an empty host, which no
-        browser sends.
+        """Raise ``Forbidden`` if the ``Host`` header has an unknown name.
+
+        An IP address is accepted, because DNS rebinding needs a name. So is an empty host, which no browser sends.
         """
         host = host_in(header)
         if host and host not in self._hosts and is_name(host):
@@ -109,8 +113,10 @@ class Cors:
         self._good_host = header
 
     def _check_origin(self, exchange: Exchange) -> None:
-        """Refuse a foreign page. Browsers send ``Origin`` with every change, but ``Sec-Fetch-Site`` only to loopback
-        and over TLS.
+        """Raise ``Forbidden`` for a page of another origin that is not admitted.
+
+        ``Sec-Fetch-Site`` decides if it is present, but browsers send it only to loopback addresses and over TLS.
+        Otherwise ``Origin``, which browsers send with every write, is compared with ``Host``.
         """
         site, origin = exchange.headers.get(FETCH_SITE), exchange.headers.get(ORIGIN, "")
         is_own = _is_of_host(origin, exchange.headers.get(HOST, "")) if site is None else site in _OWN
@@ -127,7 +133,7 @@ class Cors:
             response.head += f"Access-Control-Allow-Origin: {allowed}\r\nAccess-Control-Expose-Headers: {_READ}\r\n"
 
     def permission(self, allow: str) -> str:
-        """The header lines that answer a preflight. ``allow`` lists the resource's methods.
+        """Return the header lines that answer a preflight request. ``allow`` lists the resource's methods.
 
         Nodes usually have private addresses, for which some browsers require the ``Private-Network`` header.
         """

@@ -56,7 +56,10 @@ class DocsRoutes:
 
 
 def policy(page: str) -> str:
-    """The page's Content-Security-Policy: only its own style and script, requests only to its node, and no framing."""
+    """Return the Content-Security-Policy for ``page``.
+
+    It allows only the page's own inline style and script, and requests to its own node. It forbids framing.
+    """
     hashes = {
         kind: f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'" for kind, text in _INLINE.findall(page)
     }

@@ -69,7 +69,8 @@ class Envelope:
     ) -> Response:
         """Make a response with this body and the ``extra`` header lines.
 
-        ``index`` is that of the state which the reply is about, and defaults to this node's applied index.
+        ``index`` is sent as ``X-DKV-Index``, the index of the state that the reply describes. It defaults to this
+        node's applied index.
         """
         view, now = self._store.keys.view(), time.time()
         if view is not self._seen or not 0.0 <= now - self._composed < self._kept_s:
@@ -117,7 +118,7 @@ class Envelope:
             document["retry_after_s"] = wait_s
             extra += f"Retry-After: {max(1, math.ceil(wait_s))}\r\n"
         document.update(error.details)
-        if "floor" in document:  # A mark has expired, so this reply carries one that lets a new call pass.
+        if "floor" in document:  # The call's ``X-DKV-Mark`` has expired. Send a mark that is new enough for a new call.
             document["mark"] = self._store.keys.mark(document.pop("floor"))
             self._seen, self._marked = None, 0.0
         # The unread rest of a refused body must not be taken for the next request.
@@ -125,11 +126,15 @@ class Envelope:
         return self.reply(exchange, _encode(document), status=error.status, extra=extra, close=close)
 
     def _leads_elsewhere(self, leader: LeaderHint | None) -> bool:
-        """Whether the leader is another node. A redirect to this node would be followed for ever."""
+        """Whether the leader is known and is another node. A redirect to this node itself would loop forever."""
         return leader is not None and leader.id != self._store.keys.view().node
 
     def _compose(self, view: View, now: float) -> None:
-        """Compose the header lines that all replies share until the next entry, the next mark or the next second."""
+        """Rebuild the cached header lines that all replies share.
+
+        They stay valid until the store's ``View`` changes (as with each applied entry), the ``X-DKV-Mark`` header is
+        due to be refreshed, or the ``Date`` header's second ends.
+        """
         if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
             self._compose_origin(view)
         if not 0.0 <= now - self._second < 1.0:
@@ -138,7 +143,7 @@ class Envelope:
         if not 0.0 <= now - self._marked < _MARK_KEPT_S:
             mark = self._store.keys.mark()
             self._mark = "" if mark is None else f"{marks.HEADER}: {mark}\r\n"
-            self._marked = now if mark else 0.0  # The first real mark is sent without delay.
+            self._marked = now if mark else 0.0  # Do not cache mark 0, so the first real mark is sent at once.
         self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
         self._shared = f"\r\nDate: {self._date}\r\n{self._origin}{self._mark}X-DKV-Index: "
 

@@ -17,7 +17,7 @@ from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
 from dkv.watch.merge import Offsets, PlacedChange
 
 CHUNK_BYTES: Final = 64 * 1024
-"""The size of the events in one write. A single event may be larger."""
+"""The size at which one write of events is cut off. A single event may be larger."""
 
 RETRY_MS: Final = 500
 """How soon a browser reconnects after its connection has ended. By default it would wait for seconds."""
@@ -96,8 +96,9 @@ def is_event_source(exchange: Exchange) -> bool:
 
 
 def put_off(why: DkvError) -> bytes:
-    """A whole stream that only tells the client to reconnect. An ``EventSource`` gives up for good at any status but
-    200.
+    """Return a complete event stream that only reports the error ``why``, and tells the client when to reconnect.
+
+    It is sent instead of an error status, because an ``EventSource`` never reconnects after any status but 200.
     """
     return b"retry: %d\n%s" % (max(RETRY_MS, round((why.retry_after_s or 0.0) * 1000)), end_event(why))
 

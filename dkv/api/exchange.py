@@ -44,28 +44,32 @@ _CONTENT_RANGE: Final = istr("Content-Range")
 _EXPECT: Final = istr("Expect")
 
 SMALL_BODY_BYTES: Final = 64 * 1024
-"""Bodies up to this size are not counted against ``in_flight_body_bytes_max``: 1024 of them are 64 MiB."""
+"""Bodies up to this size are not counted against ``in_flight_body_bytes_max``. Even the default maximum of 1024
+requests in flight then holds only 64 MiB of uncounted bodies.
+"""
 
 _UTF_8: Final = frozenset({"", "utf-8", "utf8"})
 _OTHER_THAN_ASCII: Final = ("utf-16", "utf16", "utf-32", "utf32", "utf-7", "utf7", "ucs-", "iso-10646")
-"""The prefixes of charsets in which ASCII bytes mean something else, so that such text could be mistaken for UTF-8."""
+"""Prefixes of the names of charsets that are not supersets of ASCII. A body in one of them may consist of ASCII bytes
+only, and would then be misread as UTF-8.
+"""
 
 _NO_PARAMETERS: Final[Parameters] = {}
 
 
 class Exchange:
-    """One request, on either path.
+    """One request, whether it was parsed by dkv's own fast handler (``dkv.api.lane``) or by aiohttp.
 
     - ``target``: the path and query as received. They are ASCII, since the parser refuses anything else.
-    - ``headers``: looked up by the names above.
+    - ``headers``: the request's headers. Look them up with this module's constants, such as ``ACCEPT``.
     - ``argument``: the rest of the path after a route's prefix, still percent-encoded.
-    - ``meter``: counts the request, once its route is known.
+    - ``meter``: the metrics of the request's route, once that is known.
     - ``content``: the body, once it has arrived.
     - ``mutates``: set before anything is done that may take effect. Until then every failure is ``not_applied``.
-    - ``scheme``: how the client reached this node, which a redirect repeats.
+    - ``scheme``: "http" or "https", as the client connected. A redirect uses the same scheme.
     - ``waited_s``: the time spent waiting for another client's lock, which does not count as this node's latency.
     - ``may_wait_s``: the limit for that wait.
-    - ``grant``: what the request's token allows.
+    - ``grant``: what the request's access token allows.
     """
 
     __slots__ = (
@@ -117,10 +121,10 @@ class Exchange:
             self.parameters = parse_query(self.query, allowed)
 
     def name_cas(self, revision: int) -> None:
-        """Add a conditional header's meaning to the query as ``cas``.
+        """Add ``cas=revision`` to the request's query, as the equivalent of its ``If-Match`` or ``If-None-Match``.
 
-        The request may be redirected or forwarded to an older version, which knows only ``cas`` and would ignore the
-        header.
+        The request may be redirected or forwarded to a node of an older version, which knows only ``cas`` and would
+        ignore the header.
         """
         self.parameters = {**self.parameters, "cas": str(revision)}
         self.target += f"{'&' if '?' in self.target else '?'}cas={revision}"
@@ -156,16 +160,17 @@ class Exchange:
     async def body(self, check: Callable[[], None] | None = None) -> bytes:
         """Read the whole body. Raises ``BadRequest``, ``TooLarge``, ``SlowRequest`` or ``Busy``.
 
-        ``check`` may refuse the request before a client that waits for "100 Continue" sends its body, which it may be
-        able to send only once.
+        If the client waits for "100 Continue", ``check`` is called first, and may refuse the request by raising. The
+        client then has not sent its body, which it may be able to send only once.
         """
         assert self.content is not None, "a request without a stream has its body from the beginning"
         return self.content
 
     @property
     def loses_token(self) -> bool:
-        """Whether a redirect would end in a 401, because curl, requests and most other clients drop their token on the
-        way.
+        """Whether following a redirect would get this client a 401.
+
+        curl, requests and most other clients drop their access token when they are redirected to another host.
         """
         return self.grant is not auth.ANYBODY and KEEPS_TOKEN not in self.headers
 
@@ -176,14 +181,15 @@ class Exchange:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client may have gone. Until a reply is sent, a client that has only closed its side looks the
-        same.
+        """Whether the client may have disconnected.
+
+        It may also have only half-closed the connection; the two cannot be told apart until a reply is sent.
         """
         return False
 
 
 class StreamedExchange(Exchange):
-    """A request on the full path, parsed by aiohttp. Its body may still be arriving."""
+    """A request that aiohttp has parsed. Its body may still be arriving."""
 
     __slots__ = ("_admission", "_limits", "request")
 
@@ -231,7 +237,7 @@ class StreamedExchange(Exchange):
             charset = self._check_kind()
             stream = self.request.content
             if stream.is_eof() and stream.total_bytes <= SMALL_BODY_BYTES:
-                content = stream.read_nowait()  # It came with the head, so no timer is needed.
+                content = stream.read_nowait()  # The body has already arrived, so no timeout is needed.
             else:
                 content = await self._arriving_body(check)
             if charset and not content.isascii():
@@ -240,9 +246,10 @@ class StreamedExchange(Exchange):
         return self.content
 
     def _check_kind(self) -> str:
-        """Refuse a body that is compressed, partial or multipart. Return its charset if that is not UTF-8.
+        """Refuse a body that is compressed, partial or multipart. Return its charset, or "" if it is UTF-8.
 
-        Such a charset is not refused yet: most agree with UTF-8 on ASCII, and many clients name one by default.
+        The caller refuses another charset only if the body is not pure ASCII: most charsets agree with UTF-8 on ASCII,
+        and many clients declare one by default. Charsets that do not agree, such as UTF-16, are refused here.
         """
         headers = self.headers
         if _CONTENT_ENCODING in headers and headers[_CONTENT_ENCODING].lower() != "identity":
@@ -298,7 +305,7 @@ class StreamedExchange(Exchange):
             self.reserved_bytes = size_bytes
 
     def _is_held_back(self) -> bool:
-        """Whether the client waits for "100 Continue" before it sends its body, as curl does for a second.
+        """Whether the client waits for "100 Continue" before it sends its body. curl waits up to a second for it.
 
         HTTP/1.0 has no such mechanism (RFC 9110 §10.1.1).
         """
@@ -313,7 +320,7 @@ class StreamedExchange(Exchange):
 
 
 def scheme_of(transport: asyncio.BaseTransport | None) -> str:
-    """The scheme of the connection itself, whatever a request on it claims."""
+    """Return "https" if the connection uses TLS, and otherwise "http". The request's headers are not consulted."""
     return "http" if transport is None or transport.get_extra_info("sslcontext") is None else "https"
 
 
@@ -326,6 +333,6 @@ def _other_charset(charset: str) -> BadRequest:
 
 def _combined(headers: CIMultiDictProxy[str]) -> Mapping[str, str]:
     """Join repeated headers with commas (RFC 9110 §5.2). Picking one would be a guess at what the client meant."""
-    if len(set(headers)) == len(headers):  # The parser spells each known name in one way.
+    if len(set(headers)) == len(headers):  # No repeats: the parser normalizes the case of the names that it knows.
         return headers
     return CIMultiDict({name.lower(): ", ".join(headers.getall(name)) for name in headers})

@@ -21,7 +21,7 @@ from dkv.faults.state import Faults
 HOST: Final = "127.0.0.1"
 
 BODY_BYTES_MAX: Final = 256 * 1024
-"""Enough for the rules of a thousand peers."""
+"""The size limit of a request's body. It is enough for link faults toward a thousand peers."""
 
 SHUTDOWN_S: Final = 0.2
 """How long a shutdown waits for a last answer to be sent."""

@@ -1,11 +1,12 @@
-"""Proxies a request once to the node that can serve it.
+"""Forwards (proxies) a request to the node that can serve it.
 
-A write goes to the leader (with ``?forward=1``, ``--on-follower forward``, or a token), and a page of a held scan to
-the node that keeps its state.
+A write is forwarded to the leader if it has ``?forward=1`` or an access token that a redirect would lose, or if the
+node runs with ``--on-follower forward``. A request for a page of a snapshot scan is forwarded to the node that keeps
+the snapshot.
 
 Invariant: a request is sent at most once, over at most one hop, and within its deadline. If it fails before it is sent,
 its outcome is ``not_applied``, and afterwards ``unknown``. aiohttp would resend a PUT when a kept-alive connection is
-cut, so a middleware turns that cut into an error of ours first.
+cut, so the middleware ``_send_once`` replaces aiohttp's error with one that aiohttp does not retry.
 """
 
 from __future__ import annotations
@@ -38,22 +39,26 @@ from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, Outcome, Time
 from dkv.runtime.clock import Clock
 
 CONNECTIONS_MAX: Final = 256
-"""The connections to the leader. Further requests wait for one, within their deadline."""
+"""The maximum number of connections to the leader. Further requests wait for a free one, within their deadline."""
 
 WAITING_MAX: Final = 256
-"""How many forwarded requests may wait at the leader for a lock. They get extra connections, or they could keep the
-holder from releasing the lock.
+"""How many forwarded requests may wait at the leader for a lock. The pool has this many extra connections. Otherwise
+waiters could use up all connections, and the holder's request to release the lock could not be forwarded.
 """
 
 IDLE_S: Final = 15.0
-"""An idle connection is dropped long before the leader would drop it (75 s), so that none is used while it closes."""
+"""How long an idle connection is kept. It is far below the leader's 75 s, so that no request is sent on a connection
+that the leader is just closing.
+"""
 
 REPLY_MARGIN_S: Final = 0.05
-"""The leader is given this much less time, so that its more exact error arrives before our timeout."""
+"""The leader is given this much less time than the request has left, so that its more specific error arrives before
+this node times out.
+"""
 
 CLIENT_POLL_INTERVAL_S: Final = 0.2
-"""How often this node checks that the client is still waiting for its lock. The leader sees only this node's
-connection.
+"""How often this node checks that a client which waits for a lock is still connected. The leader cannot check that,
+because it sees only this node's connection.
 """
 
 _PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MARK, MIN_INDEX)
@@ -147,7 +152,8 @@ class Forwarder:
             except aiohttp.ClientError as error:
                 raise _CutAfterSending(type(error).__name__) from None
         await self._egress.through(leader.rest)
-        # Only a client that asked for forwarding itself is known to be able to follow a redirect.
+        # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
+        # one that asked for forwarding itself, and will not lose its token.
         if answer.status == HTTPStatus.TEMPORARY_REDIRECT and (exchange.loses_token or not exchange.flag("forward")):
             raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
         return self._passed_back(answer, content, exchange.scheme)
@@ -165,9 +171,9 @@ class Forwarder:
 
 
 async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, Response]) -> Response:
-    """Await ``proxied``, or raise ``ConnectionError`` once the client has gone.
+    """Await ``proxied``, or cancel it and raise ``ConnectionError`` if the client disconnects first.
 
-    Cancelling ``proxied`` closes its connection, which tells the leader.
+    Cancelling ``proxied`` closes its connection, so the leader sees the disconnect too.
     """
     task = asyncio.create_task(proxied)
     try:
@@ -182,10 +188,10 @@ async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, R
 def _session(egress: Egress) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         connector=egress.connector(limit=CONNECTIONS_MAX + WAITING_MAX, keepalive_timeout=IDLE_S),
-        timeout=aiohttp.ClientTimeout(total=None),  # Each request has its own, from its deadline.
+        timeout=aiohttp.ClientTimeout(total=None),  # Each request has its own timeout, from its deadline.
         middlewares=(_send_once,),
         auto_decompress=False,
-        max_field_size=2 * URL_BYTES_MAX,  # A deposed leader's Location is as long as the URL.
+        max_field_size=2 * URL_BYTES_MAX,  # A redirect's Location header is as long as the request's URL.
         cookie_jar=aiohttp.DummyCookieJar(),
         trust_env=False,
     )

@@ -1,11 +1,11 @@
-"""Access control: admits or refuses a request by its connection, its cluster and its token.
+"""Access control: admits or refuses a request by its use of TLS, the cluster that it names, and its access token.
 
 A node requires tokens if it has root tokens, or if the cluster's state holds any token. So a node that was started
 without ``--token-file`` by mistake does not bypass them.
 
-A node's state may be stale, so:
+Tokens are stored in the replicated state, and a node's copy of that may be stale. Therefore:
 
-- An unknown token is refused only after a linearizable read.
+- An unknown token is refused only after a linearizable read has brought the node up to date.
 - An admin's token is accepted for an admin route only after such a read.
 - A read's token is checked again when the answer is ready. So nothing that was written after a token's revocation is
   shown to that token.
@@ -31,14 +31,15 @@ from dkv.runtime.metrics import Metrics
 from dkv.store.store import Store
 
 HEADERS_KEPT_MAX: Final = 16_384
-"""The size of the cache of valid ``Authorization`` headers, which saves hashing. It is more than there can be
-tokens.
+"""The size limit of the cache of valid ``Authorization`` headers, which saves hashing each request's token. It is above
+the maximum number of tokens.
 """
 
 MARK_AHEAD_MS_MAX: Final = 365 * 86_400_000
-"""How far a request's mark may be ahead of this node's. The log's clock stands still while no node runs, so an honest
-mark can be ahead by a long pause. The nodes follow such a mark, so without a limit one request could use up all
-numbers.
+"""How far a request's mark (``X-DKV-Mark``, a time on the log's clock) may be ahead of this node's current mark.
+
+The log's clock stops while no node runs, so a legitimate mark can be ahead by the length of a long outage. The cluster
+advances its own marks past such a mark, so without a limit one request could exhaust the range of marks.
 """
 
 
@@ -63,7 +64,7 @@ _GET: Final = Op.GET
 
 
 def token_rows(system: Mapping[str, Row]) -> dict[str, TokenRow]:
-    """The tokens among the system rows, by name."""
+    """Return the tokens among the system rows (dkv's own keys in the replicated state), by name."""
     return {key[len(ROW_PREFIX) :]: _decode(row.value) for key, row in system.items() if key.startswith(ROW_PREFIX)}
 
 
@@ -78,13 +79,13 @@ def check_commands(grant: Grant, commands: Iterable[Command]) -> None:
 
 
 def _marked(command: Command, name: str, mark: int) -> Command:
-    """The command with ``mark`` added to its id, and the token's ``name`` too unless that is empty."""
+    """Return the command with ``mark`` added to its idempotency id, and the token's ``name`` too unless it is empty."""
     op, key, value, cas, ttl_ms, id = _fields(command)
     return Command(op, key, value, cas, ttl_ms, MarkedId((name, id) if name else id, mark)) if id else command
 
 
 class Guard:
-    """Checks one node's requests against the tokens, and scopes their idempotency ids."""
+    """Checks a node's requests against the access tokens, and keeps the idempotency ids of different tokens apart."""
 
     def __init__(self, store: Store, policy: Policy, metrics: Metrics, *, has_tls: bool) -> None:
         self._store, self._policy, self._metrics, self._has_tls = store, policy, metrics, has_tls
@@ -94,7 +95,9 @@ class Guard:
         self._by_header: dict[str, Grant] = {}
         self._scopes_ids = self._takes_marks = False
         self._last_mark = ("0", marks.EARLIEST)
-        """The last accepted mark header, and its value. Most requests within a tenth of a second have the same."""
+        """The last accepted ``X-DKV-Mark`` header and its parsed value. Most requests within 0.1 s have the same
+        mark.
+        """
 
     def grants(self) -> Mapping[str, Grant]:
         """The grants by the hashes of their tokens. A new object is returned whenever they may have changed."""
@@ -150,9 +153,10 @@ class Guard:
             self._metrics.anonymous_requests += 1
 
     async def admit(self, exchange: Exchange, need: Need, timeout_s: float) -> None:
-        """Check the request against a route's ``need``, reading linearizably first where a stale state could mislead.
+        """Check that the request has the authorization that its route needs.
 
-        Raises the errors of ``identify`` and of a read, and ``Forbidden``.
+        Where a stale copy of the tokens could give the wrong answer, do a linearizable read first. Raises
+        ``Forbidden``, and the errors of ``identify`` and of that read.
         """
         if need is Need.ADMIN_TO_CHANGE:
             need = Need.TOKEN if exchange.method in ("GET", "HEAD") else Need.ADMIN
@@ -171,10 +175,10 @@ class Guard:
             raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is not one. Nothing was done.")
 
     def scoped(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
-        """Return the commands as they go into the log, with the token's name and the request's mark added to their ids.
+        """Return the commands as they go into the log, with the token's name and the mark added to each idempotency id.
 
-        The name keeps the idempotency ids of different tokens apart. All root tokens share one name. Raises
-        ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+        The name keeps the ids of different tokens apart. All root tokens share one name. The mark is the request's
+        ``X-DKV-Mark``. Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
         """
         name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
         header = exchange.headers.get(MARK)
@@ -183,7 +187,7 @@ class Guard:
             if self._takes_marks:
                 return [_marked(each, name, mark) for each in commands]
         elif len(commands) > 1 and self._takes_marks and (commands[0].id or commands[-1].id):
-            return [_marked(each, name, NO_MARK) for each in commands]  # So that the group may pack the ids.
+            return [_marked(each, name, NO_MARK) for each in commands]  # A ``MarkedId`` may be stored packed.
         if not name:
             return commands
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
@@ -198,7 +202,8 @@ class Guard:
                 "call began. Nothing was done."
             )
         if mark != marks.EARLIEST and not self._takes_marks:
-            # The node is behind. If it dropped the mark, the id could be forgotten without raising the floor.
+            # The request has a real mark, but this node has not applied the feature level for marks yet. Ignoring the
+            # mark would be unsafe: the cluster could later forget the id, and not notice that a retry is too old.
             self._store.keys.check_leader()
             raise NoLeader(
                 f"This node's log has not come to feature level {features.MARKED_CALLS}, from which the request's mark "

@@ -1,4 +1,6 @@
-"""What both paths do around every request: its id, admission, the handling of errors, metrics and the log.
+"""The steps that every request goes through: its id, admission, error handling, metrics and logging.
+
+They are the same for requests that aiohttp serves and for those in the lane, dkv's own fast HTTP handler.
 
 Invariant: every request that was read gets exactly one reply, whatever happens. A broken invariant ends the process.
 """
@@ -39,10 +41,10 @@ _logger = logging.getLogger("dkv.api")
 
 
 class Complaints:
-    """The request log, which has only slow requests, 5xx and denials, and at most ``LINES_PER_SECOND`` of them.
+    """A rate-limited log for slow, failed (5xx) and denied requests, with at most ``LINES_PER_SECOND`` lines a second.
 
-    An election under load causes thousands of 503s a second, and a line for each would prolong it. The next line says
-    how many were left out, and the metrics count all.
+    An election under load causes thousands of 503s per second, and logging each would prolong the election. The next
+    line that is written says how many were suppressed. The metrics count all requests.
     """
 
     def __init__(self) -> None:
@@ -123,10 +125,11 @@ class Handling:
             self.drained.set()
 
     def forwards(self, exchange: Exchange, error: DkvError, node: str) -> bool:
-        """Whether to forward the request to the leader instead of redirecting it. ``node`` is this node's name.
+        """Whether to forward the request to the leader instead of redirecting the client. ``node`` is this node's name.
 
-        A request is forwarded at most once. One that another node has forwarded gets a redirect. Web pages never get
-        one, because the browser would follow it without an origin, which no node admits.
+        A request is forwarded at most once, so one that another node has forwarded gets a redirect. A web page's
+        request is forwarded by default, because a browser follows a redirect with ``Origin: null``, which the leader
+        would refuse.
         """
         if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
             return False
@@ -148,14 +151,17 @@ class Handling:
             _logger.critical("broken invariant", exc_info=error, extra={"request_id": exchange.request_id})
             self._on_fatal(error)
             return self._envelope.error(exchange, InternalError("This node found itself broken, and stops."))
-        if isinstance(error, ConnectionError):  # The client left in the middle of its body, and will not read this.
+        if isinstance(error, ConnectionError):  # The client disconnected while sending, and will not see this reply.
             return self._envelope.error(exchange, BadRequest("The connection was closed."))
         if isinstance(error, TimeoutError):
             return self._envelope.error(exchange, Timeout("The request took too long."))
         return self._bug(exchange, error)
 
     def finish(self, exchange: Exchange, response: Response) -> Response:
-        """Count the response, and log it if it is slow or a 5xx. If the node is stopping, it closes the connection."""
+        """Add CORS headers to the response, count it in the metrics, and log it if it is slow or a 5xx.
+
+        If the node is stopping, the response is also marked to close its connection.
+        """
         if self.admission.draining:
             response.closes = True
         self._cors.mark(exchange, response)

@@ -1,11 +1,12 @@
-"""Parses the heads of hot requests with httptools. Any other head yields None.
+"""Parses the head (request line and headers) of a request with httptools, and decides whether the request is *hot*.
 
-A request is hot if its method and path are those of a key or a command, it states its body's length, and none of its
-headers changes how it must be read. Clients that keep a connection send the same bytes again and again, so parsed heads
-are cached unless they contain something unique.
+Hot requests are served by the *lane*, dkv's own fast HTTP handler. All others are served by aiohttp, the *full path*. A
+request is hot if it is for a key, a command, a watch or one of ``ROUTED``, any body has a ``Content-Length``, and none
+of its headers changes how it must be read. Clients that keep a connection send the same bytes again and again, so
+parsed heads are cached unless they contain something unique.
 
-Invariant: None only costs speed. The full parser reads such a request again, and says what is wrong with it, if
-anything.
+Invariant: treating a request as not hot only costs speed. aiohttp parses it again, and reports what is wrong with it,
+if anything.
 """
 
 from __future__ import annotations
@@ -40,15 +41,19 @@ from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WATCH, WA
 from dkv.protocol import pipelining
 
 HEAD_BYTES_MAX: Final = 4096
-"""Longer heads are rare: they carry a long key that is not ASCII, or headers that are not meant for dkv."""
+"""The size limit for the head of a hot request. Longer heads are rare: they carry a long non-ASCII key, or headers that
+are not meant for dkv.
+"""
 
 KEPT_HEADS_MAX: Final = 1024
 KEPT_HEAD_BYTES_MAX: Final = 512
-"""The cache holds at most half a megabyte of heads, and about as much again in parsed form."""
+"""The limits of the cache of parsed heads: their number, and the size of each. So the cache holds at most half a
+megabyte of raw heads, and about as much again in parsed form.
+"""
 
 ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False}
-"""These requests stay in the lane too, but run their route's handler in a task. The value says whether they take a
-body.
+"""Requests, by method and path, that the lane serves by running their ordinary route handler in a task. The value says
+whether the request takes a body.
 """
 
 _VALUED: Final = {
@@ -73,7 +78,7 @@ _VALUED: Final = {
         TIMEOUT,
     )
 }
-"""The headers that a handler may read."""
+"""The headers that a handler may read, by their lower-case names in bytes."""
 _UNIQUE: Final = frozenset({IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, MIN_INDEX, REQUEST_ID})
 """Headers whose value differs in each request, so that caching the head is pointless."""
 _OTHER: Final = frozenset(
@@ -90,7 +95,7 @@ _OTHER: Final = frozenset(
 )
 """A request with one of these headers needs the full path."""
 _CONDITIONS: Final = frozenset({IF_MATCH, IF_NONE_MATCH})
-"""The lane accepts these headers only on a key's resource. Commands have ``cas`` instead."""
+"""The lane accepts these headers only for ``/v1/kv/{key}`` and watches. Commands have ``cas`` instead."""
 _ODD_TYPE: Final = re.compile(rb"multipart/|charset(?!=utf-8\Z)", re.IGNORECASE)
 """A content type whose body may not be plain UTF-8."""
 HOST_BYTES: Final = f"{string.ascii_letters}{string.digits}-._~!$&'()*+,;=%:[]".encode()
@@ -104,9 +109,13 @@ _TEXT: Final = _GRAPHIC + b" "
 class Head:
     """The parsed head of a hot request.
 
-    ``headers`` has only those that a handler may read. ``argument`` is the key in the path, still percent-encoded.
-    ``is_command`` says that the request is ``POST /``. ``method`` is None for one of ``ROUTED``. For
-    ``asks_for_pipelining`` and ``shared_group`` (0: none) see ``dkv.protocol.pipelining``.
+    - ``name``: the HTTP method, such as "GET".
+    - ``method``: how the request is parsed (``dkv.api.plans``), or None for a request in ``ROUTED``.
+    - ``headers``: only those that a handler may read.
+    - ``argument``: the key in the path, still percent-encoded.
+    - ``is_command``: the request is ``POST /``.
+    - ``asks_for_pipelining``: the request has ``Keep-Alive: pipeline`` (``dkv.protocol.pipelining``).
+    - ``shared_group``: the Raft group that this header names if independent calls share the connection, or else 0.
     """
 
     __slots__ = (
@@ -222,7 +231,7 @@ def _parse(raw: bytes) -> Head | None:
     except (httptools.HttpParserError, httptools.HttpParserUpgrade):
         return None
     finally:
-        listener.parser = None  # Break the reference cycle, so that a head needs no garbage collector.
+        listener.parser = None  # Break the reference cycle, so that both are freed without the garbage collector.
     minor_version = _VERSIONS.get(parser.get_http_version())
     if not (listener.plain and listener.complete) or minor_version is None:
         return None

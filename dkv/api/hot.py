@@ -1,8 +1,11 @@
-"""Serves hot requests, from a parsed head to a reply, without a task: each request is the ticket that the store calls.
+"""Serves *hot* requests, the frequent and simple ones that the lane (dkv's own fast HTTP handler) accepts.
 
-The lane uses the same plans, routes and handling as the full path, so only the framing differs. Transactions and pages
-of scans do get a task, but still save the cost of aiohttp. ``dkv.api.pipeline`` decides which requests of a connection
-may be in flight together.
+A hot request needs no asyncio task. Its ``HotExchange`` is passed to the store as the *ticket*, the callback that gets
+the result. Transactions and pages of scans do get a task, but still avoid the cost of aiohttp. Parsing, routes and
+error handling are the same as on the *full path* through aiohttp; only the HTTP framing differs.
+
+``dkv.api.pipeline`` decides which requests of a connection may be in flight together. A pipelined request that cannot
+be served in its group's queue is *taken back*: it has had no effect, and is served again alone.
 """
 
 from __future__ import annotations
@@ -28,8 +31,8 @@ from dkv.runtime.metrics import Metrics
 from dkv.store.store import Store
 
 UNSENT_BYTES_MAX: Final = 2 * 1024 * 1024
-"""If a connection has more unsent replies than this, a pipelined read is taken back instead of answered. The replies to
-a full pipeline of reads through the log come to less.
+"""If a connection has more than this many bytes of unsent replies, a pipelined read is taken back instead of answered.
+The replies to a full pipeline of reads through the Raft log stay below this limit.
 """
 
 _PUT_OFF: Final = "This read was put off, because the replies before it on its connection had not been read. Ask again."
@@ -54,12 +57,12 @@ class LaneConnection(Protocol):
         ...
 
     def hand_over(self, request: Pipelined) -> None:
-        """Pass a request to the full path. It has had no effect, and needs more than the lane can do."""
+        """Pass a request that the lane cannot serve to aiohttp. The request has had no effect so far."""
         ...
 
 
 class HotExchange(Pipelined):
-    """A hot request, which is its own ticket. Its ``content`` is complete from the start.
+    """A hot request, which is also the ticket that the store completes. Its ``content`` is complete from the start.
 
     ``is_behind`` says that it was admitted while an earlier request of its connection was in flight.
     """
@@ -110,7 +113,7 @@ class HotRoutes:
         clock: Clock,
         route: Handler,
     ) -> None:
-        """``route`` serves any request as the full path does."""
+        """``route`` is the full path's handler, which finds a request's route and serves it."""
         self._route = route
         self._tasks: dict[HotExchange, asyncio.Task[None]] = {}
         self._kv = kv
@@ -124,7 +127,7 @@ class HotRoutes:
         self._watch_meter = metrics.route(WATCH_TARGET)
 
     def meter_of(self, head: Head) -> RouteMeter:
-        """The meter of the request's route, which the full path shares."""
+        """Return the metrics of the request's route. The full path counts into the same ones."""
         if head.is_command:
             return self._command_meter
         return self._watch_meter if head.method is WATCH else self._key_meter
@@ -135,7 +138,7 @@ class HotRoutes:
         return HotExchange(self, connection, pipeline, head, raw, request_id, self._clock.now())
 
     def serve_again(self, exchange: HotExchange) -> bool:
-        """Like ``serve``, for a request that has waited. Its clock starts now, as if it had only just been read."""
+        """Like ``serve``, for a request that has waited in the pipeline. Its timeout starts anew."""
         exchange.started = self._clock.now()
         return self.serve(exchange)
 
@@ -151,7 +154,10 @@ class HotRoutes:
         return True
 
     def _begin_in_queue(self, exchange: HotExchange) -> bool:
-        """Try to begin the request in a group's queue, where it may overlap with others of its connection."""
+        """Try to begin the request in a Raft group's queue, where it may overlap with others of its connection.
+
+        Returns False, without any effect, if the request has to be served alone.
+        """
         head, pipeline, admission = exchange.head, exchange.pipeline, self._handling.admission
         if head.method is None or head.method is WATCH or not head.keep_alive:
             return False
@@ -201,8 +207,9 @@ class HotRoutes:
             self.refuse(exchange, error)
 
     def _plan(self, exchange: HotExchange, method: Method) -> Plan | WatchPlan:
-        """The request's plan, which is made only once. The token is checked on each call, since it may have been
-        revoked.
+        """Return the request's plan (its parsed and validated form), which is cached.
+
+        The access token is checked on each call, because it may have been revoked while the request waited.
         """
         plan = exchange.plan
         if plan is not None:
@@ -249,7 +256,10 @@ class HotRoutes:
             self._reply(exchange, response)
 
     def refuse(self, exchange: HotExchange, error: Exception) -> None:
-        """Handle an error of the store or of ``answer``: reply with it, retry the request alone, or hand it over."""
+        """Handle an error of the store or of ``answer``.
+
+        Reply with the error, or take the request back to serve it alone, or hand it to aiohttp to be forwarded.
+        """
         self._leave(exchange)
         if isinstance(error, DkvError):
             if _may_succeed_alone(error) and exchange.head.shared_group and exchange.refusal is None:
@@ -281,11 +291,11 @@ class HotRoutes:
         exchange.connection.ended()
 
     def _forwards(self, exchange: HotExchange, error: DkvError) -> bool:
-        if isinstance(error, Compacted | UnknownToken):  # Another node may know more.
+        if isinstance(error, Compacted | UnknownToken):  # The full path can ask other nodes, which may know more.
             return True
         try:
             return self._handling.forwards(exchange, error, self._store.keys.view().node)
-        except DkvError:  # The flag is malformed, which the full path will report.
+        except DkvError:  # ``?forward`` is malformed, which the full path will report.
             return True
 
     def _reply(self, exchange: HotExchange, response: Response) -> None:
@@ -303,8 +313,9 @@ def _way_of(plan: Plan, pipeline: Pipeline) -> Way:
 
 
 def _may_succeed_alone(error: DkvError) -> bool:
-    """Whether serving the request alone may help. It can then follow its slot, wait for keys or a leader, or be
-    forwarded.
+    """Whether a request that failed in a group's queue may succeed if it is served alone.
+
+    Alone, it can follow its slot to another group, wait for locked keys or for a leader, or be forwarded.
     """
     return isinstance(error, SlotMoved | NotLeader | LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
 

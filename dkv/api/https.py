@@ -1,5 +1,6 @@
-"""Serves HTTPS and plain HTTP on one port. ``guard`` decides whether a plain request is allowed, and refuses it in
-HTTP.
+"""Serves HTTPS and plain HTTP on one port.
+
+``dkv.api.guard`` decides whether plain HTTP is allowed, so that a client which lacks TLS gets a readable HTTP error.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The routes for keys and values: ``POST /`` and ``/v1/kv/{key}``.
 
-``plans`` parses a request into a plan, this module carries the plan out in the ``Store``, and ``replies`` makes the
-body of the reply.
+``plans`` parses a request into a *plan*, the validated reads or writes that it asks for. This module carries the plan
+out in the ``Store``, and ``replies`` makes the body of the reply.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _STRONG: Final = Level.STRONG
 
 
 class KeyValueRoutes:
-    """The handlers of these routes, for both the full path and the lane."""
+    """The handlers of these routes, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.hot``)."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
         self._store, self._guard = store, guard
@@ -70,14 +70,16 @@ class KeyValueRoutes:
         return handle
 
     def _check_before_body(self, exchange: Exchange, method: Method) -> None:
-        """Before asking for the body, refuse a request that would be refused with any body.
+        """Raise the errors that do not depend on the body, before the client is sent "100 Continue".
 
-        A client that reads its body from a pipe can send it only once, and should send it to the leader.
+        This includes the redirect to the leader, because a client that reads its body from a pipe can send it only
+        once.
         """
         exchange.deadline(self._timeout_s)
         if method.empty_body is not None:
             method.plan(exchange, method.empty_body)
-        # A command may be a read, which any node serves. But a body without a length may be one that cannot be resent.
+        # ``POST /`` may be a read, which any node serves, so it is normally not redirected yet. But a body of unknown
+        # length may come from a pipe, so such a request goes to the leader in any case.
         if method.empty_body is not None or TRANSFER_ENCODING in exchange.headers:
             self._store.keys.check_leader()
 
@@ -96,8 +98,10 @@ class KeyValueRoutes:
         return self.respond(exchange, plan, reply)
 
     def begin(self, exchange: Exchange, plan: Plan, ticket: Ticket) -> None:
-        """Carry out a plan without a coroutine. The ticket gets the outcome for ``respond``, perhaps before this
-        returns.
+        """Carry out a plan without a coroutine.
+
+        The callback ``ticket`` gets the outcome, which is to be passed to ``respond``. It may be called before this
+        method returns.
         """
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
@@ -111,11 +115,12 @@ class KeyValueRoutes:
         )
 
     def queue_of(self, plan: Plan, way: Way, group: int) -> Queue | None:
-        """The queue that can serve a pipelined request in this ``way`` at once, or None. ``group`` 0 allows any
-        group.
+        """Return the Raft group's queue that can serve a pipelined request in this ``way`` at once, or None.
+
+        The queue must be that of ``group``, unless ``group`` is 0.
         """
         keys = self._store.keys
-        if isinstance(plan, WritePlan):  # The replies to gets in batches could be of any size.
+        if isinstance(plan, WritePlan):  # A batch with gets is not pipelined: its reply could be of any size.
             has_gets = plan.is_batch and any(command.op is _GET for command in plan.commands)
             return None if has_gets else keys.write_queue(plan.commands, group)
         if plan.forms is not None and any(form.meta for form in plan.forms):

@@ -1,7 +1,8 @@
-"""The fast lane, which serves a connection without aiohttp for as long as its requests are hot (``heads``).
+"""The *lane*: dkv's own fast HTTP handler, which serves a connection without aiohttp while its requests are *hot*.
 
-Requests are begun as far as the connection's ``Pipeline`` allows, and the rest waits in the buffer. At the first
-request that is not hot, the connection is handed to aiohttp with all bytes that are not answered yet.
+Hot requests are the frequent, simple ones that ``dkv.api.heads`` accepts. They are begun as far as the connection's
+``Pipeline`` allows, and the rest waits in the buffer. At the first request that is not hot, the connection is handed to
+aiohttp (the *full path*) with all bytes that are not answered yet.
 
 Invariant: each byte is served by the lane or by aiohttp, never by both. A request is handed over whole, before it has
 had any effect.
@@ -26,13 +27,15 @@ from dkv.protocol import pipelining
 from dkv.runtime.tls import HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
-"""A request with a larger body is not hot: the body must be counted against a limit, and timed while it arrives."""
+"""A request with a larger body is left to aiohttp, where the body is counted against the memory limit and has a timeout
+while it arrives.
+"""
 
 BUFFER_BYTES_MAX: Final = HEAD_BYTES_MAX + BODY_BYTES_MAX
-"""How much a client may send ahead of its replies before reading is paused."""
+"""How many bytes of requests may wait in a connection's buffer before reading is paused."""
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
-"""How much of the replies a client may leave unread before no further request of it is served."""
+"""How many bytes of replies a client may leave unread before its further requests are no longer served."""
 
 PARTIAL_REQUEST_WAIT_S: Final = 1.0
 """How long the lane waits for the rest of a partial request. Then it hands over to aiohttp, where the node's timeouts
@@ -40,7 +43,9 @@ apply.
 """
 
 SWEEP_S: Final = 0.5
-"""How often connections are checked for being idle or stuck. A timer for each would cost more than its request."""
+"""The interval of the *sweep*, which checks all connections for being idle or stuck. A timer for each connection would
+cost more than serving a request.
+"""
 
 _END: Final = b"\r\n\r\n"
 _ANNOUNCEMENT: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: {pipelining.ANNOUNCEMENT}\r\n"
@@ -58,9 +63,10 @@ class Lanes:
         full: Callable[[], web.RequestHandler],
         turn_away: Callable[[], bytes],
     ) -> None:
-        """``full`` makes aiohttp's protocol for a connection that is handed over. Without ``hot``, all are handed over.
+        """Store what the connections share.
 
-        ``turn_away`` makes the reply for a client beyond the limit of connections.
+        ``full`` makes aiohttp's protocol for a connection that is handed over. If ``hot`` is None, every connection is
+        handed over. ``turn_away`` makes the reply for a client beyond the limit of connections.
         """
         self.hot, self.places, self.limits, self.full, self.turn_away = hot, places, limits, full, turn_away
         self.heads = Heads()
@@ -84,10 +90,10 @@ class Lanes:
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
     def send_soon(self, lane: Lane) -> None:
-        """Send this connection's replies together with all others of this pass of the event loop.
+        """Send this connection's replies in the next pass of the event loop, together with those of other connections.
 
-        Each switch between the interpreter and the kernel empties the processor's caches, and a write for each reply
-        would wake the client each time.
+        Batching the writes is faster: each switch between the interpreter and the kernel evicts the processor's caches,
+        and a separate write for each reply would wake the client each time.
         """
         if not self._due:
             self._loop.call_soon(self.flush)
@@ -163,8 +169,9 @@ class Lane(asyncio.Protocol):
     # ---- what the transport calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection. Beyond the limit the client is refused before it sends, so it knows that nothing was
-        done.
+        """Count the connection, and refuse it if it is beyond the limit.
+
+        The refusal is sent before any request is read, so the client knows that nothing was done.
         """
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         if not self._lanes.places.take():
@@ -176,13 +183,13 @@ class Lane(asyncio.Protocol):
         self._since = self._lanes.now
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Free the connection's place. A request in flight goes on, and its reply is dropped."""
+        """Stop counting the connection. A request in flight continues, and its reply is dropped."""
         self._lanes.places.free()
         self._lanes.open.discard(self)
         self._end()
 
     def data_received(self, data: bytes) -> None:
-        if not self.scheme:  # Only now is a TLS handshake over, if there was one.
+        if not self.scheme:  # Set here, because a TLS handshake is not over in ``connection_made``.
             self.scheme = scheme_of(self._transport)
         self._buffer, self._at = self._buffer[self._at :] + data if self._buffer else data, 0
         if not self._pipeline.is_empty:
@@ -192,7 +199,7 @@ class Lane(asyncio.Protocol):
         self._serve_buffered()
 
     def eof_received(self) -> bool:
-        """Keep the connection, since a client that has closed its side may still read (RFC 9112 §9.6).
+        """Keep the connection open, since a client that has half-closed it may still read (RFC 9112 §9.6).
 
         ``send`` closes it after the last reply.
         """
@@ -262,8 +269,9 @@ class Lane(asyncio.Protocol):
         return False
 
     def _leave_lane(self) -> bool:
-        """Hand the connection to aiohttp once all earlier requests are answered. Returns False, since nothing was
-        begun.
+        """Hand the connection to aiohttp if all earlier requests are answered; otherwise a later call will.
+
+        Always returns False, for ``_begin_next`` to return: no request was begun.
         """
         if self._pipeline.is_empty:
             self._become_full(b"")
@@ -285,7 +293,7 @@ class Lane(asyncio.Protocol):
         if self._is_over:
             return
         self._since = self._lanes.now
-        if response.closes and not self._pipeline.is_empty:  # The node stops, but what it has begun is answered.
+        if response.closes and not self._pipeline.is_empty:  # The node is stopping: close after the last reply.
             response.closes = False
         if head.asks_for_pipelining and head.keep_alive and not response.closes:
             response.head += _ANNOUNCEMENT
@@ -340,7 +348,7 @@ class Lane(asyncio.Protocol):
             self._transport.close()
 
     def _give_away(self, response: StreamedResponse) -> None:
-        """Give the connection to a streamed response, which has limits of its own."""
+        """Hand the connection to a streamed response (a watch), which counts against a limit of its own."""
         self._lanes.open.discard(self)
         self._lanes.places.free()
         if self._is_reading_paused:
@@ -363,7 +371,7 @@ class Lane(asyncio.Protocol):
         full = self._lanes.full()
         self._transport.set_protocol(full)
         full.connection_made(self._transport)
-        if self._unread:  # The transport will call resume_writing next.
+        if self._unread:  # aiohttp must start paused, because the transport's next call is resume_writing.
             full.pause_writing()
         if self._is_reading_paused:
             self._resume_reading()

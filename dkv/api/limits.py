@@ -10,24 +10,27 @@ from typing import Final
 from dkv.errors import Busy, ShuttingDown
 
 BATCH_COMMANDS_MAX: Final = 1024
-"""The commands of one batch, which become one log entry and are applied without a pause."""
+"""The maximum number of commands in a batch. They become one log entry, and are applied without a pause."""
 
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.01, 60.0
-"""The range of ``X-DKV-Timeout``: less than 10 ms never succeeds, and more than a minute only holds memory."""
+"""The range of ``X-DKV-Timeout``. A request never succeeds in under 10 ms, and one that waits for over a minute only
+ties up memory.
+"""
 
 REPLY_VALUE_BYTES_MAX = 32 * 1024 * 1024
-"""The limit for all values in one reply. 1024 gets of 1 MiB each would be a gigabyte, and stall the loop for
-seconds.
+"""The limit for the total size of the values in one reply. 1024 gets of 1 MiB each would be a gigabyte, and stall the
+event loop for seconds.
 """
 
 URL_BYTES_MAX: Final = 16 * 1024
-"""A key of 4 KiB takes three characters a byte when it is percent-encoded, and the rest is for the query. The number
-must differ from the limit for header fields: the parser raises the same error for both, and only the number tells them
-apart.
+"""The maximum length of a URL. A key of 4 KiB takes up to 12 KiB when percent-encoded, and the rest is for the query.
+
+It must differ from aiohttp's limit for header fields: the parser raises the same error for both, and the server tells
+them apart by the limit in that error.
 """
 
 REQUEST_ID_CHARS_MAX: Final = 128
-"""A longer ``X-Request-Id`` is replaced by ours."""
+"""A longer ``X-Request-Id`` is replaced by an id that the node generates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,37 +38,39 @@ class Limits:
     """The limits that an operator or a test may change."""
 
     body_bytes_max: int = 12 * 1024 * 1024
-    """One entry holds 2 MiB, which may be six times as much in JSON escapes (``\\u0001``)."""
+    """The size limit of a body. A log entry holds 2 MiB, which can grow sixfold as JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
     """Requests in flight at once. Further ones are refused with 429 before they cost memory."""
     pipelined_max: int = 2048
-    """Additional requests that are served while an earlier one of their connection is in flight. Further ones wait
-    unread. This and ``in_flight_max`` together are less than what a group's store accepts.
+    """How many pipelined requests, on top of ``in_flight_max``, may be served while an earlier request of their
+    connection is in flight. Further ones wait unread. The sum of both limits is below what a Raft group's store
+    accepts.
     """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
-    """All bodies held at once. Without it, ``in_flight_max`` large ones would take 12 GiB."""
+    """The total size of the large bodies in memory. Without this limit, ``in_flight_max`` of them could take 12 GiB."""
     connections_max: int = 10_000
     """Open connections, mostly idle, at about 20 KB each. Fewer are allowed if the process has fewer descriptors."""
     watchers_max: int = 10_000
-    """Watchers, in addition to those connections. An idle one takes less than 10 KB. A thousand changes a second for
-    all of them would be more than a node can send.
+    """Open watches, in addition to ``connections_max``. An idle one takes less than 10 KB. With this many, a node
+    already could not send a thousand changes per second to each.
     """
     body_timeout_s: float = 10.0
-    """The time for a whole body to arrive, so that a slow sender cannot keep a place."""
+    """The time for a whole body to arrive, so that a slow sender cannot count against ``in_flight_max`` for long."""
     write_timeout_s: float = 30.0
     """The time for a client to read its reply, so that one that never reads cannot keep a connection."""
     keepalive_timeout_s: float = 75.0
-    """The time for the next request's head to arrive. It is longer than clients keep idle connections (aiohttp: 15 s),
-    so that the client closes first, and no request meets a closed connection.
+    """How long a connection may wait for the next request's headers. It is longer than clients keep idle connections
+    (aiohttp: 15 s), so that the client closes first, and sends no request on a connection that the node is just
+    closing.
     """
     request_timeout_s: float = 5.0
     """The timeout of a request without ``X-DKV-Timeout``."""
     admin_timeout_s: float = 30.0
-    """The same for join, leave, remove and transfer, which wait for a node to catch up."""
+    """The default timeout of join, leave, remove and transfer, which wait for a node to catch up."""
     drain_timeout_s: float = 5.0
     """How long a stopping node waits for requests in flight."""
     slow_request_s: float = 1.0
-    """A slower request is logged."""
+    """A request that takes longer than this is logged."""
 
 
 class Admission:
@@ -98,8 +103,9 @@ class Admission:
         self.in_flight += 1
 
     def enter_pipelined(self) -> bool:
-        """Count a pipelined request, and return whether there was room. If so, call both ``leave_pipelined`` and
-        ``leave``.
+        """Count a pipelined request if there is room, and return whether there was.
+
+        If it returns True, the caller must later call both ``leave_pipelined`` and ``leave``.
         """
         if self.draining or self._pipelined >= self._limits.pipelined_max:
             return False

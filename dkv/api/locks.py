@@ -1,10 +1,11 @@
 """The routes ``/v1/locks``: take a lock, wait for it, renew it, release it, and see its holder.
 
-A client holds a lock under an ``id`` of its choice, for ``ttl`` seconds at a time. ``PUT`` asks for the lock, waiting
-up to ``wait`` seconds, and 409 ``LOCKED`` names the holder. With the grant's ``token``, ``PUT`` only renews. ``DELETE``
-releases the lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets an admin revoke another client's lock.
+A client holds a lock under an ``id`` of its choice, for ``ttl`` seconds at a time. ``PUT`` asks for the lock, and waits
+up to ``wait`` seconds for it. It returns a fencing ``token``, or 409 ``LOCKED`` with the current holder. A ``PUT`` with
+that ``token`` only renews the lock. ``DELETE`` releases the lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets
+an admin revoke another client's lock.
 
-Invariant: a reply says how much longer the client holds the lock (``ttl``), and how long this node had the request
+Invariant: a reply says how much longer the client holds the lock (``ttl``), and how long the request spent at this node
 (``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds the
 lock.
 """
@@ -43,10 +44,12 @@ DELETE_PARAMETERS: Final = frozenset({"id", "forward"})
 UNLOCK_PARAMETERS: Final = frozenset({"token", "now", "forward"})
 
 PAGE_LOCKS_MAX: Final = 1000
-"""The locks in one reply, which take some 100 KB."""
+"""The maximum number of locks in one reply. They take about 100 KB."""
 
 REPLY_MARGIN_S: Final = 0.05
-"""A wait ends this much before the client's timeout, so that the client is told to ask again."""
+"""A wait for a lock ends this much before the request's timeout, so that the client gets ``LOCKED`` and can ask again,
+instead of timing out.
+"""
 
 _logger = logging.getLogger("dkv.api")
 
@@ -118,7 +121,7 @@ class LockRoutes:
         ]
 
     def drain(self) -> None:
-        """Send all waiting requests to another node, because this one is stopping."""
+        """End all waits for locks with an error that tells the client to ask another node, as this one is stopping."""
 
         def why() -> DkvError:
             text = "This node is shutting down. Your place in the lock's queue is kept; ask another node at once."
@@ -200,20 +203,23 @@ class LockRoutes:
         await self._write(exchange, command, deadline)
         lock = await self._awaited(exchange, name, id, until)
         if exchange.waited_s and exchange.is_abandoned:
-            if not self._store.keys.locks().is_awaited(name, id):  # The waiter has died, so pass the lock on now.
+            if not self._store.keys.locks().is_awaited(name, id):  # The client is gone, so pass the lock on now.
                 await self._write(exchange, locks.unlock(name, id), self._clock.now() + self._timeout_s)
                 raise Locked(
                     f"Lock {shown(name)} was passed on, because this client had closed its side of the connection "
                     "while it waited. Keep the connection open until the answer."
                 )
         elif lock.holder.until_ms - self._store.keys.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
-            # The lock was passed on, so claim it for the client.
+            # A lock that passes to a waiter lasts only ``UNCLAIMED_MS``. Renew it, to give the client its full ttl.
             claim = locks.renew_lock(name, id, ttl_ms, lock.token)
             return await self._renew(exchange, claim, self._clock.now() + self._timeout_s)
         return self._held(exchange, name, lock)
 
     async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
-        """Return the lock once ``id`` holds it. Raises ``Locked``, or ``LockLost`` if the grant was revoked."""
+        """Wait until ``id`` holds the lock, at most until the time ``until``, and return the lock.
+
+        Raises ``Locked`` if ``id`` does not get it, or ``LockLost`` if an admin has revoked it.
+        """
         lock_waiters = self._store.keys.locks()
         lock, now = lock_waiters.get(name), self._clock.now()
         if not _is_held_by(lock, id) and until > now and _place(lock, id):
@@ -238,9 +244,7 @@ class LockRoutes:
         return self._held(exchange, command.key, lock)
 
     async def _delete(self, exchange: Exchange) -> Response:
-        """``DELETE /v1/locks/{lock}?id=``. Releasing a lock that is not held is no error, so that it can be
-        repeated.
-        """
+        """``DELETE /v1/locks/{lock}?id=``. Releasing a lock that is not held is no error, so retries are safe."""
         exchange.parse_parameters(DELETE_PARAMETERS)
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)

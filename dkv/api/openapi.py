@@ -125,7 +125,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock; without it, not at all."),
     "verbose": (_FLAG, "Show the result of each check."),
 }
-"""Query parameter → schema, and what it does."""
+"""For each query parameter, its schema and its description."""
 
 _MARK: Final[Json] = {"type": "integer", "format": "int64", "minimum": 0}
 
@@ -152,7 +152,7 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     ),
     "X-Request-Id": ({"type": "string"}, "Comes back in the answer, and appears in the node's log."),
 }
-"""Request header → schema, and what it does."""
+"""For each request header, its schema and its description."""
 
 ANSWER_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-Node": ({"type": "string"}, "The node that answered."),
@@ -244,7 +244,7 @@ _PATHS: Final = {
 
 
 def _raw(kind: str) -> Json:
-    """The schema of content that is not JSON. Generators tell bytes from text by ``format``."""
+    """Return the schema of content that is not JSON. Client generators use ``format`` to tell bytes from text."""
     return {"schema": {"type": "string", "format": "binary"} if kind == BYTES else {"type": "string"}}
 
 

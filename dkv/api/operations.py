@@ -1,4 +1,4 @@
-"""The protocol by which the routes for operators ask the node about itself and its cluster.
+"""The interface through which the operators' routes ask the node about itself and its cluster.
 
 ``dkv.node.status`` implements it. Errors and deadlines are as for ``dkv.store.contract.Keys``.
 """
@@ -24,7 +24,7 @@ class Operations(Protocol):
         ...
 
     async def readiness(self, deadline: float) -> dict[str, str]:
-        """Run the checks of readiness, and return for each name "ok" or the reason why not."""
+        """Run the readiness checks, and return a map from each check's name to "ok" or to the reason why it failed."""
         ...
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint: ...
@@ -41,8 +41,9 @@ class Operations(Protocol):
         ...
 
     async def backup(self, deadline: float) -> Backup:
-        """Begin a backup of the cluster's state as of now or later. Writing a checkpoint for it may outlast
-        ``deadline``.
+        """Begin a backup that includes everything acknowledged before this call.
+
+        If a checkpoint has to be written for it, that may take until after ``deadline``.
         """
         ...
 

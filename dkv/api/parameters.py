@@ -18,7 +18,7 @@ from dkv.protocol.levels import BY_STRENGTH, Level
 Parameters = dict[str, str]
 
 PARAMETERS_MAX: Final = 16
-"""More than any resource accepts."""
+"""The maximum number of query parameters. It is more than any route accepts."""
 
 LIFETIME_S_MAX: Final = TTL_MS_MAX // 1000
 LIFETIME: Final = f"more than 0 and at most {LIFETIME_S_MAX} seconds (100 years)"
@@ -36,7 +36,7 @@ _FLAGS: Final = {"": True, "1": True, "true": True, "0": False, "false": False}
 
 
 def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
-    """``level=none&raw`` → ``{"level": "none", "raw": ""}``. Raises ``BadRequest``."""
+    """Parse a query string: ``level=none&raw`` gives ``{"level": "none", "raw": ""}``. Raises ``BadRequest``."""
     try:
         pairs = parse_qsl(raw, keep_blank_values=True, errors="strict", max_num_fields=PARAMETERS_MAX)
     except ValueError:

@@ -1,10 +1,10 @@
 """A node's own HTTP requests to other nodes.
 
-``PeerCalls`` calls another node's API, to join or to leave. ``Egress`` says how any such request leaves this node, also
-a forwarded or relayed one.
+``PeerCalls`` calls another node's API, for example to join or to leave. ``Egress`` has the settings for all HTTP
+requests that this node sends, including those that it forwards or relays for clients.
 
-Invariant: an error reply is raised as the error that it names. A request that may have been read, and was not answered,
-has the outcome ``unknown``.
+Invariant: an error reply is raised as the ``DkvError`` that its code names. A request that the other node may have
+received, but did not answer, has the outcome ``unknown``.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ class Egress:
     root_tokens: Callable[[], Sequence[str]] = tuple
 
     async def through(self, rest: str) -> None:
-        """Wait while an injected fault cuts the way to ``rest``. Called before a request and before its answer."""
+        """Wait while an injected fault blocks the link to the address ``rest``.
+
+        Called before a request is sent, and again before its reply is used.
+        """
         if self.passage is not None:
             await self.passage(rest)
 
@@ -62,7 +65,7 @@ class Egress:
         if self.certificates is not None:
             try:
                 return await send("https", ssl=self.certificates.contexts.dialling)
-            except aiohttp.ClientConnectorSSLError:  # Nothing was sent. A refused certificate is another error.
+            except aiohttp.ClientConnectorSSLError:  # Nothing was sent. A bad certificate raises another error.
                 if not self.certificates.plain_peers:
                     raise
         return await send("http")
@@ -74,7 +77,7 @@ def why_unreachable(error: aiohttp.ClientConnectorError) -> str:
 
 
 CALL_S_MIN = 0.05
-"""The shortest timeout of a call. Less is not worth a connection."""
+"""The minimum timeout of a call. With less time, opening a connection would be pointless."""
 
 
 class _Refusal(msgspec.Struct):

@@ -1,15 +1,15 @@
 """HTTP pipelining: decides which requests of one connection may be in flight together, and orders their replies.
 
-The lane has one ``Pipeline`` for each connection. Pure.
+The lane (dkv's own fast HTTP handler) has one ``Pipeline`` for each connection. This module does no I/O.
 
 Invariant: the effect is the same as serving the requests one by one (RFC 9112 §9.3.2). So requests overlap only where
-one queue keeps their order: writes in a group's log, or linearizable reads in its read rounds. A get after a write goes
-through the log too, where it sees the sets before it and none after it. Everything else waits until the pipeline is
-empty.
+one queue of one Raft group keeps their order: writes in the group's log, or linearizable reads in its ReadIndex
+*rounds* (one confirmation of leadership that serves many reads). A get after a write goes through the log too, where it
+sees the sets before it and none after it. Everything else waits until the pipeline is empty.
 
 A request that its queue refuses, because its slot moves or its leader is deposed, is *taken back* and served again
-alone. But if a later request has been served meanwhile, the refusal stands, since the request would take effect out of
-order.
+alone. But if a later request has been served meanwhile, the client gets the refusal, since a retry would take effect
+out of order.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from dkv.protocol.pipelining import REQUESTS_MAX
 from dkv.runtime.counters import RouteMeter
 
 BYTES_MAX: Final = 1024 * 1024
-"""The limit for the requests in flight on one connection. It also bounds the replies to sets, which repeat the
-values.
+"""The limit for the total size of the requests in flight on one connection. It also bounds the replies to sets, which
+repeat the values.
 """
 
 LOGGED_VALUE_BYTES_MAX: Final = 1024
-"""A get goes through the log only if its value is likely to be no larger than this. Every replica reads the value, and
-the reply cannot be postponed.
+"""A get goes through the log only if its value is likely to be no larger than this. Every replica reads the value when
+it applies the entry, and the reply cannot be postponed if the client is slow.
 """
 
 
@@ -52,8 +52,9 @@ ROUND_READ: Final = Way.ROUND_READ
 
 
 class Pipelined(Exchange):
-    """A request in a pipeline. ``raw`` has its bytes as received, and ``refusal`` says why it was taken back, if it
-    was.
+    """A request in a pipeline.
+
+    ``raw`` has its bytes as received. If it was taken back, ``refusal`` is the error that caused that.
     """
 
     __slots__ = ("head", "raw", "refusal", "response", "way")
@@ -69,8 +70,8 @@ class Pipelined(Exchange):
 class Pipeline:
     """The requests of one connection that are in flight or waiting.
 
-    - ``waiting``: the requests that are read but not begun, in order.
-    - ``group``: the group whose queue has the begun requests, or 0.
+    - ``waiting``: the requests that are parsed but not begun, in order.
+    - ``group``: the Raft group in whose queue the begun requests are, or 0.
     - ``is_used``: the client has sent a request without waiting for the previous reply, so it may do that again.
     """
 
@@ -94,14 +95,18 @@ class Pipeline:
         return self._is_open and len(self._begun) < REQUESTS_MAX and self._bytes < BYTES_MAX
 
     def way_of_write(self) -> Way:
-        """How the next write is served. It must wait for reads of a round, which read the state only when the round
-        ends.
+        """Return how the next write is served.
+
+        Behind a ``ROUND_READ`` it has to wait, because such a read looks at the state only when its round ends, and
+        must not see the later write.
         """
         return ALONE if self._begun and self._begun[-1].way is ROUND_READ else WRITE
 
     def way_of_read(self, *, is_linearizable: bool, is_strong: bool, has_one_key: bool) -> Way:
-        """How the next read is served. Weaker levels answer at once from the current state, so they cannot join a
-        round.
+        """Return how the next read is served.
+
+        A read at a level below linearizable cannot join a ReadIndex round, because it is answered at once from the
+        current state.
         """
         if self._begun and self._begun[-1].way is not ROUND_READ:
             is_behind_write = self._writes > 0 or is_strong
@@ -120,7 +125,7 @@ class Pipeline:
             self._count_write(request, 1)
 
     def is_first(self, request: Pipelined) -> bool:
-        """Whether all earlier requests have been answered. Only then may a round's read be answered."""
+        """Whether all earlier requests have been answered. Only then may a ``ROUND_READ`` be answered."""
         return self._begun[0] is request
 
     def end(self, request: Pipelined, response: Response) -> None:
@@ -129,20 +134,24 @@ class Pipeline:
         self._stop(request)
 
     def take_back(self, request: Pipelined, refusal: DkvError) -> None:
-        """Take back a request that had no effect. No other begins until it has been answered, or is waiting again."""
+        """Take back a request that had no effect.
+
+        No other request begins until this one has been answered with ``refusal``, or has returned to ``waiting``.
+        """
         request.refusal, self._is_open = refusal, False
         self._stop(request)
 
     def forget(self, request: Pipelined) -> None:
-        """Drop a request that ran alone, because the full path will answer it."""
+        """Drop a request that ran alone, because it is handed to aiohttp."""
         assert request.way is ALONE, f"a request is handed over from the midst of a pipeline, as {request.way}"
         self._stop(request)
         self._leave(self._begun.pop())
 
     def next_answered(self) -> Pipelined | None:
-        """The next request to reply to, with its ``response`` or else its ``refusal``. None if it is not ready.
+        """Remove and return the oldest request if its reply can be sent now, and otherwise return None.
 
-        Once nothing is running, the requests that were taken back at the pipeline's end return to ``waiting``.
+        The reply is the request's ``response``, or its ``refusal`` if it has no response. Once nothing is running, the
+        taken-back requests at the end of the pipeline return to ``waiting``, to be served again.
         """
         begun = self._begun
         if begun and begun[0].response is None:

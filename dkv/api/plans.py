@@ -1,12 +1,12 @@
-"""Parses and validates requests for keys into *plans*, which say what to ask of the store. Pure.
+"""Parses and validates requests for keys into *plans*, which say what to ask of the store. Does no I/O.
 
-The lane and the full path both use it. The first half of the file turns JSON bodies into commands, and the second turns
-whole requests into plans.
+It is used both by the handlers under aiohttp and by the lane, dkv's own fast HTTP handler. The first half of the file
+turns JSON bodies into commands, and the second turns whole requests into plans.
 
-Invariant: a plan is validated to its last field, so carrying it out can fail only in the store. The state machine never
-meets an empty key, a value beyond its limit or a number that its log cannot hold. Anything invalid raises
-``BadRequest`` or ``TooLarge``, with a sentence that names the field. The only side effect is ``Exchange.name_cas``,
-which adds a conditional header's meaning to the request's target.
+Invariant: every field of a plan is validated, so carrying it out can fail only in the store. The state machine never
+sees an empty key, an oversized value or a number that its log cannot hold. Anything invalid raises ``BadRequest`` or
+``TooLarge``, with a message that names the field. The only side effect is ``Exchange.name_cas``, which adds the ``cas``
+equivalent of a conditional header to the request's query.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from dkv.kv.commands import (
 )
 from dkv.protocol.levels import Level, strongest
 
-# Looking up an enum member through its class costs as much as setting a field of the command.
+# Aliases for speed: looking up an enum member through its class costs as much as setting a field of the command.
 _SET: Final = Op.SET
 _GET: Final = Op.GET
 _DELETE: Final = Op.DELETE
@@ -63,10 +63,10 @@ _FIELDS: Final = {
     "meta": "true or false",
     "id": f"text in double quotes, of at most {ID_LENGTH_MAX} characters",
 }
-"""Field → what it must be, for the message about a wrong type or an invalid number."""
+"""For each field, a description of its valid values, for the message about a wrong type or an invalid number."""
 
 _NO_NUMBER: Final = re.compile(rb'"(cas|ttl)"\s*:\s*[-+]?(nan|inf)', re.IGNORECASE)
-"""Python's ``json`` writes NaN and Infinity, which are not valid JSON."""
+"""Matches NaN or Infinity as a field's value. Python's ``json`` writes them, but they are not valid JSON."""
 
 _AT_FIELD: Final = re.compile(r"\.([a-z]+)`$")
 
@@ -83,7 +83,7 @@ _MISTAKES: Final = (
     (re.compile(rb"[\w.%+-]+="), "it is a form (name=value), not JSON"),
     (re.compile(rb"--"), "it is a form of several parts, not JSON"),
 )
-"""Common mistakes, each with how such a body begins and what to tell the user."""
+"""Common mistakes in a body, each as a pattern for the body's beginning and an explanation for the user."""
 
 _command_bodies: Final[msgspec.json.Decoder[CommandBody | list[CommandBody]]] = msgspec.json.Decoder(
     CommandBody | list[CommandBody]
@@ -105,17 +105,18 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
         count, values = len(commands), sum(command.val is not None for command in commands)
         if not 1 <= count <= BATCH_COMMANDS_MAX:
             raise BadRequest(f"The array has {count} commands; it must have 1 to {BATCH_COMMANDS_MAX}.")
-    if body.count(b":") == 2 * count + values:  # Each field has a colon, so no field can be repeated.
+    if body.count(b":") == 2 * count + values:  # Only the expected fields' colons, so none is repeated.
         return commands
     if body.count(b'"val"') > values or body.count(b'"key"') > count or body.count(b'"cmd"') > count:
-        _refuse_duplicates(body)  # The count is only a hint: a value may look like a name.
+        _refuse_duplicates(body)  # The counts only hint at a repeat, since a value may look like a field's name.
     return commands
 
 
 def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
-    """The fast path for a batch of plain sets, which the decoder validates by itself.
+    """Parse a batch of sets without optional fields. This is a fast path, in which the JSON decoder does the
+    validation.
 
-    Returns None for any other body, valid or not. ``key`` is the request's idempotency key.
+    Returns None for any other body, valid or not. ``key`` is the request's ``Idempotency-Key``.
     """
     if len(body) > BATCH_BYTES_MAX // 2 or (key and not _is_short_ascii(f"{key}/{BATCH_COMMANDS_MAX}")):
         return None
@@ -123,7 +124,7 @@ def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
         sets = _plain_sets.decode(body)
     except ValueError:
         return None
-    # Three names and three strings have twelve quotes. More may be a field that is given twice.
+    # Each set has three field names and three strings, so twelve quotes. More may mean that a field is repeated.
     if not 0 < len(sets) <= BATCH_COMMANDS_MAX or body.count(b'"') - _escaped_quotes(body) != 12 * len(sets):
         return None
     commands = []
@@ -177,7 +178,7 @@ def raw_value(body: bytes) -> Value:
 
 
 def parse_form(encoding: str | None, meta: bool = False) -> Form:
-    """Make the ``Form`` for a request's ``encoding`` and ``meta``. Raises ``BadRequest``."""
+    """Make the ``Form``, which says how a reply shows values, from ``encoding`` and ``meta``. Raises ``BadRequest``."""
     if encoding not in (None, BASE64):
         raise BadRequest(f"Unknown encoding {encoding[:100]!r}; the only one is {BASE64}. Without it a value is text.")
     return Form(encoding or "", meta)
@@ -321,8 +322,10 @@ WATCH_TARGET: Final = "/v1/watch"
 class WritePlan:
     """Commands to apply in order, as one log entry.
 
-    ``is_batch`` says that the reply is an array. ``condition`` is the conditional header of a single command, for its
-    refusal, or "". Unless ``is_atomic``, each group's commands may be a separate entry.
+    - ``is_batch``: the reply is an array.
+    - ``condition``: the text of a single command's conditional header, for the message of a 412, or "".
+    - ``forms``: how each command's reply shows its value, or None if all are plain.
+    - ``is_atomic``: if False, the commands for each Raft group may go into a separate entry.
     """
 
     __slots__ = ("commands", "condition", "forms", "is_atomic", "is_batch")
@@ -383,7 +386,7 @@ class Method:
     """How one HTTP method of one resource is parsed. ``plan`` raises ``BadRequest`` or ``TooLarge``.
 
     ``empty_body`` is a minimal valid body, with which the rest of a request can be checked before its real body
-    arrives. It is None where the body says what is asked.
+    arrives. It is None if there is no body, or if the operation itself is in the body, as for ``POST /``.
     """
 
     parameters: frozenset[str]
@@ -428,7 +431,7 @@ def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_at
         return _read(exchange, [command.key for command in commands], level, is_batch=True, forms=forms)
     if forms is not None and any(body.meta for body in bodies):
         raise BadRequest("meta goes with a get, alone or in a batch of gets; this batch also changes keys.")
-    if body_bytes > BATCH_BYTES_MAX // 2:  # An entry adds less than half of its limit, ids included.
+    if body_bytes > BATCH_BYTES_MAX // 2:  # A smaller body always fits an entry, even with overhead and ids.
         validate_request(commands)
     return WritePlan(commands, True, "", forms, is_atomic)
 
@@ -493,7 +496,7 @@ def _patch(exchange: Exchange, body: bytes) -> Plan:
 
 
 def _conditional(exchange: Exchange, cas: int | None, *, deletes: bool) -> tuple[int | None, str]:
-    """Combine ``cas`` with the conditional headers. Returns the ``cas`` to use, and the header's text for a refusal."""
+    """Combine ``cas`` with the conditional headers. Return the ``cas`` to use, and the header's text for a 412."""
     if_match, if_none_match = exchange.headers.get(IF_MATCH), exchange.headers.get(IF_NONE_MATCH)
     condition = "If-None-Match: *" if if_match is None else f"If-Match: {if_match[:100]}"
     in_header = conditions.of_write(if_match, if_none_match, deletes=deletes)

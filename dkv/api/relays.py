@@ -1,7 +1,7 @@
-"""Relays a watch from another node, for a client that cannot follow a redirect there.
+"""Relays a watch from a node that still has the older changes, for a client that cannot be redirected there.
 
-A browser follows a redirect with ``Origin: null``, which no node admits, and most other clients drop their token on the
-way. A relay lasts only until the client has reached the beginning of this node's own history.
+A browser follows a redirect with ``Origin: null``, which the other node would refuse, and most other clients drop their
+access token. A relay lasts only until the client has reached the oldest change that this node has itself.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ RELAYS_MAX: Final = 128
 """Concurrent relays at one node. Each takes a task and a second connection, usually for a few seconds."""
 
 SILENCE_S: Final = 20.0
-"""How long the other node may be silent. Earlier versions send a heartbeat only every 15 s."""
+"""How long the other node may be silent. Nodes of earlier versions send a heartbeat only every 15 s."""
 
 _BLOCK_END: Final = b"\n\n"
 _LAST_EVENT: Final = b"event: end\n"
@@ -29,7 +29,7 @@ _ID: Final = b"id: "
 
 
 class Relay:
-    """One watch at the node ``source``, made by the node ``me`` with the token of ``exchange``."""
+    """A watch that this node, named ``me``, opens at the node ``source``, with the access token of ``exchange``."""
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
         self._egress, self._source, self._target = egress, source, target

@@ -1,10 +1,10 @@
-"""Turns results into the JSON bodies of ``POST /``, ``/v1/kv/{key}`` and transactions. Pure.
+"""Turns results into the JSON bodies of ``POST /``, ``/v1/kv/{key}`` and transactions. Does no I/O.
 
 - set: ``{"val": the value that was set, "revision": its revision, "found": whether the key had a value before}``.
 - get: ``{"val", "revision", "found": true}``. A missing key is an error (404 ``KEY_NOT_FOUND``).
 - renew: ``{"val": null, "revision": the unchanged revision, "found": true}``. A missing key is an error too.
 - delete: ``{"val": null, "revision", "found": whether there was something to delete}``. A missing key is no error, so
-  that a delete can be repeated. With ``cas`` a client knows what it deleted.
+  that a delete can be repeated. A client that must know which value it deleted uses ``cas``.
 
 A batch gets an array of these, in order. In a batch, a get or renewal of a missing key is ``{"val": null, "revision":
 0, "found": false}``, because one missing key of fifty is not a failed request.
@@ -12,12 +12,15 @@ A batch gets an array of these, in order. In a batch, a get or renewal of a miss
 Status 200 means that *all* commands succeeded. Otherwise the status is that of the first failure (400, 409, 422), and
 ``failed`` is its position. ``replies`` then has an element for each command, with ``error``, ``code`` and ``outcome``
 for the failed ones. The top-level ``outcome`` is ``not_applied`` only if no write of the batch took effect. With
-``atomic=false`` a command may also have its group's error, whose ``outcome`` may be ``unknown``.
+``atomic=false`` a command may also fail with an error of its Raft group, whose ``outcome`` may be ``unknown``.
 
-JSON has no bytes. The commands and routes of the first release return bytes as base64 only with ``encoding=base64``,
-and otherwise refuse, so that a client of that release cannot take the base64 for the value. With that parameter text is
-base64 too, and ``type`` says which of the two it is. All later routes (``MARKED``) return text as it is, and bytes as
-base64 with the same two fields.
+JSON cannot hold bytes, and there are two ways to return them:
+
+- The commands and routes that dkv's first release had return bytes only with ``encoding=base64``. Otherwise they
+  refuse, so that a client of that release cannot mistake the base64 for the value. With that parameter text is base64
+  too, and ``type`` says whether the value is text or bytes.
+- All later routes use the form ``MARKED``: text is returned as it is, and bytes as base64 with ``encoding`` and
+  ``type``.
 """
 
 from __future__ import annotations
@@ -83,7 +86,7 @@ def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -
 def not_text() -> BadRequest:
     """Make the error for a value that is bytes, when no encoding was asked for.
 
-    It is not retryable, so that the released client raises this message at once.
+    It is not retryable, so that a client of the first release shows this message at once instead of retrying.
     """
     error = BadRequest(
         "The value is bytes, which JSON cannot carry as they are. Ask with encoding=base64, or with ?raw."
@@ -114,7 +117,7 @@ def error_of(command: Command, result: Result) -> DkvError | None:
 
 
 def check_id(command: Command, result: Result) -> None:
-    """Raise ``IdReused`` or ``MarkExpired`` if the idempotency table has kept the command from running."""
+    """Raise ``IdReused`` or ``MarkExpired`` if the command was not run because its idempotency id was refused."""
     if result.code is Code.ID_REUSED or result.code is Code.MARK_EXPIRED:
         raise _refusal_of_id(command, result)
 
@@ -142,7 +145,7 @@ def precondition_failed(key: str, condition: str, revision: int) -> Precondition
 
 
 def fails(condition: str, command: Command, result: Result) -> bool:
-    """Whether a write's conditional header failed. ``If-Match: *`` fails if a delete found nothing."""
+    """Whether a write failed because of its conditional header ``condition``. ``If-Match`` fails for a missing key."""
     return result.code is Code.CAS_MISMATCH or (result.code is Code.NOT_FOUND and condition.startswith("If-Match"))
 
 
@@ -150,7 +153,7 @@ def reply_of(command: Command, result: Result, form: Form = PLAIN) -> CommandRep
     """The reply to one command that succeeded."""
     if command.op is _SET:
         value = command.value
-        if form is PLAIN and isinstance(value, str):  # Nearly every reply is this one.
+        if form is PLAIN and isinstance(value, str):  # The most common case.
             return CommandReply(value, result.revision, result.found)
         if isinstance(command.value, bytes) and not form.encoding:  # The value was sent with ?raw.
             form = Form(BASE64)
@@ -292,15 +295,16 @@ def _failure(replies: Sequence[CommandReply | DkvError], revisions: Sequence[int
     ]
     failure = BatchFailure(first, failed, shown, applied)
     expired = [each.details for each in replies if isinstance(each, MarkExpired)]
-    if expired:  # They may be of different groups.
+    if expired:  # The commands may be in different Raft groups, so combine their details.
         failure.details["floor"] = max([each["floor"] for each in expired])
         failure.details["reach_s"] = min([each["reach_s"] for each in expired])
     return failure
 
 
 def check_reply_size(replies: Sequence[CommandReply], *, applied: bool) -> None:
-    """Raise ``TooLarge`` rather than build a reply that would stall the loop. ``applied`` says that there were
-    writes.
+    """Raise ``TooLarge`` if the values are so large that building the reply would stall the event loop.
+
+    ``applied`` says that the request had writes, which have taken effect regardless.
     """
     size = sum(len(reply.val or "") for reply in replies)
     if size > REPLY_VALUE_BYTES_MAX:

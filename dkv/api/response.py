@@ -1,7 +1,7 @@
-"""An HTTP response whose head is composed as one string.
+"""An HTTP response whose headers are composed as one string, for speed.
 
-Half of the cost of aiohttp's own ``Response`` goes into its headers. Measured with wrk and a fixed reply, it served
-10.6k requests a second, against 20k on the same core.
+Half of the cost of aiohttp's own ``Response`` goes into its headers. Measured with wrk and a fixed reply on one core,
+aiohttp's class served 10,600 requests per second, and this one 20,000.
 """
 
 from __future__ import annotations
@@ -36,8 +36,10 @@ class Response:
         self.closes = closes
 
     def encode(self, *, keep_alive: bool, minor_version: int = 1, without_body: bool = False) -> bytes:
-        """The bytes to send. ``keep_alive`` and ``minor_version`` are the request's: HTTP/1.0 needs an explicit
-        keep-alive.
+        """Return the bytes to send.
+
+        ``keep_alive`` and ``minor_version`` are those of the request. An HTTP/1.0 client needs an explicit
+        ``Connection: keep-alive``.
         """
         connection = ""
         if self.closes or not keep_alive:

@@ -28,7 +28,7 @@ class Need(Enum):
 
     NOTHING = auto()
     PROBE = auto()
-    """Nothing is required, not even TLS, unless the node is configured to require a token for probes."""
+    """For health probes and metrics: nothing is required, not even TLS, unless ``Policy.guards_probes`` is set."""
     TOKEN = auto()
     ADMIN_TO_CHANGE = auto()
     """Any token for GET and HEAD, an admin's for the other methods."""

@@ -79,7 +79,7 @@ class ScanRoutes:
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         scan = plan_scan(exchange)
-        if scan.held and scan.token is None:  # Keep no state for a client that may not read it.
+        if scan.held and scan.token is None:  # Do not keep a snapshot for a client that may not read it.
             self._guard.check_read(exchange, (scan.prefix or "",))
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))

@@ -1,7 +1,8 @@
 """The HTTP server.
 
-Every connection begins in the fast lane (``dkv.api.lane``). From its first request that is not hot, it takes the full
-path: aiohttp's low-level ``web.Server``, which calls one handler for each request.
+Every connection begins in the *lane* (``dkv.api.lane``), dkv's own fast handler for frequent, simple requests. From its
+first other request on, it is served by aiohttp's low-level ``web.Server``, which calls ``ApiServer._handle`` for each
+request. That is called the *full path*.
 
 To start, ``await start(host, port)``. To stop, call ``drain()``, which refuses new requests, and then ``await stop()``.
 """
@@ -77,7 +78,9 @@ from dkv.store.store import Store
 from dkv.watch.feed import Feed
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
-"""How much may wait in the transport's buffer before the server waits for the client. It is aiohttp's own number."""
+"""How many bytes may be in the transport's write buffer before the server waits for the client to read. aiohttp uses
+the same limit.
+"""
 
 
 class AiohttpResponse(web.StreamResponse):
@@ -133,7 +136,7 @@ LINGERING_S: Final = 2.0
 """How long the rest of a refused body is read and dropped, so that the client gets to see the refusal."""
 
 BACKLOG: Final = 1024
-"""Connections that wait to be accepted: as many as may have a request in flight."""
+"""The listening socket's backlog. It equals the default limit of requests in flight."""
 
 REFUSAL_LOG_INTERVAL_S: Final = 10.0
 """The interval between two log lines about refused connections. The metric counts each of them."""
@@ -148,8 +151,8 @@ _logger = logging.getLogger("dkv.api")
 class ApiServer:
     """A node's HTTP server, with all its routes.
 
-    ``on_fatal`` is called with a broken invariant, and ends the process. Without ``fast_lane`` aiohttp serves
-    everything, which tests use to compare the two paths.
+    ``on_fatal`` is called with the exception if an invariant is broken, and ends the process. With ``fast_lane=False``
+    aiohttp serves everything, which tests use to compare the lane with the full path.
     """
 
     def __init__(
@@ -253,7 +256,7 @@ class ApiServer:
             return lanes.lane() if self._https is None else self._https.wrap(lanes.lane())
 
         try:
-            if host == "::" and socket.has_dualstack_ipv6():  # The event loop would shut IPv4 out.
+            if host == "::" and socket.has_dualstack_ipv6():  # The event loop's own socket would accept IPv6 only.
                 both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
                 self._listener = await loop.create_server(accept, sock=both, backlog=BACKLOG)
             else:

@@ -27,7 +27,9 @@ PATH: Final = "/v1/tokens"
 
 TOKENS_MAX: Final = 10_000
 BODY_BYTES_MAX: Final = 16 * 1024
-"""Both limits are low because every node decodes all tokens again when one changes, and serves nothing meanwhile."""
+"""``TOKENS_MAX`` and ``BODY_BYTES_MAX`` are low because every node decodes all tokens again when one changes, and
+serves nothing meanwhile.
+"""
 
 _logger = logging.getLogger("dkv.api")
 
@@ -99,7 +101,7 @@ class TokenRoutes:
         if before is None:
             raise _no_such(name)
         row = TokenRow(before.sha256, rights)
-        # Without the condition this could bring back a token that was revoked a moment ago.
+        # Without ``cas``, this write could bring back a token that was revoked a moment ago.
         command = _put(name, row, cas=system[ROW_PREFIX + name].revision)
         if row != before and (await self._write(exchange, command)).code is Code.CAS_MISMATCH:
             raise CasMismatch(f"Token {name} was changed or revoked just now. Nothing was changed; look at it again.")
@@ -132,7 +134,7 @@ class TokenRoutes:
 
 
 def _refuse_anonymous(exchange: Exchange) -> None:
-    """Refuse anonymous clients. The first token turns authentication on, so not every client may create it."""
+    """Refuse anonymous clients. Creating the first token turns authentication on, so they must not be able to do it."""
     exchange.parse_parameters(frozenset())
     if exchange.grant is ANYBODY:
         raise Forbidden(

@@ -1,8 +1,8 @@
 """``GET /v1/watch``: streams changes as Server-Sent Events.
 
-A connection that begins a watch leaves the lane, or aiohttp, for good. It becomes a ``Stream``, which has no task and
-no queue, and does not count as a request in flight. ``dkv.watch.watchers`` decides which stream gets which changes, and
-when.
+A connection that begins a watch is taken away from the HTTP server for good. It becomes a ``Stream``, which has no task
+and no queue, and does not count as a request in flight. ``dkv.watch.watchers`` decides which stream gets which changes,
+and when. A *place* is a position in the history of changes, and a watch's *token* is a place encoded for the client.
 
 Invariant: a node that ends a stream says why, and it ends all streams when it may be missing changes.
 """
@@ -45,10 +45,10 @@ SEND_BUFFER_BYTES: Final = 64 * 1024
 """The kernel's send buffer for each watcher. By default it would grow to 4 MB for one that has stopped reading."""
 
 DEAD_MS: Final = 30_000
-"""The kernel drops a connection when the other machine has not responded for this long."""
+"""The kernel drops a watcher's connection when the client's machine has not responded for this long."""
 
 HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
-"""Gives the seconds between two heartbeats, so that a client can tell when its connection is dead."""
+"""The reply header that gives the seconds between two heartbeats, so that a client can detect a dead connection."""
 
 
 # Connections
@@ -66,7 +66,7 @@ class Stream(asyncio.Protocol):
         self.cohort: Cohort | None = None
 
     def write(self, data: bytes) -> bool:
-        if not self._transport.is_closing():  # After a reset, ``connection_lost`` comes a turn of the loop later.
+        if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
             self._transport.write(data)
         return self._is_reading
 
@@ -93,12 +93,12 @@ class Stream(asyncio.Protocol):
 
 
 class Streams:
-    """All streams of one node. It schedules their writes and heartbeats between the turns."""
+    """All streams of one node. It schedules their writes and heartbeats on the event loop, in short slices."""
 
     def __init__(self, guard: Guard, clock: Clock) -> None:
         self._guard, self._grants, self._clock = guard, guard.grants(), clock
         self.places = Places(0)
-        """The server replaces this with its own when it starts listening."""
+        """The limits on connections. This is a placeholder, which the server replaces when it starts listening."""
         self._watchers: Watchers | None = None
         self._wording: EventStream
         self._feed: Feed
@@ -140,7 +140,10 @@ class Streams:
         authorization: str,
         transport: asyncio.Transport,
     ) -> None:
-        """Like ``begin``, but the first changes come from another node. ``locate`` turns a token into a local place."""
+        """Like ``begin``, but ``relay`` fetches the first changes from another node.
+
+        Once this node's history has the rest, ``locate`` turns the last relayed token into the place to continue from.
+        """
         if (stream := self._take(prefix, authorization, transport)) is not None:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
 
@@ -220,7 +223,7 @@ class Streams:
             self._wake()
 
     def _end_unauthorized(self, watchers: Watchers) -> None:
-        """End the watches that their tokens no longer allow. Called before any change is sent."""
+        """End the watches that their access tokens no longer allow. Called before any change is sent."""
         grants = self._guard.grants()
         if grants is self._grants:
             return
@@ -255,7 +258,7 @@ class Streams:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
     def drain(self) -> None:
-        """End all streams, each with its position and a few at a time, because the node is stopping."""
+        """Begin to end all streams, because the node is stopping. They end a few at a time, each with its position."""
         if not self._is_closing:
             self._is_closing = True
             for stream, (task, _) in self._relayed.items():
@@ -285,9 +288,10 @@ def _stopping() -> ShuttingDown:
 
 
 class WatchRoutes:
-    """The handler of ``GET /v1/watch``, for both the full path and the lane.
+    """The handler of ``GET /v1/watch``, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.hot``).
 
-    With ``forwards``, this node relays a watch instead of redirecting it.
+    If only another node has the changes that a watch asks for, the client is redirected there. With ``forwards``, this
+    node relays them instead.
     """
 
     def __init__(
@@ -319,7 +323,7 @@ class WatchRoutes:
         return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
 
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
-        """Find where a watch begins. The ticket gets the place for ``respond``, perhaps before this returns."""
+        """Find where a watch begins. The callback ``ticket`` gets the place for ``respond``, perhaps at once."""
         self.streams.check_room()
         self._open_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
@@ -349,9 +353,9 @@ class WatchRoutes:
         return self.respond(exchange, plan, place)
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
-        """Redirect or relay the watch to a node whose history of home goes back further, or else raise ``error``.
+        """Redirect or relay the watch to a node whose history of group 1 goes back far enough, or else raise ``error``.
 
-        The histories of other groups are fetched by the feed instead.
+        Other groups need no redirect, because the feed fetches their older changes itself.
         """
         feed = self._open_feed()
         if feed.keeps(plan.token):
