@@ -1,10 +1,11 @@
-"""Limits how many calls of one client are in progress; the others wait their turn. Pure.
+"""Limits how many calls of one client are in progress; the others wait until they are *admitted*. Does no I/O.
 
-Without a limit all calls of a large burst share the cluster, and all of them time out. Each Raft group has a queue for
-its log and one for each read level. Each queue has its own limit, so a group that stalls delays no call to another.
+Without a limit, the calls of a large burst would all compete for the cluster, and all of them would time out. Calls are
+sorted into queues: for each Raft group there is one for single writes, one for each read level, and one for all other
+calls. Each queue has its own limit, so a group that stalls does not delay calls to another group.
 
 Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
-probably time out loses its turn to a younger one, and is refused when its time is over.
+probably time out loses its turn to a newer one, and gets ``Timeout`` when its time is over.
 """
 
 from __future__ import annotations
@@ -16,20 +17,26 @@ from typing import Final
 from dkv.errors import Outcome, Timeout
 
 SHARED_CALLS_MAX: Final = 1024
-"""The limit for calls that can share a connection. It is one full pipeline, and what a node accepts at once."""
+"""The limit of a queue whose calls can be pipelined on one connection: single writes and gets. It is one full pipeline,
+and as many requests as a node accepts at once.
+"""
 
 OTHER_CALLS_MAX: Final = 512
-"""The limit for batches and transactions. It leaves half of the client's connections free for other calls."""
+"""The limit of the queue for batches and transactions, which each need a connection of their own. It leaves half of the
+client's connections free for other calls.
+"""
 
 TIME_LEFT_SHARE_MIN: Final = 0.125
-"""A call with less than this share of its timeout left is not admitted, as its outcome would likely be unknown."""
+"""A call with less than this fraction of its timeout left is not admitted, as its outcome would likely be unknown."""
 
 TIME_LEFT_FACTOR: Final = 3.0
-"""A call needs this many times the usual duration to have time enough, since its first request gets only half."""
+"""A waiting call has enough time if it has this many times the usual duration of a call left. The margin is needed
+because a call's first attempt gets only half of the remaining time.
+"""
 
 
 class Ticket:
-    """A call that waits. ``wake`` is called when it is admitted."""
+    """A call that waits for admission. ``wake`` is called when it is admitted."""
 
     __slots__ = ("deadline", "is_admitted", "is_waiting", "timeout_s", "wake")
 
@@ -42,7 +49,7 @@ class Ticket:
 
 
 class Queue:
-    """The calls of one client to one queue of one group."""
+    """Counts one client's calls of one kind to one Raft group, and holds those that wait for admission."""
 
     def __init__(self, limit: int) -> None:
         self.limit, self.in_progress = limit, 0
@@ -50,20 +57,20 @@ class Queue:
         self._usual_s = 0.0
 
     def enter(self) -> bool:
-        """Admit a call if there is room. Otherwise the caller appends a ticket to ``waiting``."""
+        """Admit a call and return True if there is room. Otherwise the caller must append a ticket to ``waiting``."""
         if self.in_progress >= self.limit:
             return False
         self.in_progress += 1
         return True
 
     def record(self, took_s: float) -> None:
-        """Update the moving average with the time that a call took from its admission, after a wait, to its end."""
+        """Add the duration of a call that had to wait, from its admission to its end, to the moving average."""
         self._usual_s += (took_s - self._usual_s) / 16
 
     def leave(self, now: float) -> None:
-        """End an admitted call, and admit the oldest waiting call if it has time enough, or else the youngest.
+        """End an admitted call, and admit the oldest waiting call if it has enough time left, or else the newest.
 
-        The other calls keep their places, since the cluster may have been slow only for a moment.
+        The other calls keep their positions, since the cluster may have been slow only for a moment.
         """
         waiting = self.waiting
         while waiting:
@@ -71,7 +78,7 @@ class Queue:
                 oldest = waiting[0]
                 is_short = oldest.has_chance(now) and not self._has_time_enough(oldest, now)
                 ticket = waiting.pop() if is_short else waiting.popleft()
-            except IndexError:  # A signal handler's call has taken the last ticket.
+            except IndexError:  # A call made in a signal handler has taken the last ticket.
                 break
             if ticket.has_chance(now):
                 ticket.is_waiting, ticket.is_admitted = False, True

@@ -109,7 +109,7 @@ class AsyncClient(Forkable):
     ) -> AsyncScan[Item]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
-        The scan starts behind the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
+        The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
         and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
         scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
         """
@@ -176,7 +176,7 @@ class AsyncClient(Forkable):
     def watch(self, prefix: str = "", *, token: str | None = None) -> AsyncWatch:
         """Iterate over the changes of keys that begin with ``prefix``, until ``aclose``.
 
-        The watch starts now, or behind ``token``, which comes from an event or a scan. If its node is lost, it resumes
+        The watch starts now, or after ``token``, which comes from an event or a scan. If its node is lost, it resumes
         at another. ``async with`` connects before its block begins, so the watch sees what the block writes.
 
         >>> async with client.watch("config/") as events:  # doctest: +SKIP
@@ -333,7 +333,10 @@ class AsyncClient(Forkable):
 
     @property
     def process(self) -> int:
-        """The process number in the history. After an ``info``, Jepsen's rule is to go on under a new number."""
+        """The process number under which calls are recorded in ``history``.
+
+        After a call with an unknown outcome (an ``info`` event), Jepsen's rule is to continue under a new number.
+        """
         return self._session.process
 
     @process.setter
@@ -450,7 +453,7 @@ class AsyncClient(Forkable):
                 queue.leave(clock())
 
     async def _wait_for_turn(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
-        """Wait until the call is admitted, and return the time. Raises ``Timeout``."""
+        """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         ticket = Ticket(self._clock(), timeout_s, partial(wake, turn))
         queue.waiting.append(ticket)
@@ -481,7 +484,7 @@ class AsyncClient(Forkable):
             probe.report(outcome, self._clock())
 
     async def _learn_members(self) -> None:
-        """Probe for members when that is due. Watches call this, since their client may make no other call."""
+        """Refresh the list of members in the background, if due. Watches call this, as there may be no other calls."""
         session = self._session
         if (now := self._clock()) >= session.probes.members_at:
             with self._lock:
@@ -532,7 +535,10 @@ class _Lease:
         return self._streams
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
-        """Close the connections when the loop ends: ``asyncio.run`` finalises started generators before that."""
+        """Close the connections when the loop ends.
+
+        This is an async generator because ``asyncio.run`` finalises all started ones before it closes the loop.
+        """
         try:
             yield
         finally:
@@ -558,8 +564,8 @@ class _Lease:
     def reset_after_fork(self) -> None:
         """Detach a forked child from its parent's sockets.
 
-        The child has the loop too, with the parent's selector. Running it would read the parent's replies, or
-        unregister the parent's connections. So each descriptor is pointed at a dummy socket.
+        The child inherits the event loop, with the parent's selector. Running that loop would read the parent's
+        replies, or unregister the parent's connections. So each socket's descriptor is replaced with a dummy socket.
         """
         nothing, end = socket.socketpair()
         with nothing, end:

@@ -15,7 +15,9 @@ from dkv.errors import BadArgument
 from dkv.protocol.auth import KEEPS_TOKEN
 
 TIMEOUT_S_MAX = 10**9
-"""The longest timeout: thirty years, which some write for "never give up". Not far beyond it, C's clocks overflow."""
+"""The longest timeout, about thirty years, which some programs pass to mean "never give up". Somewhat larger values
+overflow C's time types.
+"""
 
 TTL_S_MAX = 100 * 365 * 86_400
 """The longest time to live that nodes accept: a century."""
@@ -24,7 +26,10 @@ REVISION_MAX = 2**63 - 1
 
 
 def text(name: str, value: object) -> str:
-    """Return ``value`` as a plain ``str``. A subclass, such as a ``StrEnum``, gives its characters, not ``str()``."""
+    """Return ``value`` as a plain ``str``, or raise ``BadArgument`` about the argument called ``name``.
+
+    For a subclass, such as an enum, the result is the string's content, whatever its ``__str__`` returns.
+    """
     if isinstance(value, str):
         return value if type(value) is str else str.__str__(value)
     advice = "give a str"
@@ -57,7 +62,10 @@ def revision(name: str, value: object) -> int:
 
 
 def number(name: str, value: object, what: str, most: float = math.inf) -> float:
-    """Validate a finite number above 0 and up to ``most``. ``what`` names it in errors: "a number of seconds"."""
+    """Validate a finite number above 0 and up to ``most``.
+
+    ``what`` describes the number in the error message, as in "a number of seconds".
+    """
     if isinstance(value, SupportsFloat) and not isinstance(value, bool):
         try:
             converted = float(value)
@@ -115,7 +123,7 @@ def _kind(value: object) -> str:
 
 
 def _shown(value: object) -> str:
-    """Describe a wrong value for an error: a number by itself, and anything else by its type."""
+    """Describe an invalid value for an error message: a number as it is, and anything else by its type."""
     if isinstance(value, float) or (type(value) is int and value.bit_length() <= 64):
         return str(value)
     return _kind(value)

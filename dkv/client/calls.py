@@ -47,13 +47,19 @@ Command = dict[str, Any]
 class Call(msgspec.Struct, Generic[T], frozen=True):
     """The description of one call, independent of the node that serves it.
 
-    - ``mutation``: it can change something. ``resendable``: sending it twice has the effect of sending it once.
-    - ``at_leader``: only the leader serves it. ``routed_by``: the key that decides its group in a sharded cluster.
-    - ``queue``: where it waits in its group, which is the log or a level of reads; "" if it waits for more than that.
-    - ``parse_refused``: returns the value that a refusal stands for, or None for a real error.
-    - ``in_base64``: builds the same read for a value that turns out to be bytes, which JSON cannot carry as they are.
-    - ``f``, ``key``, ``value`` and ``cas`` describe it in a history; ``f`` is "" for calls that histories leave out.
-    - ``is_split``: a batch whose commands may end one by one. ``has_ids``: each change in it has an idempotency id.
+    - ``mutation``: it can change something.
+    - ``resendable``: sending it twice has the same effect as sending it once.
+    - ``at_leader``: only the leader serves it.
+    - ``routed_by``: the key that decides which Raft group serves it in a sharded cluster.
+    - ``queue``: what it waits for in that group: "log" for a single write, the read level for a plain get, and "" for
+      all other calls. Calls with the same group and a non-empty ``queue`` may share a connection.
+    - ``parse_refused``: returns the value that an error reply stands for, such as a missing key, or None for a real
+      error.
+    - ``in_base64``: builds the same read with base64 encoding, for a value that turns out to be bytes.
+    - ``f``, ``key``, ``value`` and ``cas``: its description in a Jepsen-style history (``dkv.client.history``). ``f``
+      is the operation's name, or "" if the call is not recorded.
+    - ``is_split``: it is a batch with ``atomic=False``, whose commands may have different outcomes.
+    - ``has_ids``: each write in it has an idempotency id.
     """
 
     request: Request
@@ -141,7 +147,8 @@ def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = Tr
     common = {} if mutation else {"level": arguments.text("level", level)}
     sent = [_slim(_identified({**common, **command}, id, place)) for place, command in enumerate(checked)]
     leader_level = any(command.get("level") in LEADER_LEVELS for command in sent)
-    # A batch with mutations is never sent again just to get a value in base64. Its gets can ask for that.
+    # A batch of gets is repeated with base64 if a value turns out to be bytes. A batch with mutations is not, so its
+    # gets must ask for base64 themselves.
     is_encoded = mutation or all("encoding" in command for command in checked)
     resendable = all(command.get("cmd") == "get" or "id" in command for command in sent)
     return Call(
@@ -163,7 +170,7 @@ def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = Tr
 
 
 def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer | DkvError]]:
-    """Build a batch of sets whose fields are checked already. Each set that succeeds is answered by ``STORED``."""
+    """Build a batch of sets whose fields are already validated. The answer for each successful set is ``STORED``."""
     request = _post("/" if atomic else SPLIT_PATH, commands)
     return Call(
         replace(request, headers={**request.headers, ID_HEADER: id}),
@@ -178,7 +185,10 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
 
 
 def part_of(call: Call[Any], places: Sequence[int]) -> Call[Any]:
-    """Build a batch of the commands at these places of a split batch, under the ids that they have in the whole."""
+    """Build a batch of only the commands at the indexes ``places`` of the non-atomic batch ``call``.
+
+    Each command keeps the idempotency id that it has in the whole batch.
+    """
     headers = dict(call.request.headers)
     id = headers.pop(ID_HEADER, "")
     sent = [{"id": f"{id}/{place}", **call.value[place]} if id else call.value[place] for place in places]
@@ -317,7 +327,10 @@ def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answ
 
 
 def _first_key(commands: Sequence[Command]) -> str | None:
-    """Return the key that routes a batch. Its leader serves all commands of one group, or else coordinates."""
+    """Return the key by which a batch is routed: that of its first command.
+
+    The leader of that key's Raft group applies the batch, or coordinates it if it spans several groups.
+    """
     return commands[0].get("key") if commands else None
 
 

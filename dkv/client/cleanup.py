@@ -1,8 +1,8 @@
-"""Finishes a clean-up that was interrupted: giving a lock back, or ending a scan for which a node keeps a state.
+"""Finishes a clean-up that was interrupted, such as releasing a lock or closing a snapshot scan.
 
-The rest of the work goes to a thread. A shielded task would not do, since ``asyncio.run`` cancels all tasks when it
-ends, and the client may be closed meanwhile. The thread is no daemon, so the program waits for it before it exits;
-each request of a clean-up has a timeout of a second or two.
+The rest of the work is done in a thread. A shielded task would not be enough, since ``asyncio.run`` cancels all tasks
+when it ends, and the client may be closed meanwhile. The thread is not a daemon, so the program waits for it before it
+exits. That wait is short: each request of a clean-up has a timeout of one or two seconds.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def detach(work: Callable[[], None]) -> None:
 
 async def detach_and_wait(work: Callable[[], None]) -> None:
     """Like ``detach``, but wait until ``work`` is done. Another cancellation ends the wait, but not the work."""
-    import asyncio  # The blocking client does not pay for this import.
+    import asyncio  # Imported here to keep the blocking client's import fast.
 
     loop, done = asyncio.get_running_loop(), asyncio.Event()
 

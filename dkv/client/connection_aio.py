@@ -1,8 +1,10 @@
-"""One HTTP connection in an event loop, with one exchange in flight or with many. ``pool_aio`` makes them.
+"""One HTTP connection in an event loop, with one request in flight or with many (pipelining).
 
-Each exchange has a deadline and an end of its own, and replies come in the order of the requests. Invariant:
-``NOT_SENT`` is reported only for a request that was never written, or that stood behind a reply which closed the
-connection.
+``pool_aio`` creates the connections. An *exchange* is a request together with its outcome. Each has its own deadline,
+and can time out without ending the others. Replies come in the order of the requests.
+
+Invariant: ``NOT_SENT`` is reported only for a request that was never written, or that was pipelined after one whose
+reply said ``Connection: close``, in which case the node has not served it.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ def wake(waiter: asyncio.Future[None]) -> None:
 
 
 class Exchange:
-    """One request and, later, its outcome. ``deadline`` is on the loop's clock. ``waiter`` is woken at the end."""
+    """One request and, later, its outcome. ``deadline`` is on the loop's clock. ``waiter`` is woken when it ends."""
 
     def __init__(self, send: Send, deadline: float) -> None:
         self.send, self.deadline, self.data = send, deadline, b""
@@ -48,8 +50,8 @@ class Exchange:
 class Connection(asyncio.Protocol):
     """One HTTP connection, with up to ``in_flight_max`` requests sent ahead of their replies.
 
-    Further requests wait here, as all do until it is connected. Once ``is_open`` is false it gets no new requests, and
-    it closes when no caller waits any more.
+    Further requests are queued here, and so are all requests until the connection is made. Once ``is_open`` is false it
+    gets no new requests, and it closes when no caller waits for a reply any more.
     """
 
     def __init__(self, target: Target, in_flight_max: int = 1) -> None:
@@ -92,7 +94,7 @@ class Connection(asyncio.Protocol):
         self.fail("the client was closed")
 
     def fail(self, reason: str, sent: Failure = Failure.LOST) -> None:
-        """End the connection, and all its exchanges."""
+        """Close the connection. Exchanges that were sent end with the failure ``sent``, others with ``NOT_SENT``."""
         self.is_open, self.is_closed = False, True
         while self._sent:
             self._sent.popleft().end(Failed(sent, reason))
@@ -123,7 +125,7 @@ class Connection(asyncio.Protocol):
             transport.write(requests[0] if len(requests) == 1 else b"".join(requests))
 
     def _arm(self, due: float) -> None:
-        # One timer per connection, which sometimes fires for nothing, costs less than one per exchange.
+        # One timer per connection, even if it sometimes fires needlessly, costs less than one timer per exchange.
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_due = self._loop.call_at(due, self._ring), due
@@ -146,7 +148,7 @@ class Connection(asyncio.Protocol):
     # ---- what the transport calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's has its methods, not its type.
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass.
         if self.is_closed:
             self.close()
         else:

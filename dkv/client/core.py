@@ -1,13 +1,13 @@
 """The state machine of one call, from its first request to its end. Both clients drive it.
 
-It is pure: the time and a random generator come in, and a ``Step`` goes out (send, wait, done or raise). Invariants:
+It does no I/O: it is given the time and a random generator, and returns a ``Step`` (send, wait, done or raise). An
+*attempt* is one request of the call, and is *in doubt* if it may have been applied. Invariants:
 
-- A mutation that may have been applied is sent again only under an idempotency id. It never ends as ``not_applied``,
-  unless the state machine gave that verdict under the id. A request that is still open (``hedging``) counts as possibly
-  applied.
-- A call that was refused each time ends with the last refusal.
-- No attempt is begun that could hardly be answered before the deadline.
-- All attempts under an id carry the same *mark*: a point in the cluster's time before the call began, by which the
+- A mutation that is in doubt is sent again only with an idempotency id. It never ends as ``not_applied``, unless the
+  cluster's state machine gave that result for the id. An unanswered attempt (see ``hedging``) counts as in doubt.
+- If every attempt was refused, the call ends with the last refusal.
+- No attempt is begun if there is hardly time for an answer before the deadline.
+- All attempts with an id carry the same *mark*: a point in the cluster's time before the call began, by which the
   cluster knows whether it may have forgotten the id (``dkv.protocol.marks``). A call gets another mark only if the
   cluster has refused the first, and it is certain that no attempt was applied.
 """
@@ -49,43 +49,49 @@ SERVER_TIMEOUT_S_MAX: Final = 60.0
 """The range that a node accepts in ``X-DKV-Timeout``."""
 
 LAST_ATTEMPT_S: Final = 0.15
-"""No retry is begun with less time left: its answer would come too late, and turn a plain refusal into an unknown
-outcome. It is about fifty times what a node takes, to allow for busy machines."""
+"""No retry is begun with less time left than this. Its answer would come too late, and turn a definite refusal into an
+unknown outcome. It is about fifty times a node's usual latency, to allow for busy machines.
+"""
 
 TABLE_TIMEOUT_S: Final = 0.25
-"""The timeout for fetching the table of slots. A call can do without the table, so it waits only briefly."""
+"""The timeout for fetching a sharded cluster's routing table. It is short, because a call works without the table."""
 
 MARK_TIMEOUT_S: Final = 1.0
-"""The timeout for fetching a mark: as long as connecting may take. A write can go with an old mark as well."""
+"""The timeout for fetching a fresh mark, the same as for connecting. If that fails, the write uses an old mark."""
 
 MARK_ASKS_MAX: Final = 3
-"""The most nodes asked for a mark in a row. Each gets an eighth of the time left, so a write keeps two thirds."""
+"""How many nodes a write asks for a mark in a row. Each gets an eighth of the time left, so two thirds remain."""
 
 MARK_WAIT_S: Final = 0.002
 MARK_WAITS_MAX: Final = 6
-"""While one call asks for a mark, the client's other calls wait before they ask too: twice as long each time, and 126
-ms in all. Otherwise a thousand tasks that start together would open a connection each.
+"""While one call fetches a mark, the client's other calls wait for it: ``MARK_WAIT_S`` at first, then twice as long, up
+to ``MARK_WAITS_MAX`` times (126 ms in all). Otherwise a thousand tasks starting together would each connect and ask.
 """
 
 NEW_MARKS_MAX: Final = 3
-"""How often one call may take a new mark. It needs several if it spans Raft groups whose marks differ."""
+"""How often one call may replace an expired mark. It needs several if it spans Raft groups whose marks differ."""
 
 REACH_SHARE: Final = 0.8
-"""The share of the cluster's retention time for ids (``reach_s``) that a call may rely on. Within it the cluster has
-forgotten no attempt, even if the clocks of client and leader are each off by a tenth."""
+"""The fraction of the cluster's retention time for ids (``reach_s``) that a call may rely on. Within it the cluster has
+forgotten no attempt, even if the clocks of client and leader are each off by a tenth.
+"""
 
 POLL_S_MIN: Final = 0.01
 POLL_S_MAX: Final = 0.1
 POLL_SHARE: Final = 0.05
-"""A call that is late or waits for a leader polls its client's view of the cluster, every twentieth of its age."""
+"""A call whose request is late, or that waits for an election, wakes regularly to see if its client has learnt of a new
+leader or a better node. The interval is ``POLL_SHARE`` of the call's age, from ``POLL_S_MIN`` to ``POLL_S_MAX``.
+"""
 
 CHANGE_EXCLUSION_S_MIN: Final = 0.02
-"""How long a node is avoided that refuses during a change of leader: about as long as a handover takes."""
+"""The minimum time for which a node is avoided after an error in ``_OF_A_CHANGE``: about one leadership transfer."""
 
 _NEVER: Final = math.inf
 
 IDS_KEPT_S: Final = 300.0
-"""How long a write may be sent again. Nodes keep ids for ten minutes at most, and a request may reach them late."""
+"""For how long after an attempt in doubt a write may be sent again. Nodes keep idempotency ids for ten minutes at most,
+and a request may reach them late.
+"""
 
 
 class _Reaction(Enum):
@@ -102,7 +108,7 @@ _REACTIONS: Final = {
     "SHUTTING_DOWN": _Reaction.ELSEWHERE,
     "NOT_READY": _Reaction.ELSEWHERE,
     "LEADERSHIP_LOST": _Reaction.ELSEWHERE,
-    "NO_LEADER": _Reaction.ELSEWHERE,  # Perhaps only on this side of a partition.
+    "NO_LEADER": _Reaction.ELSEWHERE,  # The other side of a partition may have one.
     "TIMEOUT": _Reaction.ELSEWHERE,  # Perhaps a leader that is cut off from its quorum.
     "WRONG_CLUSTER": _Reaction.ELSEWHERE,
     "INTERNAL": _Reaction.ELSEWHERE,
@@ -110,21 +116,21 @@ _REACTIONS: Final = {
 """The reaction to each error code; every other retryable code pauses."""
 
 _OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
-"""Error codes that concern one group. The node is not avoided for the keys of its other groups."""
+"""Error codes that concern only one Raft group. The node is still used for the keys of its other groups."""
 
 _OF_A_CHANGE: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
-"""Error codes of an election, a leadership transfer or a restart. The node cannot know how long these take, and asks
-for a wait of a second or less.
+"""Error codes of an election, a leadership transfer or a restart. The node cannot know how long these take, so its
+``Retry-After`` (a second or less) is only a guess, and the call retries sooner.
 """
 
 _SHARDS: Final = slots.HEADER.lower()
 
 _SERVED: Final = frozenset({200, 404, 409})
-"""The HTTP statuses of replies from a cluster's data. The first such reply binds the client to that cluster."""
+"""The HTTP statuses of replies that depend on a cluster's data. The first one binds the client to that cluster."""
 
 _VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
-"""Codes that the state machine itself gives. Under an idempotency id they are the verdict on *all* attempts,
-since the replicated table of answered ids gives each of them the same answer.
+"""Error codes that come from applying a command. With an idempotency id they are the final result of *all* attempts,
+because the cluster stores the result under the id, and gives each attempt the same answer.
 """
 
 
@@ -132,8 +138,8 @@ class Operation(Generic[T]):
     """The state machine of one call. Each method returns the next step, until Done or Raise.
 
     The client calls ``start``, then ``advance`` when a request ends, ``wake`` when a step's time is over, and ``close``
-    however the call ends. ``only`` is the one node that may be asked (for its own status, say). ``now`` and the
-    deadline are seconds of one clock.
+    however the call ends. If ``only`` is given, no other node is asked, as for a node's own status. ``now`` and
+    ``deadline`` are seconds on the same clock.
     """
 
     # Without slots, Python gives an object of more than 30 attributes a dictionary of its own, which is slower.
@@ -160,10 +166,10 @@ class Operation(Generic[T]):
         self._probes = probes or Probes(nodes)
         self.unanswered: list[Attempt] = []
         self._ended: Attempt | None = None
-        """The attempt whose outcome came last."""
+        """The attempt that ended most recently."""
         self._last_sent: Attempt | None = None
         self._is_get = call.f == "get" and not call.at_leader
-        """Whether this is a get that any node serves. Such gets take similar times, so they measure latency."""
+        """Whether this is a get that any node serves. These take similar times, so they measure a node's latency."""
         self._latency: CallLatency | None = None
         self._slot: int | None = None
         self._failed_nodes: list[str] = []
@@ -171,7 +177,7 @@ class Operation(Generic[T]):
         self._failed_at: float = -_NEVER
         self._resume_at: float = _NEVER
         self._pause_left_s: float = _NEVER
-        """What is left of the pause. Steps count it down too, so it ends even if the clock stands still."""
+        """The seconds left of the current pause. Each ``Wait`` reduces them, so it ends even if the clock stops."""
         self._awaits_leader = False
         self._leader_changes = 0
         self._call = self._whole_call = call
@@ -186,7 +192,7 @@ class Operation(Generic[T]):
         self._awaits_table = False
         self._sent_at = 0.0
         self._least_s = 0.0
-        """An attempt that has less time than this is not begun."""
+        """No retry is begun with less time left than this."""
         self._last_error: DkvError | None = None
         self._refusal: DkvError | None = None
         """The last refusal that gave a reason, and was not just a redirect."""
@@ -196,7 +202,7 @@ class Operation(Generic[T]):
         self._is_marked = call.has_ids or ID_HEADER in call.request.headers
         self._mark: int = EARLIEST
         self._mark_sent_at: float | None = None
-        """When the first attempt with this mark was sent; None until then."""
+        """When the first attempt with the current mark was sent; None until then."""
         self._new_marks = self._mark_waits = 0
         self._asked_for_mark: list[str] = []
         self._awaits_mark = False
@@ -238,7 +244,7 @@ class Operation(Generic[T]):
             self._resume_at = self._pause_left_s = _NEVER
             return self._retry_at(self._choose(now, any_speed=self._pauses > 0), now)
         attempt = self._end_attempt(of)
-        if attempt.call is not self._call:  # A read that has been asked again in base64.
+        if attempt.call is not self._call:  # The read has been sent again with base64; ignore this outcome.
             return self._wait(now) if self._is_waiting() else self._send(self._choose(now), now)
         if self._mark_sent_at is None and not (isinstance(event, Failed) and event.failure is Failure.NOT_SENT):
             self._mark_sent_at = self._sent_at
@@ -276,11 +282,11 @@ class Operation(Generic[T]):
         return attempt
 
     def _is_in_doubt(self) -> bool:
-        """Whether an attempt may have been applied, or may still be."""
+        """Whether an attempt may have been applied, or may still be applied."""
         return self._may_be_applied or (self._call.mutation and len(self.unanswered) > 0)
 
     def _is_waiting(self) -> bool:
-        """Whether the call has gone on since the attempt that has just ended, with a later request or with a pause."""
+        """Whether the call has already moved on from the attempt that just ended, to a later attempt or a pause."""
         return self._resume_at < _NEVER or (len(self.unanswered) > 0 and self.unanswered[-1] is self._last_sent)
 
     def _may_overlap(self, now: float) -> bool:
@@ -295,7 +301,7 @@ class Operation(Generic[T]):
             return None
         node = hedging.second_node(self._nodes, self.unanswered, self._slot, now)
         if node is None and len(self._nodes) == 1 and age_s >= last.send.timeout_s / 2:
-            node = last.node  # The address may be a balancer's, where a new connection leads to another node.
+            node = last.node  # It may be a load balancer, where a new connection can reach another node.
         if node is not None:
             self._failed_at = now - age_s / 2
         elif not self._call.at_leader:
@@ -304,7 +310,8 @@ class Operation(Generic[T]):
                 and self._nodes.latencies.of_node(last.node).measured_at <= last.sent_at
             ):
                 self._probes.want_leader(now, None, None)
-        elif latency is not None and now - latency.measured_at >= last.late_s:  # A leader that serves others is alive.
+        elif latency is not None and now - latency.measured_at >= last.late_s:
+            # The leader has answered no other call lately either, so it may have been replaced.
             self._probes.want_leader(now, self._slot, last.node)
         return node
 
@@ -326,7 +333,7 @@ class Operation(Generic[T]):
         if self._only is None and event.status in _SERVED:
             try:
                 self._nodes.bind_cluster(event.headers)
-            # A write that the other cluster has applied must not be applied here as well.
+            # The wrong cluster answered. If it applied a write, that must not be sent to the right one as well.
             except WrongCluster as error:
                 error.outcome = Outcome.UNKNOWN
                 return self._on_refusal(Refusal(error, not self._call.mutation), now)
@@ -337,7 +344,7 @@ class Operation(Generic[T]):
         if not 200 <= event.status < 300:
             refusal = parse_refusal(event)
             if self._call.in_base64 is not None and "encoding" in refusal.error.details:
-                again = self._call.in_base64()  # The session's headers stay: its token, and its minimum index.
+                again = self._call.in_base64()  # Keep the headers, with the access token and the minimum index.
                 self._call = replace(again, request=replace(again.request, headers=self._call.request.headers))
                 return self._send(self._asked(), now)
             settled = self._call.parse_refused(event)
@@ -358,7 +365,7 @@ class Operation(Generic[T]):
         return self._done(value, event, now)
 
     def _on_mark(self, event: Event, now: float) -> Step[T]:
-        """Go on after asking for a mark. A node that has not answered is avoided, if there is another."""
+        """Continue after the request for a mark has ended. If it failed, switch to another node if there is one."""
         self._awaits_mark = self._nodes.marks.is_asked_for = False
         node = self._asked_for_mark[-1]
         if isinstance(event, Failed) and self._only is None and len(self._nodes) > 1:
@@ -367,11 +374,10 @@ class Operation(Generic[T]):
         return self._send(node, now)
 
     def _take_new_mark(self, error: DkvError, now: float) -> bool:
-        """Replace an expired mark by the one in ``error``, and return whether that was safe.
+        """Replace an expired mark with the one in ``error`` if that is safe, and return whether it was replaced.
 
-        A mark expires if its client is idle while others write. The caller has checked that no attempt is in doubt.
-        But a proxy may have sent an attempt twice, so the cluster must also have forgotten nothing since the first one
-        left.
+        A mark expires if its client is idle while others write. The caller has checked that no attempt is in doubt. But
+        a proxy may have sent an attempt twice, so the first attempt must also be too recent to have been forgotten.
         """
         reach_s: float = error.details.get("reach_s", IDS_KEPT_S)
         if not self._is_marked or self._mark_sent_at is None or now - self._mark_sent_at >= REACH_SHARE * reach_s:
@@ -379,7 +385,7 @@ class Operation(Generic[T]):
         mark = error.details.get("mark")
         if mark is None or self._new_marks == NEW_MARKS_MAX:
             return False
-        self._nodes.marks.newest = mark  # Even if it is lower: ours may have come from another cluster.
+        self._nodes.marks.newest = mark  # Even if lower: the old mark may be from another cluster.
         self._new_marks += 1
         self._attempts -= 1
         self._mark, self._mark_sent_at = mark, now
@@ -387,7 +393,7 @@ class Operation(Generic[T]):
         return True
 
     def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
-        """Handle the answers to a split batch. If a group has failed, the whole batch is sent again."""
+        """Handle the answers to a non-atomic batch. If one Raft group has failed, the whole batch is sent again."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
         is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self.unanswered
         if is_refused and error is not None and self._take_new_mark(error, now):
@@ -412,7 +418,7 @@ class Operation(Generic[T]):
         for other in self.unanswered:
             if other.sent_at < self._sent_at:
                 nodes.latencies.of_node(other.node).is_suspect = True
-        # A deposed leader may still answer what it has committed.
+        # A deposed leader may still answer for writes that it committed, so an old attempt does not show who leads.
         is_current = attempt is self._last_sent and (attempt.elections == nodes.elections or nodes.leader is None)
         nodes.answered(node, at_leader=self._call.at_leader and is_current, slot=self._slot)
         return Done(value, node, last_index(reply))
@@ -455,14 +461,14 @@ class Operation(Generic[T]):
                 return self._pause(now, error.retry_after_s)
 
     def _mark_outcome_unknown(self) -> None:
-        """Record that the change may have taken effect. Its id guards it only for ``IDS_KEPT_S``."""
+        """Record that the write may have taken effect, and limit retries to ``IDS_KEPT_S``, while its id is known."""
         self._may_be_applied = True
         if self._call.is_split:
             self._parts.mark_unknown()
         self._deadline = min(self._deadline, self._sent_at + IDS_KEPT_S)
 
     def _follow(self, error: DkvError, now: float) -> Step[T]:
-        """Follow a redirect, unless its target has just failed: the hint is then older than that failure."""
+        """Follow a redirect. If its target has just failed, pause instead, because the redirect is out of date."""
         self._nodes.forget_leader(self._asked(), self._slot)
         leader = self._nodes.learn(error.leader, self._slot) if error.leader else None
         is_usable = leader != self._node and self._only is None and self._hops < HOPS_MAX
@@ -472,32 +478,32 @@ class Operation(Generic[T]):
         return self._retry_at(leader, now)
 
     def _avoid_node(self, error: DkvError, now: float) -> Step[T]:
-        """Avoid the node that refused, and try another. A write waits for a busy leader, as others would redirect."""
+        """Avoid the node that refused, and try another. But wait for a busy leader, as others would redirect to it."""
         node, wait_s, is_change = self._asked(), error.retry_after_s, error.code in _OF_A_CHANGE
         busy_leader = error.code == "BUSY" and self._call.at_leader and self._nodes.leader_of(self._slot) == node
         exclusion_s = EXCLUSION_S if wait_s is None else wait_s
-        if is_change and exclusion_s <= EXCLUSION_S:  # A change that has just begun is likely to be over soon.
+        if is_change and exclusion_s <= EXCLUSION_S:  # A new election or transfer is likely to be over soon.
             wait_s = min(exclusion_s, (now - self._began_at) / 2)
             exclusion_s = max(wait_s, CHANGE_EXCLUSION_S_MIN)
         self._nodes.exclude(node, now, exclusion_s, self._slot if error.code in _OF_ONE_GROUP else None)
         if busy_leader:
             return self._pause(now, wait_s)
         self._blame(node, now)
-        # A node that forwards names the leader too, by an address that the client may be unable to reach.
+        # The error may name the leader. Use only a known address: behind a forwarding node it may be unreachable.
         hint = error.leader
         if is_change and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
             self._nodes.learn(hint, self._slot)
         return self._elsewhere(now, wait_s, awaits_leader=is_change)
 
     def _elsewhere(self, now: float, retry_after_s: float | None, *, awaits_leader: bool) -> Step[T]:
-        """Try another node at once. When each node has had one attempt, pause first."""
+        """Try another node at once, or pause first if that node has recently failed too."""
         other = self._choose(now)
         if other in self._failed_nodes or self._nodes.is_excluded(other, now, self._slot):
             return self._pause(now, retry_after_s, awaits_leader=awaits_leader)
         return self._retry_at(other, now)
 
     def _retry_at(self, node: str, now: float) -> Step[T]:
-        """Send to ``node``, unless it has a request of this call already."""
+        """Send to ``node``, unless the call should keep waiting, as when that node has not answered it yet."""
         if self._is_waiting() or len(self.unanswered) >= hedging.OPEN_MAX:
             return self._wait(now)
         if len(self._nodes) > 1 and any(attempt.node == node for attempt in self.unanswered):
@@ -505,14 +511,14 @@ class Operation(Generic[T]):
         return self._send(node, now)
 
     def _pause(self, now: float, retry_after_s: float | None, *, awaits_leader: bool = False) -> Step[T]:
-        """Wait with full jitter, or for the longer time that the node asked for.
+        """Pause for a random backoff (full jitter), or for ``retry_after_s`` if that is longer.
 
-        Time is reserved for a last attempt, and a call that would have to wait longer ends. With ``awaits_leader`` the
-        news of a new leader ends the pause.
+        Time is reserved for a last attempt, and a call that would have to wait longer ends. With ``awaits_leader``, the
+        pause ends as soon as the client learns of a new leader.
         """
         if self._is_waiting():
             return self._wait(now)
-        most_s = self._deadline - now - 2 * self._least_s  # Twice, since a busy machine wakes a sleeper late.
+        most_s = self._deadline - now - 2 * self._least_s  # Twice, since a busy machine may oversleep.
         seconds = max(min(self._retry.pause_s(self._pauses, self._rng), most_s), retry_after_s or 0.0)
         if awaits_leader and seconds <= EXCLUSION_S and most_s > 0:
             seconds = min(seconds, most_s)
@@ -542,9 +548,9 @@ class Operation(Generic[T]):
         return self._begin_attempt(node, left_s, now)
 
     def _before_overlap(self) -> None:
-        """Prepare to send a mutation while an earlier request of it is open.
+        """Prepare to send a mutation again while an earlier attempt is still unanswered.
 
-        The oldest open request fixes the mark, and the time for which the id protects the call.
+        The oldest such attempt may be applied, so the mark can no longer change, and ``IDS_KEPT_S`` counts from it.
         """
         sent_at = self.unanswered[0].sent_at
         self._deadline = min(self._deadline, sent_at + IDS_KEPT_S)
@@ -557,7 +563,8 @@ class Operation(Generic[T]):
         call, nodes = self._call, self._nodes
         may_retry = self._only is None and call.resendable and self._retry.allows(self._attempts)
         may_overlap, is_alone = may_retry and hedging.may_overlap(call), len(nodes) == 1
-        # A silent node gets half of the time left. With only one address, the request stays open during its retry.
+        # Give the attempt half of the time left, so that a retry is possible if the node is silent. With only one
+        # address it gets all of it, because the retry is then sent while this attempt stays open.
         timeout_s = left_s
         if may_retry and not (may_overlap and is_alone):
             timeout_s = (left_s + call.wait_s) / 2 if call.wait_s < left_s else left_s
@@ -593,10 +600,10 @@ class Operation(Generic[T]):
         return send
 
     def _may_choose_mark(self) -> bool:
-        """Whether the mark may still change, which is so until an attempt has left.
+        """Whether the call's mark may still change, which is true until an attempt has been sent.
 
-        A cluster that has marks applies no attempt with ``EARLIEST``, so that mark gives way to a real one for as long
-        as no attempt is in doubt.
+        ``EARLIEST`` is an exception. A cluster with marks applies no attempt that carries it, so it may be replaced
+        with a real mark as long as no attempt is in doubt.
         """
         if self._mark_sent_at is None:
             return True
@@ -615,7 +622,7 @@ class Operation(Generic[T]):
         )
 
     def _choose(self, now: float, *, any_speed: bool = False) -> str:
-        """Choose the next node. After a pause, ``any_speed`` admits slow nodes too, as the quick ones did not help."""
+        """Choose the next node. ``any_speed`` includes slow nodes, for use after the quick ones have failed."""
         if self._only is not None:
             return self._only
         avoid = [] if any_speed else self._failed_nodes
@@ -639,7 +646,7 @@ class Operation(Generic[T]):
         last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
         if self._is_in_doubt() and not self._is_verdict(last):
             return Raise(unknown(last))
-        error = self._refusal or last  # A refusal's reason says more than a later failure to connect.
+        error = self._refusal or last  # A refusal's reason is more useful than a later failure to connect.
         if not self._call.mutation:
             error.outcome = Outcome.NOT_APPLIED  # A read changes nothing, however it ended.
         assert error.outcome is Outcome.NOT_APPLIED, f"{error.code} ends it as {error.outcome}, unmarked"

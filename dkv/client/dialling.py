@@ -1,4 +1,4 @@
-"""Opens blocking connections to nodes, and decides whether they use TLS and which authorities they trust."""
+"""Opens blocking connections to nodes, and decides whether they use TLS and which certificate authorities to trust."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ Trust = str | os.PathLike[str] | ssl.SSLContext | None
 
 
 def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
-    """Return the TLS context for all nodes, also those that redirects name; None for plain HTTP.
+    """Return the TLS context to use for all nodes, including those learnt from redirects, or None for plain HTTP.
 
-    TLS is used with ``ca``, or if any address begins with ``https://``. Without ``ca`` the system's authorities are
-    trusted. Raises ``BadArgument``.
+    TLS is used if ``ca`` is given, or if any address begins with ``https://``. Without ``ca`` the system's certificate
+    authorities are trusted. Raises ``BadArgument``.
     """
     if isinstance(ca, ssl.SSLContext):
         return ca

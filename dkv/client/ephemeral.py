@@ -1,8 +1,9 @@
 """A key that lives as long as a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
-Invariant: after its first write, it changes only a key that it has written itself, or that is missing. Renewal and
-deletion carry ``cas`` of its own revision, and setting the key again carries ``cas=0``. A write whose outcome is
-unknown is repeated under its id until the revision is known, so it is never mistaken for another program's.
+Invariant: after its first write, the client changes the key only if it has written the current value itself, or if the
+key is missing. So renewal and deletion use ``cas`` with the revision of its last write, and setting the key again uses
+``cas=0``. A write with an unknown outcome is *unsettled*: it is repeated with the same idempotency id until its
+revision is known, so that it is never mistaken for another program's write.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ REMOVAL_TIMEOUT_S: Final = 2.0
 
 RENEWAL_TIMEOUT_S_MIN: Final = 1.0
 RENEWAL_TIMEOUT_S_MAX: Final = 5.0
-"""A renewal gets two thirds of the time to live, within these bounds."""
+"""A renewal's timeout is two thirds of the time to live, within these bounds."""
 
 RETRY_S: Final = 0.25
 """The pause after a renewal that has failed at all nodes."""
@@ -35,10 +36,11 @@ Run = Callable[[Call[Any], float], Any]
 
 
 class Registration:
-    """The state machine of one ephemeral key, from its first write to its deletion. Pure.
+    """The state machine of one ephemeral key, from its first write to its deletion. Does no I/O.
 
-    The renewing thread and the end of the block may run at once. The thread stores a write in ``_unsettled`` before it
-    reads ``is_over``, and ``removing`` does the reverse, so ``removing`` sees every write that is sent.
+    The renewing thread and the end of the block may run concurrently, without a lock. The thread stores a write in
+    ``_unsettled`` before it reads ``is_over``, and ``removing`` sets ``is_over`` before it reads ``_unsettled``. So
+    ``removing`` sees every write that is sent.
     """
 
     def __init__(self, key: str, value: str | bytes, ttl_s: float, new_id: Callable[[], str] = random_id) -> None:
@@ -92,7 +94,7 @@ class Registration:
         return answer.found
 
     def _settling(self, timeout_s: float) -> Steps:
-        """Send the unsettled write, if there is one."""
+        """Send the write in ``_unsettled``, if there is one. It stays there for as long as its outcome is unknown."""
         call, was_in_doubt = self._unsettled, self._is_in_doubt
         if call is None:
             return
@@ -114,7 +116,7 @@ class _Block:
 
     def __init__(self, key: str, value: str | bytes, ttl: float, timeout_s: float) -> None:
         self.key, self._value, self._ttl_s = arguments.text("key", key), value, arguments.ttl("ttl", ttl)
-        calls.put(self.key, value, cas=None, ttl_s=self._ttl_s, id="")  # Raises ``BadArgument`` now.
+        calls.put(self.key, value, cas=None, ttl_s=self._ttl_s, id="")  # Only to validate the arguments early.
         self._timeout_s = timeout_s
         self._registration: Registration | None = None
         self._has_ended = threading.Event()
@@ -146,8 +148,9 @@ class _Block:
         return self._registration
 
     def _end(self) -> Registration | None:
-        """Stop renewing, and return the registration to remove. In a forked child it is None: the key is the
-        parent's.
+        """Stop renewing, and return the registration to remove.
+
+        Returns None in a forked child, because the key belongs to the parent.
         """
         if self._pid != os.getpid():
             return None
@@ -155,7 +158,10 @@ class _Block:
         return self._registration
 
     def _renew_in_thread(self, registration: Registration, run: Run, on_lost: Callable[[], None] | None) -> None:
-        """Start the renewing thread. asyncio uses it too, since a task is late whenever another one computes."""
+        """Start the renewing thread.
+
+        The asyncio client uses a thread too, because a task would be late whenever another one blocks the event loop.
+        """
         given = registration, run, on_lost, self._has_ended
         threading.Thread(target=self._renew, args=given, name=f"dkv-ephemeral-{self.key[:40]}", daemon=True).start()
 
@@ -210,7 +216,8 @@ class Ephemeral(_Block):
 class AsyncEphemeral(_Block):
     """The context manager that ``AsyncClient.ephemeral`` returns.
 
-    ``blocking`` makes a client for the renewing thread, and returns its functions to run a call and to close it.
+    ``blocking()`` creates a blocking client for the renewing thread. It returns two functions: one runs a call, and the
+    other closes that client.
     """
 
     def __init__(
@@ -228,7 +235,7 @@ class AsyncEphemeral(_Block):
         self._close: Callable[[], None] = lambda: None
 
     async def __aenter__(self) -> Self:
-        import asyncio  # The blocking client does not pay for this import.
+        import asyncio  # Imported here to keep the blocking client's import fast.
 
         registration = self._begin()
         await self._drive(registration, registration.registering(self._timeout_s))

@@ -16,11 +16,11 @@ from dkv.client.session import Session
 
 
 class Forkable(ABC):
-    """Base of both clients: the session, and the lock that serialises its use by threads and their event loops.
+    """The base of both clients. It holds the ``Session``, and the lock that serialises its use by several threads.
 
-    The lock is reentrant, because a signal handler may make a call in the thread that holds it. What calls share must
-    therefore be usable between any two statements that change it. All of it is advice (the leader, a mark, a route),
-    where a lost update costs a request, except ``Session.index``.
+    The lock is reentrant, because a signal handler may make a call in the thread that holds it. So the state that calls
+    share must be valid between any two statements that change it. Except for ``Session.index``, all of that state is
+    only a hint (such as the leader's address), where a lost update costs at most an extra request.
     """
 
     def __init__(self, session: Session) -> None:
@@ -31,7 +31,7 @@ class Forkable(ABC):
 
     @property
     def _session(self) -> Session:
-        """This process's session. Each call checks the pid, since uWSGI by default forks without telling Python."""
+        """This process's session. The pid is checked each time, as uWSGI by default skips Python's fork hooks."""
         if self._pid != os.getpid():
             self._enter_child()
         return self._own

@@ -1,10 +1,11 @@
-"""Decides whether a call whose request is late sends a second one, and to which node. Pure.
+"""Hedged requests: decides whether a call whose request is late sends a second one, and to which node. Does no I/O.
 
 The first request stays open, and the first answer ends the call (Dean and Barroso, *The Tail at Scale*).
 
-- A read that any node serves goes to a node that is answering quickly. That takes from the client's budget, unless the
-  first node has stopped answering altogether. In an overloaded cluster every node answers and none is quick.
-- A call that only the leader serves goes to a new leader, and nowhere else. That is a retry, and needs no budget.
+- A read that any node serves is also sent to a node that is answering quickly. This is charged to the client's budget
+  for extra requests (``latencies``), unless the first node has stopped answering altogether. In an overloaded cluster
+  every node answers and none is quick, so hedging adds no load there.
+- A call that only the leader serves is sent again only if there is a new leader. That is a retry, and is not charged.
 """
 
 from __future__ import annotations
@@ -16,12 +17,15 @@ from dkv.client.nodes import Nodes
 from dkv.client.steps import Send
 
 OPEN_MAX: Final = 4
-"""The most open requests of one call: enough for a node that forwards, the old leader, and two elections."""
+"""How many requests of one call may be open at once: enough for a forwarding node, the old leader, and two
+elections.
+"""
 
 STALLED_S_MIN: Final = 0.2
 STALLED_FACTOR: Final = 4.0
-"""A node has stalled if it has answered no get for four times as long as makes a request late, and for 0.2 s. That is
-longer than a checkpoint or a garbage collection stops a healthy node."""
+"""A node has *stalled* if it has answered no get for ``STALLED_FACTOR`` times the age at which a request counts as
+late, and for at least ``STALLED_S_MIN``. A checkpoint or a garbage collection stops a healthy node for less than that.
+"""
 
 
 class Attempt:
@@ -36,7 +40,10 @@ class Attempt:
 
 
 def may_overlap(call: Call[Any]) -> bool:
-    """Return whether two requests of ``call`` may be open at once. The slower one can reach its node much later."""
+    """Return whether two requests of ``call`` may be open at once.
+
+    That must be harmless even if the slower one reaches its node long after the call has ended.
+    """
     return call.resendable and not call.wait_s and not call.opens_snapshot
 
 
@@ -66,7 +73,7 @@ def stalled_s(attempt: Attempt) -> float:
 def _new_leader(nodes: Nodes, last: Attempt, asked: list[str], slot: int | None, now: float) -> str | None:
     leader = nodes.leader if slot is None else nodes.routes.leaders.get(slot)
     if slot is None and nodes.elections != last.elections:
-        # The node that was asked may lead now, and still be forwarding the first request to the old leader.
+        # Ask the new leader even if it was asked before: it may still be forwarding that request to the old leader.
         return leader or nodes.choose(now, at_leader=False, avoid=asked)
     if leader is None or leader in asked or nodes.is_excluded(leader, now, slot):
         return None

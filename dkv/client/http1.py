@@ -9,8 +9,8 @@ import httptools
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
-"""The limit for a reply's status line and headers. A node sends a few hundred bytes. It is more than one read returns,
-so only an endless head reaches it.
+"""The size limit for a reply's status line and headers. A node sends a few hundred bytes. The limit is larger than what
+one socket read returns, so only a reply with endless headers reaches it.
 """
 
 
@@ -24,7 +24,7 @@ class Target:
         self.port = int(port)
         name = host if host.isascii() else host.encode("idna").decode()
         self.header = name if self.port == (443 if is_tls else 80) else f"{name}:{port}"
-        """The ``Host`` header. The default port is left out, since load balancers compare this text with a name."""
+        """The ``Host`` header. A default port is left out, since load balancers compare this text with a host name."""
         self.prefix = slash + path
         """The prefix of every path, if a proxy serves the nodes under one."""
 
@@ -45,8 +45,8 @@ def encoded(target: Target, request: Request, more: str = "") -> bytes:
 class ReplyStream:
     """Collects the replies of one connection. The parser calls the methods that begin with ``on_``.
 
-    ``keeps_alive``: whether the connection can take another request. ``is_closed_in_order``: the last reply said that
-    it is the last, so no request behind it was served (RFC 9112 §9.6).
+    ``keeps_alive`` says whether the connection can take another request. ``is_closed_in_order`` says that the last
+    reply announced the closing of the connection, so no request pipelined after it was served (RFC 9112 §9.6).
     """
 
     def __init__(self, body_bytes_max: int = REPLY_BYTES_MAX) -> None:
@@ -94,13 +94,13 @@ class ReplyStream:
         self._check_size()
 
     def _check_size(self) -> None:
-        # Chunks have framing, which grows with the body.
+        # Twice the body is allowed for the bytes received, because chunked encoding adds framing.
         if self._body_bytes > self._body_bytes_max or self._fed_bytes > 2 * self._body_bytes + HEAD_BYTES_MAX:
             raise ConnectionError(f"the reply has more than {self._body_bytes_max} bytes, or a head without an end")
 
     def on_message_begin(self) -> None:
         if len(self._replies) == self._awaited or not self.keeps_alive:
-            raise ConnectionError("a reply too many")  # This stops the parser. It must never answer the next request.
+            raise ConnectionError("a reply too many")  # Stop the parser, or the next request would get it.
         self._headers, self._status = {}, 0
 
     def on_header(self, name: bytes, value: bytes) -> None:

@@ -1,7 +1,8 @@
-"""How quickly each node answers one client, and the client's budget for extra requests. Pure.
+"""Tracks how quickly each node answers one client, and the client's budget for extra requests. Does no I/O.
 
-Nodes are compared with each other and never with a fixed limit, so a cluster that is slow as a whole has no slow node.
-All of this is advice: a wrong figure costs time or a request, never a wrong answer.
+Extra requests are the second request of a call whose first is *late* (``hedging``), and test requests to slow nodes
+(``probes``). Nodes are compared with each other and never with a fixed limit, so a cluster that is slow as a whole has
+no slow node. All of this is only a hint: a wrong figure costs time or a request, and never causes a wrong answer.
 """
 
 from __future__ import annotations
@@ -11,26 +12,31 @@ from typing import Final
 
 SLOWER_FACTOR: Final = 3.0
 SLOWER_BY_S: Final = 0.005
-"""A node is slow if it takes three times as long as the quickest one, and 5 ms more. Healthy nodes differ by less: a
-follower's linearizable read takes about twice as long as the leader's."""
+"""A node is slow if its latency is above ``SLOWER_FACTOR`` times that of the quickest node, plus ``SLOWER_BY_S``.
+Healthy nodes differ by less: a follower's linearizable read takes about twice as long as the leader's.
+"""
 
 LATE_FACTOR: Final = 3.0
 """A request is late after this many times the usual latency."""
 
 READ_LATE_S_MIN: Final = 0.025
-"""No get is late sooner. Shorter delays are common on a busy machine, and a second request still ends in 50 ms."""
+"""The minimum age at which a get counts as late. Shorter delays are common on a busy machine, and with a second request
+after this time the get still ends within 50 ms.
+"""
 
 CALL_LATE_S_MIN: Final = 0.05
-"""The same minimum for other calls. Most of them wait for a flush, whose time varies more."""
+"""The minimum age at which other calls count as late. Most of them wait for an fsync, whose duration varies more."""
 
 FIRST_LATE_S: Final = 0.1
-"""When a request is late while no latency has been measured. The first request also has to connect."""
+"""The age at which a request counts as late while no latency has been measured. It includes time to connect."""
 
 EXTRA_SHARE: Final = 0.008
-"""The extra requests that each call earns. With the rare probes, a client sends under 1.01 requests per call."""
+"""How much each call adds to the budget of extra requests. Even with the rare probes, a client then sends under 1.01
+requests per call.
+"""
 
 EXTRA_BURST: Final = 10.0
-"""The most extra requests that can be saved up. A node that stops delays only a few gets before it is avoided."""
+"""The maximum balance of the budget, in requests. A node that stops delays only a few gets before it is avoided."""
 
 
 def _smoothed(usual_s: float, sample_s: float) -> float:
@@ -47,13 +53,13 @@ class NodeLatency:
         self.usual_s = 0.0
         """The moving average of the latency; 0 until a get has been answered."""
         self.is_suspect = False
-        """Whether the node has failed, refused, or lost against a second request, and has served nothing since."""
+        """Whether the node has failed, refused, or been beaten by a later request, and has served nothing since."""
         self.measured_at: float = -math.inf
         self.open: dict[object, float] = {}
         """When each unanswered get was sent, the oldest first."""
 
     def expected_s(self, now: float) -> float:
-        """Estimate how long a get would take. The oldest open get reveals a stall before any has timed out."""
+        """Estimate how long a get would take. The age of the oldest open get shows a stall before any times out."""
         for sent_at in self.open.values():
             return max(self.usual_s, now - sent_at)
         return self.usual_s
@@ -87,7 +93,7 @@ class Latencies:
         self._calls: dict[tuple[int, str], CallLatency] = {}
         self._limit_s = 0.0
         self._limit_until: float = -math.inf
-        """Until when ``_limit_s``, the latency limit of the last ``quickest``, may be reused."""
+        """The time until which ``_limit_s``, the latency limit that ``quickest`` last computed, may be reused."""
         self._extra: float = EXTRA_BURST
 
     def of_node(self, node: str) -> NodeLatency:
@@ -102,14 +108,14 @@ class Latencies:
         self._nodes.pop(node, None)
 
     def is_surely_quick(self, node: str, now: float) -> bool:
-        """Whether ``node`` is among the ``quickest``, as far as that shows without a comparison of all nodes."""
+        """A cheap check that ``node`` is among the ``quickest``. If it returns False, all nodes must be compared."""
         latency = self.of_node(node)
         return not latency.is_suspect and latency.expected_s(now) <= (
             self._limit_s if now < self._limit_until else SLOWER_BY_S
         )
 
     def quickest(self, nodes: list[str], now: float) -> list[str]:
-        """Return those of ``nodes`` that are neither suspect nor slow, and at least one."""
+        """Return those of ``nodes`` that are neither suspect nor slow. If all are suspect, only speed counts."""
         trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
         expected_s = [self.of_node(node).expected_s(now) for node in trusted]
         limit_s = SLOWER_FACTOR * min(expected_s) + SLOWER_BY_S
@@ -122,7 +128,7 @@ class Latencies:
             self._extra += EXTRA_SHARE
 
     def spend(self, reserve: float = 0.0) -> bool:
-        """Take one extra request from the budget, unless less than ``reserve`` would be left."""
+        """Take one extra request from the budget and return True, unless less than ``reserve`` would be left."""
         if self._extra < 1.0 + reserve:
             return False
         self._extra -= 1.0

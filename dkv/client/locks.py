@@ -2,10 +2,14 @@
 
 Invariants: the block is never entered without the lock. ``is_held`` turns false before the cluster can give the lock to
 another client, because the time to live counts from before the request was sent, on a clock that also runs while the
-machine sleeps. A thread renews the lock. asyncio uses one too, since a task is late whenever another one computes.
+machine sleeps.
 
-No clock can stop what a paused process sends after it resumes. So pass the fencing token ``lock.token`` to whatever the
-lock guards, and let that refuse a token lower than one it has seen.
+A thread renews the lock. The asyncio client uses a thread too, because a task would be late whenever another one blocks
+the event loop.
+
+A process that is paused can still send a stale write after it resumes, and no clock prevents that. So pass the fencing
+token ``lock.token`` to the resource that the lock guards, and let the resource refuse a token lower than one it has
+seen.
 """
 
 from __future__ import annotations
@@ -39,8 +43,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 POLL_S: Final = 10.0
-"""How long one request waits for a lock. A waiter then asks again, and keeps its place. A waiter that is killed leaves
-its place behind for this long, and some seconds more."""
+"""How long one request waits for a lock. The waiter then asks again, and keeps its position in the queue. If a waiter
+is killed, its position stays reserved for this long, plus a few seconds.
+"""
 
 WAITING_TTL_S: Final = 10.0
 """The longest time to live that a waiter asks for; it renews for the full time once it has the lock. So a waiter whose
@@ -53,8 +58,9 @@ RELEASE_TIMEOUT_S: Final = 2.0
 """The timeout for giving up a lock or a place in its queue. If no node can be reached, both expire."""
 
 CLOCK_POLL_S: Final = 1.0
-"""How often the renewing thread checks the clock. Its timers stand still while the machine sleeps, so a holder learns
-of an expiry during sleep this much later at most."""
+"""How often the renewing thread checks the clock. A thread's timers stop while the machine is suspended, so after a
+wake-up the holder learns within this time that its lock has expired.
+"""
 
 RETRY_S: Final = 0.05
 """The pause after a renewal that has failed at all nodes."""
@@ -196,17 +202,21 @@ class Terms:
 
 
 Steps = Generator[tuple[Call[Any] | None, float], Any, None]
-"""A generator of calls, each with its timeout in seconds; a call of None is a pause. The driver sends each call's value
-back, or throws its error."""
+"""A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
+``drive`` or ``drive_async`` runs each call, and sends its result into the generator, or throws its error there.
+"""
 
 
 def _is_outage(error: DkvError) -> bool:
-    """Return whether the error may pass. ``WrongCluster`` does not: that cluster knows none of our fencing tokens."""
+    """Return whether the error may be temporary, so that a waiter should keep trying.
+
+    ``WrongCluster`` does not count, because the other cluster knows none of this client's fencing tokens.
+    """
     return isinstance(error, UnknownOutcome) or (error.retryable and not isinstance(error, WrongCluster))
 
 
 def log_warning(sentence: str) -> None:
-    import logging  # Few programs ever come here, and the import is a tenth of a command's start.
+    import logging  # Imported late: it is rarely needed, and adds a tenth to a command's start-up time.
 
     logging.getLogger("dkv.client").warning("%s", sentence)
 
@@ -218,8 +228,8 @@ def random_id() -> str:
 class Tenure:
     """The state machine of one process's hold on one lock, from the request to the release.
 
-    It is pure but for its arguments and the process id. One thread writes the fields and others read them; each access
-    is atomic.
+    It does no I/O, and depends only on its arguments and the process id. One thread writes the fields and others read
+    them; each access is atomic.
     """
 
     def __init__(
@@ -229,7 +239,7 @@ class Tenure:
         new_id: Callable[[], str] = random_id,
         warn: Callable[[str], None] = log_warning,
     ) -> None:
-        """Simulations pass their own ``clock``. ``warn`` is called once for each outage that a waiter sits out."""
+        """Simulations pass their own ``clock``. ``warn`` is called once for each outage of the cluster in a wait."""
         self._warn = warn
         self.terms = terms
         self.now = clock or now
@@ -240,7 +250,7 @@ class Tenure:
         self._renewed_at = self._ends_at = float("-inf")
         self._is_over = False
         self.is_release_pending = False
-        """Whether ``giving_back`` has begun and not ended. If still set after its driver, it was interrupted."""
+        """Whether ``giving_back`` has begun and not finished. If set after ``drive``, the release was interrupted."""
 
     @property
     def is_held(self) -> bool:
@@ -252,7 +262,7 @@ class Tenure:
 
     @property
     def renews_at(self) -> float:
-        """When to renew, which leaves two thirds of the time to live for retries."""
+        """The time at which to renew: after a third of the time to live, which leaves two thirds for retries."""
         return self._renewed_at + self.terms.ttl_s / 3
 
     def end(self) -> None:
@@ -260,10 +270,10 @@ class Tenure:
         self._is_over = True
 
     def taking(self) -> Steps:
-        """Acquire the lock, through any outage.
+        """Acquire the lock, retrying through outages of the cluster.
 
-        After the timeout it raises ``Locked``, or the reason why no node has answered. It leaves the queue however it
-        fails.
+        After the timeout it raises ``Locked``, or the reason why no node has answered. On any failure it leaves the
+        lock's queue.
         """
         timeout_s, wait_s, is_warned = self.terms.timeout_s, 0.0, False
         until = math.inf if timeout_s is None else self.now() + timeout_s
@@ -272,7 +282,7 @@ class Tenure:
                 left_s = max(0.0, until - self.now())
                 wait_s = min(POLL_S, left_s)
                 try:
-                    # There is time for a second wait, at another node, if the first node is silent.
+                    # The timeout leaves time for a second wait at another node, if the first node is silent.
                     yield from self._asking(wait_s, min(2 * wait_s, left_s) + ANSWER_TIMEOUT_S)
                 except LockLost:  # The grant ran out, or was revoked, before it was used.
                     self.token, self._ends_at = 0, -math.inf
@@ -291,7 +301,7 @@ class Tenure:
         except GeneratorExit:
             raise
         except BaseException as error:
-            if wait_s or not isinstance(error, Locked):  # Without a wait there is no place to give up.
+            if wait_s or not isinstance(error, Locked):  # Without a wait, it never joined the queue.
                 yield from self.giving_back()
             raise
 
@@ -373,10 +383,10 @@ class BaseLock:
         return self._tenure
 
     def _finish(self, renewer: Renewer | None) -> tuple[Tenure, LockLost | None]:
-        """Stop renewing at the end of the block. Returns the tenure, and the error if the lock was lost."""
+        """Stop renewing at the end of the block. Returns the ``Tenure``, and a ``LockLost`` if the lock was lost."""
         assert renewer is not None, "left before it was entered"
         assert self._tenure is not None, "left twice"
-        if self._tenure.pid == os.getpid():  # A fork copies no thread, but may copy a mutex that one held.
+        if self._tenure.pid == os.getpid():  # A forked child has no renewer, and its mutex may be stuck.
             renewer.stop()
         lost = None if self.is_held else self._lost()
         tenure, self._tenure = self._tenure, None
@@ -484,7 +494,8 @@ class Lock(BaseLock):
 class AsyncLock(BaseLock):
     """The context manager that ``AsyncClient.lock`` returns. ``on_lost`` is called in the event loop.
 
-    ``blocking`` makes a client for the renewing thread, and returns its functions to run a call and to close it.
+    ``blocking()`` creates a blocking client for the renewing thread. It returns two functions: one runs a call, and the
+    other closes that client.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Resolves host names for all clients of a process, so that a slow name server delays them as little as possible.
 
 ``getaddrinfo`` has no timeout, so each lookup runs in its own thread, and callers may stop waiting for it. The event
-loop's executor would not do, since the program's own jobs may fill it. Every new connection looks its name up again, so
+loop's executor is not used, since the program's own jobs may fill it. Every new connection looks its name up again, so
 a changed address is seen at once. The cached last answer is used only if the name server is slow or down.
 
 Nothing here takes a lock that another caller needs, so it is safe in signal handlers and forked children. Two callers
@@ -21,13 +21,13 @@ Addresses = Sequence[tuple[Any, Any, int, str, Any]]
 """A result of ``socket.getaddrinfo``."""
 
 LAST_ANSWER_AFTER_S: Final = 0.1
-"""How long a caller waits for a lookup if there is an earlier answer. A healthy name server takes a few ms."""
+"""How long a caller waits for a lookup before it uses an earlier answer. A healthy name server takes a few ms."""
 
 LOOKUP_S_MAX: Final = 60.0
 """The longest wait for a lookup. The system's resolver gives up after 30 s by default: three servers, 2 × 5 s each."""
 
 NAMES_MAX: Final = 256
-"""The most names whose last answer is kept: ``nodes.NODES_MAX`` for each of four clients."""
+"""How many names have their last answer cached: enough for four clients with ``nodes.NODES_MAX`` addresses each."""
 
 
 class Lookup:
@@ -71,7 +71,7 @@ class Lookup:
 
     async def wait_async(self, timeout_s: float | None) -> Addresses:
         """Like ``wait``, in an event loop."""
-        import asyncio  # The blocking client does not pay for this import.
+        import asyncio  # Imported here to keep the blocking client's import fast.
 
         loop, done = asyncio.get_running_loop(), asyncio.Event()
 

@@ -1,8 +1,11 @@
-"""Parses addresses, and chooses the node for each request. Pure.
+"""Parses addresses, and chooses the node for each request. Does no I/O.
 
 A request goes to the leader if only the leader serves it, and otherwise to the quick nodes in turn. A node that has
-failed is *excluded* for a while. It is still asked if no other is left, so a wrong judgement costs time and never a
-call. In a sharded cluster the leader is that of the key's slot, and nodes without a replica are left out.
+failed is *excluded* for a while. It is still asked if no other is left, so a wrong exclusion only costs time, and never
+makes a call fail.
+
+In a sharded cluster each key belongs to a *slot*, and each slot to a Raft group. The leader is then that of the key's
+group, and nodes without a replica of that group are left out.
 """
 
 from __future__ import annotations
@@ -24,11 +27,14 @@ if TYPE_CHECKING:
     import random
 
 EXCLUSION_S = 1.0
-"""How long a failed node is avoided. An election usually takes less, so an old hint to a silent leader is not
-followed."""
+"""How long a failed node is avoided. An election usually takes less, so outdated redirects to a dead leader are not
+followed meanwhile.
+"""
 
 NODES_MAX = 64
-"""The limit of given and learnt addresses. It is far above any sensible number of voters, and bounds what hints add."""
+"""The maximum number of addresses, given and learnt. It is far above any sensible number of voters, and only keeps
+redirects from growing the list without end.
+"""
 
 
 EXAMPLE = "write it as 127.0.0.1:30001"
@@ -42,8 +48,9 @@ _CLUSTER = lineage.HEADER.lower()
 
 _PORTS = {"http": 80, "https": 443}
 _PREFIX = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9._~%@:+=-]+)*/?")
-"""The path under which a proxy serves the nodes. A path that begins with ``/v1`` is a node's route, pasted by
-mistake."""
+"""Matches the path prefix under which a proxy serves the nodes. A path that begins with ``/v1`` is refused, because it
+is one of a node's own routes, pasted by mistake.
+"""
 
 
 def parse_addresses(text: str) -> list[str]:
@@ -58,7 +65,7 @@ def parse_addresses(text: str) -> list[str]:
 def parse_address(given: object) -> str:
     """Normalise ``host:port``, ``[v6]:port`` or a URL to ``host:port``. Raises ``ValueError`` with a hint.
 
-    A path under which a proxy serves the nodes is kept behind the port. Only a URL may omit its scheme's port.
+    A proxy's path prefix is kept after the port. Only a URL may omit the port, which then is its scheme's default.
     """
     text = arguments.text("the address of a node", given)
     bare = text.strip().strip(_AROUND)
@@ -76,7 +83,7 @@ def parse_address(given: object) -> str:
 
 
 def _cause(text: str) -> str:
-    """Name the usual mistakes in an address; "" for others."""
+    """Return an explanation in parentheses if the invalid address ``text`` has a common mistake, or else ""."""
     if text.count(":") > 1 and "[" not in text and "://" not in text:
         return " (an IPv6 address stands in brackets: [::1]:30001)"
     return "" if ":" in text else " (it has no port)"
@@ -87,7 +94,7 @@ def _has_space(text: str) -> bool:
 
 
 def _label(headers: Mapping[str, str]) -> str:
-    """The label of the cluster that has sent a reply; "" if the node belongs to none yet."""
+    """Return a reply's ``X-DKV-Cluster``: "" if the node is in no cluster yet, ``UNNAMED`` if its version has none."""
     is_member = headers.get("x-dkv-term", "0") != "0"
     return headers.get(_CLUSTER, lineage.UNNAMED if is_member else "")
 
@@ -101,14 +108,14 @@ class Nodes:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
         self._given = self._known.copy()
         self._is_direct = False
-        """Whether a node has advertised an address that this client uses, so that no load balancer is between."""
+        """Whether the client uses the nodes' own advertised addresses, and so is not behind a load balancer."""
         self._term = -1
         """The highest term in which a node has named a leader; -1 until a member has answered."""
         self._term_text = ""
         self.elections = 0
-        """How often a reply has shown a new leader."""
+        """The number of changes of leader that replies have shown."""
         self.avoided: str | None = None
-        """The node whose turn it was at the last ``choose``, if it was passed over as slow or suspect."""
+        """The node that the last ``choose`` skipped because it was slow or had recently failed, if any."""
         self.latencies = Latencies()
         self._turn = rng.randrange(len(self._known))
         self._excluded_until: dict[tuple[str, int | None], float] = {}
@@ -116,7 +123,7 @@ class Nodes:
         self.marks = Marks()
         self.leader: str | None = None
         self.cluster = ""
-        """The label of the cluster that has served this client; see ``dkv.protocol.cluster_header``."""
+        """The ``X-DKV-Cluster`` of the cluster that has served this client (``dkv.protocol.cluster_header``)."""
 
     def __len__(self) -> int:
         return len(self._known)
@@ -128,7 +135,7 @@ class Nodes:
 
     @property
     def has_met_member(self) -> bool:
-        """Whether a member of a cluster has answered. Until then there is no cluster to send probes to."""
+        """Whether a member of a cluster has answered. Until then, no background requests (``probes``) are sent."""
         return self._term >= 0
 
     def slot(self, key: str | None) -> int | None:
@@ -136,7 +143,7 @@ class Nodes:
         return slot_of(key) if key is not None and self.routes.is_sharded else None
 
     def leader_of(self, slot: int | None) -> str | None:
-        """Return the node that takes writes. If the slot's leader is not known, the home group's leader relays them."""
+        """Return the node that takes writes for ``slot``. If unknown, it is group 1's leader, which relays them."""
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
     def choose(
@@ -148,10 +155,10 @@ class Nodes:
         avoid: Collection[str] = (),
         any_speed: bool = False,
     ) -> str:
-        """Choose the node to ask next. If all are excluded, it is the one whose time is up first.
+        """Choose the node to ask next. If all are excluded, choose the one whose exclusion ends first.
 
-        A node in ``avoid`` is chosen only if it leads or no other is left. With ``any_speed``, slow and suspect nodes
-        get their turn too.
+        A node in ``avoid`` is chosen only if it leads or no other is left. With ``any_speed``, nodes that are slow or
+        have recently failed get their turn too.
         """
         self.avoided = None
         if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_excluded(leader, now, slot):
@@ -181,7 +188,7 @@ class Nodes:
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 
     def is_excluded(self, node: str, now: float, slot: int | None = None) -> bool:
-        """Whether ``node`` had trouble a short while ago, as a whole or with this slot."""
+        """Whether ``node`` is currently excluded, either entirely or for this slot."""
         return bool(self._excluded_until) and self._free_at(node, now, slot) > now
 
     def _free_at(self, node: str, now: float, slot: int | None) -> float:
@@ -198,15 +205,15 @@ class Nodes:
         if slot is not None:
             self._excluded_until.pop((node, slot), None)
             if at_leader:
-                self.routes.leaders.setdefault(slot, node)  # It may only have relayed, so the table counts for more.
+                self.routes.leaders.setdefault(slot, node)  # It may only have relayed, so keep a known leader.
         elif at_leader:
             self.leader = node
 
     def bind_cluster(self, headers: Mapping[str, str]) -> None:
         """Bind the client to the cluster that sent these headers, whose names are in lower case.
 
-        Raises ``WrongCluster`` if it is bound to another one. Such a reply comes from a node that is too old to check
-        the request, or if two first requests left at once.
+        Raises ``WrongCluster`` if it is bound to another one. Normally the node refuses such a request itself. It does
+        not if its version is too old, or if the request was sent before the client was bound.
         """
         if headers.get(_CLUSTER) == self.cluster:
             return
@@ -214,7 +221,7 @@ class Nodes:
         lineage.check(self.cluster, met)
         if met and met.isascii() and met.isprintable():
             if self.cluster and met != self.cluster:
-                self.routes = Routes()  # A recovered cluster counts its versions and terms anew.
+                self.routes = Routes()  # A recovered cluster restarts its table versions and terms.
                 self._term, self._term_text = 0, ""
             self.cluster = met
 
@@ -226,9 +233,10 @@ class Nodes:
         return True
 
     def hear_term(self, headers: Mapping[str, str]) -> bool:
-        """Record the term of any reply, and return whether its sender knows the newest leader that the client knows.
+        """Record the Raft term in any reply, and forget the leader if there has been an election.
 
-        After an election the client forgets which node led.
+        Returns whether the reply's sender is up to date: it is in the newest term in which the client has seen a
+        leader.
         """
         text = headers.get("x-dkv-term", "0")
         if text == self._term_text:
@@ -245,7 +253,10 @@ class Nodes:
         return True
 
     def hear_leader(self, address: str, headers: Mapping[str, str]) -> None:
-        """Record the leader that a probe's reply names. Unlike a redirect's, this address may be unreachable."""
+        """Record the leader that a reply to ``GET /leader`` names.
+
+        An unknown address is ignored if the client may be behind a load balancer, because it may be unreachable.
+        """
         elections = self.elections
         if self.hear_term(headers) and (self._is_direct or address in self._known):
             self._is_direct, self.leader = True, self.admit(address)
@@ -255,8 +266,8 @@ class Nodes:
     def hear_members(self, is_voter: Mapping[str, bool]) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
 
-        Learners are not added, as they may have no data yet. A client that uses none of the members' addresses is
-        behind a load balancer, and changes nothing.
+        ``is_voter`` has each member's address. Learners are not added, as they may have no data yet. A client that uses
+        none of the members' addresses is behind a load balancer, and changes nothing.
         """
         if not any(address in is_voter for address in self._known):
             return

@@ -1,7 +1,8 @@
-"""Kept-alive HTTP connections to nodes, in one event loop.
+"""A pool of kept-alive HTTP connections to nodes, in one event loop.
 
-The invariants are those of ``pool_sync``. A general HTTP client would send some requests again by itself, does not tell
-whether a request has left, and takes several times as long for a request as the node does.
+The invariants are those of ``pool_sync``. A general-purpose HTTP client is not used, because it would resend some
+requests by itself, does not report whether a failed request was sent, and takes several times as long for a request as
+the node does.
 """
 
 from __future__ import annotations
@@ -26,14 +27,18 @@ from dkv.errors import Misdirected
 from dkv.protocol import pipelining
 
 CONNECTIONS_MAX = 1024
-"""The limit of connections in use, to all nodes: as many requests as a node takes at once. Lock waits do not count."""
+"""The maximum number of connections in use, over all nodes. It is as many requests as a node accepts at once. Requests
+that wait for a lock do not count.
+"""
 
 TICK_S: Final = 0.004
-"""Tasks that want to be woken within the same tick share a timer, which costs far less than one for each call."""
+"""The resolution of wake-ups. Those within one tick share a timer, which costs far less than a timer for each call."""
 
 WAKES_MIN: Final = 256
 WAKE_PASSES: Final = 64
-"""One pass of the loop wakes a 64th of the overdue waiters, and at least 256, which takes a few milliseconds."""
+"""When many waiters are due at once, one pass of the event loop wakes 1/``WAKE_PASSES`` of them, but at least
+``WAKES_MIN``, which takes a few milliseconds.
+"""
 
 IDLE_S_MAX = 15.0
 """A connection that was idle for longer is not reused: a node or proxy may be closing it at that very moment."""
@@ -48,11 +53,15 @@ SHARED_BODY_BYTES_MAX: Final = 16 * 1024
 """The largest body on a shared connection. A larger one would delay the others while it is sent."""
 
 ANNOUNCEMENT_S = 0.1
-"""How long calls wait for a node's first reply, which says whether they can share a connection, before each dials."""
+"""How long calls wait for a node's first reply, which says whether they can share a connection by pipelining. After
+that, each opens its own.
+"""
 
 UNSHARED_S = 0.5
-"""How long a queue's calls share no connection after the node has sent one back. The node relays or redirects that
-group's keys, or they move or are locked, so the next requests would probably be sent back too."""
+"""How long the calls of one group and queue use separate connections after the node has refused one on a shared
+connection (421). The node then relays or redirects that group's keys, or they are moving or locked, so the next
+requests would probably be refused too.
+"""
 
 _ANNOUNCED: Final = pipelining.HEADER.lower()
 _HOP: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: "
@@ -87,8 +96,9 @@ class _Node:
 class Pool:
     """The connections of one event loop, by node.
 
-    Normally a call takes a connection out of the pool for itself. Calls share one if many of them wait for the same
-    queue of the same group, at a node that supports pipelining (``dkv.protocol.pipelining``).
+    Normally a call takes a connection out of the pool for itself. Calls share one if many of them go to the same Raft
+    group and the same queue there (writes, or reads of one level), and the node supports pipelining
+    (``dkv.protocol.pipelining``).
     """
 
     def __init__(self, tls: ssl.SSLContext | None, make_socket: SocketFactoryType) -> None:
@@ -235,7 +245,10 @@ class Pool:
                 exchange.end(Failed(Failure.NOT_SENT, repr(error)))
 
     async def _connect(self, exchange: Exchange, unheard: _Node | None) -> None:
-        """Wait for what a request needs, then send it: the node's first reply, room under the limit, a connection."""
+        """Send a request once it has what it needs: room under ``CONNECTIONS_MAX``, and a connection.
+
+        If ``unheard`` is given, first wait for that node's first reply, which may allow a shared connection.
+        """
         send = exchange.send
         if unheard is not None:
             await _wait(unheard.heard, min(ANNOUNCEMENT_S, send.timeout_s / 4))
@@ -316,7 +329,8 @@ class Pool:
     def _is_final(self, exchange: Exchange, outcome: Reply | Failed) -> bool:
         """Record what the outcome says about pipelining, and return whether it ends the exchange.
 
-        If the node has sent a pipelined request back, the request starts again on a connection of its own.
+        It does not if the node has refused the request on a shared connection (421). The request is then sent again on
+        a connection of its own.
         """
         send, connection = exchange.send, exchange.connection
         node = self._nodes[send.node]
@@ -328,7 +342,7 @@ class Pool:
             return True
         if isinstance(outcome, Failed) or connection is None:
             return True
-        if connection.is_open and not pipelining.announced(outcome.headers):  # The rest would be served one by one.
+        if connection.is_open and not pipelining.announced(outcome.headers):  # The node has stopped pipelining.
             node.in_flight_max = 0
             connection.retire()
         if outcome.status != Misdirected.status:

@@ -1,11 +1,14 @@
-"""Kept-alive HTTP connections to nodes, on blocking sockets.
+"""A pool of kept-alive HTTP connections to nodes, on blocking sockets.
 
-Invariants: ``NOT_SENT`` is reported only when the whole request cannot have left, for a part of one takes no effect.
-The time of an exchange is bounded as a whole, also against a node that trickles its reply byte by byte. A socket
-belongs to the process that opened it. Works under gevent and eventlet: no lock is held while waiting.
+An *exchange* is a request together with its outcome. Invariants:
 
-A caller can have several requests open, and waits for all their sockets at once. Only connecting and sending a large
-body cannot be waited for in that way; if the caller has something else to do meanwhile, a thread does them.
+- ``NOT_SENT`` is reported only if the request certainly was not sent completely. A partial request has no effect.
+- The timeout bounds the whole exchange, even if a node sends its reply byte by byte.
+- A socket is used only by the process that opened it.
+- No lock is held while waiting, so the pool works under gevent and eventlet.
+
+A caller can have several requests open, and waits for all their sockets at once. Connecting and sending a large body
+would block that wait, so a thread does them if the caller has something else to do meanwhile.
 """
 
 from __future__ import annotations
@@ -26,19 +29,23 @@ from dkv.client.steps import Failed, Failure, Send
 READ_BYTES = 64 * 1024
 
 IDLE_PER_NODE_MAX = 32
-"""The idle connections kept for each node. This many threads can share one client without connecting again."""
+"""How many idle connections are kept for each node. As many threads can share one client without reconnecting."""
 
 SOCKET_S_MAX = 1e6
-"""The longest timeout set on a socket, which counts milliseconds in 32 bits."""
+"""The longest timeout set on a socket. The system counts a socket's timeout in milliseconds, in 32 bits."""
 
 BUFFERED_BYTES = 64 * 1024
 """A body up to this size fits into the buffers of a connection, so sending it does not wait for the node."""
 
 SENDER_GRACE_S = 0.05
-"""How long past its deadline a caller waits for a thread that connects, to learn that nothing was sent."""
+"""How long past its deadline a caller waits for the thread that is connecting for it. The thread can then report that
+nothing was sent, where a timeout would mean an unknown outcome.
+"""
 
 THREAD_POLL_S = 0.002
-"""How often a caller that waits for sockets checks whether a thread has sent its other request."""
+"""How often a caller that is waiting on sockets checks whether a thread has finished sending another of its
+requests.
+"""
 
 
 class Connection:
@@ -85,7 +92,7 @@ class Connection:
 
     def is_dropped(self) -> bool:
         """Return whether the node has closed this idle connection or sent unexpected data, so that it is unusable."""
-        if not hasattr(select, "poll"):  # eventlet takes it away, and ``select.select`` fails from descriptor 1024 on.
+        if not hasattr(select, "poll"):  # eventlet removes it, and ``select.select`` fails from descriptor 1024 on.
             return self._can_be_read()
         poll = select.poll()
         poll.register(self._sock, select.POLLIN)
@@ -129,7 +136,7 @@ class Pool:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
         self._lock = threading.RLock()
-        """Reentrant for calls in signal handlers."""
+        """Reentrant, because a signal handler may make a call in the thread that holds it."""
         self._closed = False
         self.tls: ssl.SSLContext | None = None
 
@@ -155,7 +162,7 @@ class Pool:
         return ended[1]
 
     def begin(self, send: Send, exchanges: list[Exchange]) -> None:
-        """Start a request, and add it to the caller's open ``exchanges``, which go to ``next_end`` and ``abandon``."""
+        """Start a request, and append it to ``exchanges``, the caller's list for ``next_end`` and ``abandon``."""
         exchange = Exchange(send, self._take(send))
         exchanges.append(exchange)
         may_block = exchange.connection is None or len(send.request.body) > BUFFERED_BYTES
@@ -220,7 +227,7 @@ class Pool:
             except (OSError, UnicodeError) as error:  # The latter means an invalid host name.
                 exchange.outcome = not_connected(error)
                 return
-            if busy is not self._busy:  # A greenlet was forked while it connected.
+            if busy is not self._busy:  # The process forked while this greenlet was connecting.
                 exchange.connection.reusable = False
                 exchange.outcome = Failed(Failure.NOT_SENT, "the process was forked")
                 return
@@ -232,7 +239,8 @@ class Pool:
         try:
             self._send(exchange)
         finally:
-            # No lock is taken before the caller is woken: it may be a signal handler in the thread that holds the lock.
+            # Wake the caller before taking the pool's lock: the caller may be a signal handler that interrupted the
+            # holder of that lock.
             sending, exchange.sending = exchange.sending, None
             assert sending is not None, "the thread has ended twice"
             sending.release()
@@ -240,7 +248,7 @@ class Pool:
                 self._release(exchange)
 
     def _release(self, exchange: Exchange) -> None:
-        """Give the connection back. If a thread still has it, the thread does so when it ends."""
+        """Return the exchange's connection to the pool, or close it. If a sending thread has it, that does so later."""
         exchange.is_abandoned = True
         if exchange.sending is not None:
             return
@@ -257,7 +265,7 @@ class Pool:
         connection.discard()
 
     def close(self) -> None:
-        """Close what is idle now; what is in use is closed when it comes back."""
+        """Close the idle connections now. Those in use are closed when they are returned."""
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, {}
@@ -282,7 +290,7 @@ class Pool:
 
 def _wait_readable(connections: list[Connection], timeout_s: float) -> None:
     descriptors, timeout_s = [connection.fileno() for connection in connections], min(timeout_s, SOCKET_S_MAX)
-    if -1 in descriptors:  # A fork has closed it, as reading will tell.
+    if -1 in descriptors:  # A socket was closed after a fork; the next read reports that.
         return
     if not descriptors:
         time.sleep(timeout_s)
@@ -291,7 +299,7 @@ def _wait_readable(connections: list[Connection], timeout_s: float) -> None:
         for descriptor in descriptors:
             poll.register(descriptor, select.POLLIN)
         poll.poll(timeout_s * 1000)
-    else:  # eventlet takes ``poll`` away, and its own ``select`` has no limit on descriptors.
+    else:  # eventlet removes ``poll``, and its own ``select`` has no limit on descriptors.
         select.select(descriptors, [], [], timeout_s)
 
 

@@ -1,8 +1,8 @@
-"""Requests that a client sends in the background, so that no call waits for them. Pure.
+"""Probes: requests that a client sends in the background, so that no call waits for them. Does no I/O.
 
-Operations say what they want to know. The client takes the probes that are ``due``, sends them, and reports each end.
-There are three kinds: who leads, whether an avoided node is quick again, and who the members are. Every limit here is a
-time, so a probe whose end is never reported, as after a fork, blocks nothing.
+There are three kinds: to find the leader, to test whether an avoided node is quick again, and to list the members. A
+call asks for one with a ``want_`` method. The client takes the probes that are ``due``, sends them, and reports each
+outcome. All limits here expire with time, so a probe whose outcome is never reported, as after a fork, blocks nothing.
 """
 
 from __future__ import annotations
@@ -20,24 +20,25 @@ from dkv.client.protocol import Reply, Request
 from dkv.client.steps import Failed, Send
 
 TIMEOUT_S: Final = 1.0
-"""The timeout of a probe, which is that of connecting."""
+"""The timeout of a probe. It is the same as the timeout for connecting."""
 
 LEADER_INTERVAL_S_MIN: Final = 0.02
 LEADER_INTERVAL_S_MAX: Final = 0.5
 LEADER_INTERVAL_SHARE: Final = 0.1
-"""The interval between probes for the leader is a tenth of the time for which the client has been probing. So probing
-lengthens an election by a tenth, and sends about 25 requests in the first second, however many calls wait.
+"""The interval between probes for the leader is ``LEADER_INTERVAL_SHARE`` of the time for which the client has been
+probing, within the two bounds. So the client learns of a new leader about a tenth of the election's length late, and
+sends about 25 probes in the first second, however many calls wait.
 """
 
 TRIAL_INTERVAL_S: Final = 0.5
-"""The interval between probes of a node that reads avoid."""
+"""The interval between test reads at a node that gets are avoiding."""
 
 MEMBERS_INTERVAL_S: Final = 10.0
-"""The interval between probes for the members. It also precedes the first, so a short program never asks."""
+"""The interval between probes for the members. The first one waits this long too, so a short program sends none."""
 
 LAST_ON_CONNECTION: Final = {"Connection": "close"}
-"""The headers of requests other than calls. After such a route, a node serves the connection by its slower path for
-good and offers no pipelining on it, so the connection is not reused.
+"""The headers for the client's own requests, such as probes. After a request for such a route, a node serves the
+connection with its slower HTTP handler for good, and offers no pipelining on it. So the connection is not reused.
 """
 
 _READ: Final = frozenset({200, 400, 404})
@@ -58,7 +59,7 @@ class _Members(msgspec.Struct, frozen=True):
 
 
 class Probe(msgspec.Struct, frozen=True):
-    """A request to send. ``report`` takes its outcome and the time, under the client's lock."""
+    """A request to send. The client calls ``report`` with the outcome and the time, while holding its lock."""
 
     send: Send
     report: Callable[[Reply | Failed, float], None]
@@ -82,7 +83,7 @@ class _Pace:
 
 
 class Probes:
-    """The background requests of one client. ``credentials`` are the headers of its token."""
+    """The background requests of one client. ``credentials`` are the headers with its access token."""
 
     def __init__(self, nodes: Nodes, credentials: Mapping[str, str] | None = None) -> None:
         self._nodes, self._credentials = nodes, credentials or {}
@@ -99,7 +100,10 @@ class Probes:
         return due
 
     def want_leader(self, now: float, slot: int | None, silent: str | None) -> None:
-        """Probe for the leader of ``slot``, if due. The probe avoids ``silent``, which left a call unanswered."""
+        """Schedule a probe for the leader of ``slot``, if one is due.
+
+        ``silent`` is a node that has left a call unanswered, and is not asked if there is another.
+        """
         nodes = self._nodes
         others = [node for node in nodes.known if node != silent] or nodes.known
         free = [node for node in others if self._busy_until.get(node, now) <= now]
@@ -121,9 +125,10 @@ class Probes:
             self._ask(quick[self._turn % len(quick)], "/nodes", self._on_members, now)
 
     def want_trial(self, node: str, request: Request, now: float) -> None:
-        """Measure ``node``, which a get has avoided, with a copy of its ``request``, if the budget allows.
+        """Schedule a copy of a get's ``request`` to ``node``, which the get has avoided, to measure its latency again.
 
-        The copy has the same level and rights. Half of the budget is kept for calls that are late.
+        The copy has the same read level and access token. It is charged to the budget for extra requests, and is not
+        sent if that would leave less than half of the budget for calls that are late.
         """
         latencies = self._nodes.latencies
         latency = latencies.of_node(node)
@@ -150,7 +155,7 @@ class Probes:
                 try:
                     on_reply(outcome)
                 except (msgspec.DecodeError, UnicodeDecodeError):
-                    return  # A proxy's page says nothing about the cluster.
+                    return  # Not a node's reply, but perhaps a proxy's page.
 
         self._busy_until[node] = now + TIMEOUT_S
         headers = {**self._credentials, **self._nodes.cluster_header(), **LAST_ON_CONNECTION}

@@ -1,7 +1,7 @@
-"""Requests and replies, and the parsers that turn a reply into a value or a typed error. Pure.
+"""Requests and replies, and the parsers that turn a reply into a value or a typed error. Does no I/O.
 
-Invariant: a reply that does not say ``not_applied`` in dkv's own format counts as ``unknown``. Garbage is never taken
-for an answer, whatever its status.
+Invariant: an error reply has the outcome ``unknown`` unless it says ``not_applied`` in dkv's own format. A malformed
+body is never accepted as an answer, whatever the status.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ REDIRECTS = frozenset({307, 308})
 
 
 class Overloaded(DkvError):
-    """An error that no node sends, since a full queue is ``Busy``. The name stays for programs that catch it."""
+    """An error that no node sends; a full queue is reported as ``Busy``. It is kept for programs that catch it."""
 
     code, status, retryable = "OVERLOADED", 503, True
 
@@ -61,7 +61,9 @@ class Garbage(ValueError):
 
 
 Value = str | Any
-"""Text, or ``bytes`` where bytes were stored. (Programs that store text alone need not tell their type checker.)"""
+"""A key's value: text, or ``bytes`` if bytes were stored. The type has ``Any`` in place of ``bytes``, so that programs
+which store only text need not narrow it for their type checker.
+"""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -257,7 +259,7 @@ def parse_refusal(reply: Reply) -> Refusal:
 
 
 def garbled(reply: Reply, why: str) -> Refusal:
-    """Return the refusal that stands for an unreadable reply."""
+    """Return the retryable ``Refusal`` for a reply that cannot be parsed. ``why`` completes "The reply is …"."""
     error = InternalError(f"The reply (status {reply.status}) is {why}: is this the address of a dkv node?")
     return Refusal(error, True)
 

@@ -33,7 +33,7 @@ class Retry:
 
     def allows(self, attempts: int) -> bool:
         """Return whether another attempt may follow, after ``attempts`` were made."""
-        return bool(attempts < self.max_attempts)  # Compiled callers refuse a NumPy boolean.
+        return bool(attempts < self.max_attempts)  # Callers compiled with mypyc would reject a NumPy boolean.
 
     def pause_s(self, pauses: int, rng: random.Random) -> float:
         """Draw the length of the next pause, after ``pauses`` earlier ones."""

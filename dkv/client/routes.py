@@ -1,7 +1,8 @@
-"""A client's copy of ``/v1/shards``: each slot's leader, the nodes without a replica, and when to fetch it again.
+"""A client's copy of a sharded cluster's routing table (``/v1/shards``), and when to fetch it again. Does no I/O.
 
-It is pure. The copy only saves hops: nodes check which group owns a slot, so an old copy costs a redirect and never a
-wrong answer.
+Each key belongs to a *slot*, and each slot to a Raft group. For each slot, the copy has the leader and the nodes
+without a replica. It only saves hops: nodes check which group owns a slot, so an outdated copy costs a redirect, and
+never causes a wrong answer.
 """
 
 from __future__ import annotations
@@ -43,7 +44,9 @@ class Routes:
     def __init__(self) -> None:
         self.is_sharded = False
         self.leaders: dict[int, str] = {}
-        """The leader's address by slot, since a redirect does not say whether the slot or the leadership moved."""
+        """The leader's address for each slot. It is not kept by group, because a redirect does not say whether the slot
+        has moved to another group or the group has a new leader.
+        """
         self.without_replica: dict[int, frozenset[str]] = {}
         self.changes = 0
         """How often a new table has named a leader that the previous one did not."""
@@ -61,14 +64,18 @@ class Routes:
         return self._groups[slot] if self._groups else 0
 
     def heard(self, node: str, version: str) -> None:
-        """Record the ``X-DKV-Shards`` of a reply from ``node``."""
+        """Record the table's ``version`` from a reply's ``X-DKV-Shards``. If it is newer, plan a fetch from
+        ``node``.
+        """
         if version.isascii() and version.isdigit() and len(version) < 20:
             self.is_sharded = True
             if self._is_stale or int(version) > self._version:
                 self._source = node
 
     def forget(self, slot: int, node: str) -> None:
-        """Record that ``node`` did not serve the slot. The next node to answer is asked for its table in any case."""
+        """Record that ``node`` did not serve the slot, so that the table is fetched again even if its version is
+        equal.
+        """
         self._is_stale = True
         if self.leaders.get(slot) == node:
             del self.leaders[slot]
@@ -81,10 +88,10 @@ class Routes:
         return source
 
     def adopt(self, body: bytes, known: Collection[str]) -> None:
-        """Take a reply to ``GET /v1/shards``; anything that is no table changes nothing.
+        """Replace the table with the one in a reply to ``GET /v1/shards``. An invalid ``body`` is ignored.
 
-        A client that knows none of the advertised addresses, not even from a redirect, stands behind a load balancer
-        or a forwarded port. It may be unable to reach them, so it stays with the addresses that it has.
+        If none of the leaders' addresses is among the client's ``known`` ones, the client is behind a load balancer or
+        a forwarded port. It may be unable to reach those addresses, so it does not use them.
         """
         try:
             table = msgspec.json.decode(body, type=_Table)

@@ -1,7 +1,8 @@
 """Scans: iterators over many keys in order, which fetch page after page.
 
-``Paging`` is the pure part. It builds the request for the next page, and learns from the reply where that page begins.
-Each page is a call of its own, with the client's whole timeout and the retries of a read.
+``Paging`` holds a scan's position, and does no I/O. It builds the request for the next page, and learns from the reply
+where the page after that begins. Each page is a call of its own, with the client's whole timeout and the retries of a
+read.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ PAGE_KEYS_MAX = 1000
 """The most keys that a node returns at once."""
 
 CLOSING_S = 1.0
-"""The timeout for telling a node that a scan has ended. A node that is not told drops the state after a minute."""
+"""The timeout for telling a node that a snapshot scan has ended. Otherwise the node drops the snapshot after a
+minute.
+"""
 
 
 class _Found(msgspec.Struct, frozen=True):
@@ -40,7 +43,7 @@ class _Found(msgspec.Struct, frozen=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """One page of a scan. ``next`` is the token of the next page, and ``token`` is where a watch goes on."""
+    """One page of a scan. ``next`` is the token for the next page, and ``token`` the one from which to watch."""
 
     items: list[_Found]
     next: str | None
@@ -115,7 +118,8 @@ def _query(**parameters: str | int) -> str:
 class Paging(Generic[T]):
     """The position of a scan.
 
-    ``node`` is the only node that has the next page, or None if any has. ``token`` is that of the last ``Page``.
+    In a snapshot scan, ``node`` is the node that keeps the snapshot; otherwise it is None. ``token`` is the watch token
+    of the last ``Page``.
     """
 
     def __init__(
@@ -147,7 +151,7 @@ class Paging(Generic[T]):
 
     @property
     def holds_state(self) -> bool:
-        """Whether a node keeps a state for the pages that are still to come."""
+        """Whether a node keeps a snapshot for the pages that are still to come."""
         return self.has_more and self.node is not None
 
     def closing(self) -> Call[Page]:
@@ -168,7 +172,7 @@ class Paging(Generic[T]):
         self.token = page.token
         self.has_more = page.next is not None
         if page.next is not None:
-            # The token knows the prefix too; a long one beside it would be more than a URL may have.
+            # The token contains the prefix. Sending a long prefix twice could exceed the limit for URLs.
             self._query = {name: value for name, value in self._query.items() if name not in ("prefix", "after")}
             self._query["token"] = page.next
             self.node = done.node if self.snapshot else None
@@ -189,7 +193,10 @@ class OpenScans:
         self._scans[paging] = weakref.ref(scan)
 
     def take(self, *, only_dropped: bool) -> list[Paging[Any]]:
-        """Take the scans that must be closed. With ``only_dropped``, leave those that the program can still read."""
+        """Remove and return the scans whose snapshots must be closed.
+
+        With ``only_dropped``, these are only the scans that the program no longer refers to.
+        """
         scans = self._scans.copy()  # A signal handler may begin a scan meanwhile.
         ended = [paging for paging, scan in scans.items() if not only_dropped or scan() is None]
         for paging in scans:

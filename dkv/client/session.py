@@ -1,7 +1,8 @@
-"""The state of a client between its calls: settings, nodes, and the highest index that it has seen.
+"""The state of a client between its calls: settings, nodes, and the highest log index that it has seen.
 
-Both clients use it. It is pure but for the clock and the source of ids, which are given. Invariant: with
-``read_your_writes``, every read asks for the highest index seen before it.
+Both clients use it. It does no I/O; the clock and the random generator for ids are passed in.
+
+Invariant: with ``read_your_writes``, every read asks for a state at least as new as the highest index seen before it.
 """
 
 from __future__ import annotations
@@ -37,15 +38,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PROCESSES_MAX = 1_000_000
-"""The limit of process numbers in one history. A forked child's number is its pid times this, plus its old number."""
+"""The limit of the process numbers under which calls are recorded in a history. A forked child's number is its pid
+times this, plus its old number.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A key's value and revision (the token for ``cas``; those of different keys cannot be compared).
+    """A key's value and revision. Pass the revision as ``cas``; revisions of different keys cannot be compared.
 
-    Only if it was asked for: ``created`` is the revision since which the key has had a value without a break, and
-    ``ttl`` the seconds that it has to live, None for ever.
+    The other fields are set only if the get asked for ``meta``. ``created`` is the revision since which the key has had
+    a value without a break. ``ttl`` is the seconds that it has left, or None if it never expires.
     """
 
     value: Value
@@ -106,13 +109,13 @@ class Session:
         self._rng = rng
 
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
-        """Give the forked child ``pid`` other ids than its parent's, and another process number in the history."""
+        """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
         self._rng, self.scans = rng, OpenScans()
-        self.nodes.latencies = Latencies()  # The requests of the parent's threads never end here.
+        self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
         self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:
-        """Build a get. With ``read_your_writes``, it asks for the highest index that the client has seen."""
+        """Build a get. With ``read_your_writes``, it asks for a state at least as new as any seen before."""
         return self._up_to_date(calls.get(key, level or self._level, meta=meta))
 
     def page(self, paging: Paging[Any]) -> Call[Page]:
@@ -164,7 +167,10 @@ class Session:
         return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node, probes=self.probes)
 
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
-        """Return the queue in which ``call`` waits. Calls without a key never wait, as locks must be renewed."""
+        """Return the queue in which ``call`` waits for admission, or None for a call without a key.
+
+        Such calls never wait, because they include the renewals of locks, which must not be delayed.
+        """
         if call.routed_by is None:
             return None
         routes = self.nodes.routes
@@ -195,13 +201,17 @@ class Session:
         if not self._read_your_writes:
             return
         self.catch_up(done.index)
-        # A revision is an index of the log only where there is one log. Sharded nodes honour any index by a
-        # linearizable read.
+        # A revision is a log index only in an unsharded cluster. A sharded cluster answers a read with any minimum
+        # index linearizably, so the exact number does not matter there.
         if isinstance(done.value, Answer) and not self.nodes.routes.is_sharded:
             self.catch_up(done.value.revision)
 
     def catch_up(self, index: int) -> None:
-        """Increase ``index``. This avoids ``max``, after which a signal handler could run and lose its update."""
+        """Raise ``self.index`` to ``index``.
+
+        This does not use ``max``: a signal handler could run when that returns, and its own update would be
+        overwritten.
+        """
         if index > self.index:
             self.index = index
 

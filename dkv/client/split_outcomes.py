@@ -1,7 +1,7 @@
-"""The outcome of each command of a batch that is not atomic, over all attempts. Pure.
+"""Tracks the outcome of each command of a non-atomic batch, over all attempts to send the batch. Does no I/O.
 
-Invariant: an answer or a verdict of the state machine is final. A change ends as ``not_applied`` only if each attempt
-said so, and otherwise as ``UnknownOutcome``.
+Invariant: a result from the cluster's state machine (an answer, ``CasMismatch`` or ``IdReused``) is final. A write
+without such a result ends as ``not_applied`` only if every attempt said so, and otherwise as ``UnknownOutcome``.
 """
 
 from __future__ import annotations
@@ -40,19 +40,20 @@ class SplitOutcomes:
 
     @property
     def open_places(self) -> list[int]:
-        """The places of the commands that have neither an answer nor a verdict."""
+        """The places of the commands that have no final result yet."""
         return [place for place, each in self._answers.items() if not isinstance(each, _FINAL)]
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether an open command may have been applied by an attempt whose reply did not say so."""
+        """Whether a write without a final result may have been applied by some attempt."""
         return not (self._unknown & self._changes).isdisjoint(self.open_places)
 
     def narrow(self) -> list[int]:
-        """Limit further attempts, which have a new mark, to the ``open_places``, and return those.
+        """Limit further attempts to the ``open_places``, and return those.
 
-        The other commands must stay out: their ids are kept with the old mark, and would not stop an attempt with the
-        new one.
+        Called when the call takes a new mark (``dkv.protocol.marks``). The finished commands must not be sent again:
+        their idempotency ids are stored with the old mark, so they could be forgotten while the new one is still
+        accepted, and the commands would be applied twice.
         """
         self._sent = places = self.open_places
         for place in places:

@@ -1,4 +1,4 @@
-"""What an operation asks its client to do next, and what the client tells it in return."""
+"""The steps that a call's state machine (``core.Operation``) asks its client to take, and the outcomes it is told."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CONNECT_TIMEOUT_S = 1.0
 
 
 class Failure(StrEnum):
-    """How an exchange can end without a reply."""
+    """How a request can end without a reply."""
 
     NOT_SENT = "not_sent"
     """No connection was made, so the request was never sent."""
@@ -29,7 +29,7 @@ class Failure(StrEnum):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """An exchange that ended without a reply. ``reason`` is the transport's message.
+    """A request that ended without a reply. ``reason`` is the transport's message.
 
     ``is_local`` means that this client or its process reached a limit, so the node is not at fault.
     """
@@ -42,8 +42,8 @@ class Failed(msgspec.Struct, frozen=True):
 class Send(msgspec.Struct, frozen=True):
     """Send ``request`` to ``node`` (``host:port``), and report the ``Reply`` or ``Failed`` within ``timeout_s``.
 
-    Requests to the same ``queue`` of the same ``group`` may share a connection. ``group`` is 0 if it is unknown, or if
-    the request waits for more than one queue.
+    Requests for the same Raft ``group`` and ``queue`` (see ``Call.queue``) may share a connection. ``group`` is 0 if it
+    is unknown, or if the request must not share one.
     """
 
     node: str
@@ -52,9 +52,9 @@ class Send(msgspec.Struct, frozen=True):
     group: int = 0
     queue: str = ""
     wake_s: float = math.inf
-    """If no request has ended after so long, call ``Operation.wake``. The request stays open."""
+    """If no request has ended after this many seconds, call ``Operation.wake``. The request stays open."""
     connection_age_s_max: float = math.inf
-    """An older connection is not used: behind a balancer it may lead to the node that has just failed."""
+    """Use no connection older than this. Behind a load balancer, it may lead to the node that has just failed."""
     is_long: bool = False
     """The request waits for a lock, so it does not count towards the client's limit of connections."""
 
@@ -72,7 +72,7 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, Generic[T], frozen=True):
-    """The successful end of a call. ``index`` is how far the answering node had applied, or 0 if it did not say."""
+    """The successful end of a call. ``index`` is the answering node's applied index, or 0 if it did not say."""
 
     value: T
     node: str

@@ -116,7 +116,7 @@ class Client(Forkable):
     ) -> Scan[Item]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
-        The scan starts behind the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
+        The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
         and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
         scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
         """
@@ -183,7 +183,7 @@ class Client(Forkable):
     def watch(self, prefix: str = "", *, token: str | None = None) -> Watch:
         """Iterate over the changes of keys that begin with ``prefix``, until ``close``.
 
-        The watch starts now, or behind ``token``, which comes from an event or a scan. If its node is lost, it resumes
+        The watch starts now, or after ``token``, which comes from an event or a scan. If its node is lost, it resumes
         at another.
 
         >>> with client.watch("config/") as events:  # doctest: +SKIP
@@ -334,7 +334,10 @@ class Client(Forkable):
 
     @property
     def process(self) -> int:
-        """The process number in the history. After an ``info``, Jepsen's rule is to go on under a new number."""
+        """The process number under which calls are recorded in ``history``.
+
+        After a call with an unknown outcome (an ``info`` event), Jepsen's rule is to continue under a new number.
+        """
         return self._session.process
 
     @process.setter
@@ -381,7 +384,7 @@ class Client(Forkable):
                 cleanup.detach(lambda: self._end_scans(ended))
 
     def _end_scans(self, ended: list[Paging[Any]]) -> None:
-        """Tell each scan's node. If this is interrupted, ``ended`` keeps the scans that are still to do."""
+        """Tell each scan's node to drop the snapshot. If this is interrupted, ``ended`` keeps the remaining scans."""
         while ended:
             with suppress(DkvError):
                 self._drive(self._session, ended[0].closing(), ended[0].node, CLOSING_S)
@@ -443,7 +446,7 @@ class Client(Forkable):
                 pool.abandon(exchanges)
 
     def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
-        """Wait until the call is admitted, and return the time. Raises ``Timeout``."""
+        """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
         try:
             if not (turn.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
                 raise queue.refusal()
@@ -454,7 +457,7 @@ class Client(Forkable):
         return self._clock()
 
     def _learn_members(self) -> None:
-        """Probe for members when that is due. Watches call this, since their client may make no other call."""
+        """Refresh the list of members in the background, if due. Watches call this, as there may be no other calls."""
         session = self._session
         with self._lock:
             if (now := self._clock()) >= session.probes.members_at:

@@ -1,4 +1,4 @@
-"""The calls that manage tokens. Pure."""
+"""The calls that manage access tokens. Does no I/O."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _rights(read: Prefixes, write: Prefixes, admin: bool) -> dict[str, Any]:
 
 
 def _prefixes(given: Prefixes) -> list[str]:
-    """Validate prefixes. A single string is one prefix: read letter by letter, it would allow far too much."""
+    """Validate prefixes. A single string is one prefix; iterating over its letters would grant far too much."""
     return [arguments.text("prefix", each) for each in ([given] if isinstance(given, str) else given)]
 
 

@@ -18,7 +18,7 @@ Command = Mapping[str, Any]
 
 
 def Set(key: str, value: str | bytes, *, ttl: float | None = None) -> dict[str, Any]:
-    """Return a command for a transaction or batch that sets a key. With ``ttl``, it expires after so many seconds."""
+    """Return a command for a transaction or batch that sets a key. With ``ttl``, it expires after ``ttl`` seconds."""
     command = {"cmd": "set", "key": key, "val": value}
     return command if ttl is None else {**command, "ttl": ttl}
 

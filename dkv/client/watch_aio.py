@@ -1,4 +1,4 @@
-"""A watch as an asynchronous iterator: ``watching`` decides, this file connects, reads and waits."""
+"""A watch as an asynchronous iterator. ``Watching`` makes the decisions; this module connects, reads and waits."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class _Resolver(AbstractResolver):
 
 
 def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
-    """Create the HTTP session for the running loop's watches. Only the nodes limit its connections.
+    """Create the HTTP session for the running loop's watches, without a limit on its connections.
 
     aiohttp has no public interface for the two private attributes that are set below.
     """
@@ -66,8 +66,8 @@ def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryT
 class AsyncWatch:
     """The asynchronous form of ``watch_sync.Watch``. It connects at ``async with``, or at the first read.
 
-    Each step (a pause, an attempt to connect, a read) is a task that outlives a cancelled reader. So the step's timeout
-    runs on for a reader that polls with ``asyncio.wait_for``.
+    Each step (a pause, an attempt to connect, a read) runs in a task that continues if the reader is cancelled. So a
+    reader that polls with ``asyncio.wait_for`` does not restart the step's timeout, and a dead node is still detected.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class AsyncWatch:
 
     @property
     def token(self) -> str:
-        """The token from which a new watch would resume: just behind the last event that was returned."""
+        """The token from which a new watch would resume: just after the last event that was returned."""
         return self._watching.token
 
     @property
@@ -142,7 +142,7 @@ class AsyncWatch:
 
     async def _take_step(self, step: Coroutine[Any, Any, None]) -> None:
         self._step = asyncio.create_task(step)
-        self._step.add_done_callback(lambda task: task.cancelled() or task.exception())  # Its reader may be gone.
+        self._step.add_done_callback(lambda task: task.cancelled() or task.exception())  # Mark any error as retrieved.
         await self._finish_step()
 
     async def _finish_step(self) -> None:

@@ -1,4 +1,4 @@
-"""A watch as a blocking iterator: ``watching`` decides, this file connects, reads and waits."""
+"""A watch as a blocking iterator. ``Watching`` makes the decisions; this module connects, reads and waits."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from dkv.runtime.certificates import explain
 READ_BYTES = 64 * 1024
 
 READ_S_MIN = 0.005
-"""The shortest timeout of a read, so that a reader that returns late still gets what arrived meanwhile."""
+"""The minimum timeout of a read. A program that was busy past the silence timeout still gets what arrived meanwhile."""
 
 
 class Watch:
@@ -48,7 +48,7 @@ class Watch:
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
         self._pause = threading.Lock()
-        """Held until ``close``, so that it ends a pause. An ``Event`` can deadlock when a signal handler sets it."""
+        """A pause waits on this lock, which ``close`` releases. An ``Event`` can deadlock in a signal handler."""
         self._pause.acquire()
         self._reading = threading.Lock()
         self._sock: socket.socket | None = None
@@ -64,7 +64,7 @@ class Watch:
 
     @property
     def token(self) -> str:
-        """The token from which a new watch would resume: just behind the last event that was returned."""
+        """The token from which a new watch would resume: just after the last event that was returned."""
         return self._watching.token
 
     @property
@@ -180,7 +180,11 @@ class Watch:
             raise refusal
 
     def _read(self, response: HTTPResponse) -> None:
-        """Read once. The timeout counts from the last data, since a reader may interrupt its wait again and again."""
+        """Read from the stream once.
+
+        The timeout counts from the last data received, so that a dead node is detected even if the program keeps
+        interrupting its wait.
+        """
         try:
             if (sock := self._sock) is not None:
                 sock.settimeout(max(self._heard_at + self._watching.silence_s - time.monotonic(), READ_S_MIN))

@@ -31,39 +31,43 @@ PATH = "/v1/watch"
 _CLUSTER = cluster_header.HEADER.lower()
 
 SILENCE_S = 45.0
-"""A connection that is silent for this long is dead. This applies to older nodes, which send a heartbeat every 15 s
-without announcing the interval.
+"""A connection that is silent for this long is dead. It is used with nodes of older versions, which send a heartbeat
+every 15 s without announcing the interval.
 """
 
 HEARTBEATS_MISSED = 3
 """A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
 
 REPLACED_S = 10.0
-"""Once another cluster has answered, a watch looks for its own at the silent addresses for this long."""
+"""After a different cluster has answered, a watch keeps trying the silent addresses for this long, in case its own
+cluster is still there. Then it raises ``ClusterReplaced``.
+"""
 
 TROUBLE_S = 2.0
-"""Failures that last this long are reported as ``trouble``. An election or the loss of one node is shorter."""
+"""Failures that last this long are reported as ``trouble``. An election or the loss of one node takes less time."""
 
 WELL_S = 6.0
-"""A stream that lasts this long clears ``trouble``. A node that misses changes ends its streams within 4 s."""
+"""A stream that lasts this long clears ``trouble``. A node that is cut off ends its streams within 4 s."""
 
 AWAY_S = 300.0
 """How long an interrupted watch looks for a node before it raises an error."""
 
 ATTEMPT_S = 5.0
-"""The timeout for one node to accept a watch. The node waits for a majority, or until it has reached the token."""
+"""The timeout for one node to accept a watch. The node may have to confirm its contact with a majority first, or catch
+up with the watch's token.
+"""
 
 STEADY_S = 1.0
 """A stream that lasted this long counts as healthy: when it breaks, the next node is asked without a pause."""
 
 BLOCK_BYTES_MAX = 16 * 1024 * 1024
-"""The limit for one event. A value of 1 MiB may take six times as much in JSON; no node sends more."""
+"""The size limit for one event. It is above what any node sends: a value of 1 MiB takes at most 6 MiB in JSON."""
 
 LEAST_S = 0.05
-"""The shortest timeout that is worth a connection."""
+"""The minimum timeout of an attempt. With less time, opening a connection would be pointless."""
 
 HOPS_MAX = 3
-"""Redirects followed without a pause."""
+"""The maximum number of redirects that are followed without a pause."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +89,7 @@ class WatchEvent:
 
 @dataclass(frozen=True, slots=True)
 class Connect:
-    """Ask ``node`` for ``path``, and report what came of it within ``timeout_s``."""
+    """The step that requests ``path`` from ``node``. Its outcome must be reported within ``timeout_s``."""
 
     node: str
     path: str
@@ -140,7 +144,7 @@ class StreamReader:
             fields[name] = value.removeprefix(b" ")
         if b"event" not in fields:
             return _told(fields)
-        with suppress(ValueError):  # The reason is for people. The next request decides how the watch goes on.
+        with suppress(ValueError):  # The reason is only for messages, so ignore a malformed one.
             self.end = msgspec.json.decode(fields.get(b"data", b""), type=_End).error.rstrip(".")
         return None
 
@@ -162,7 +166,8 @@ def _told(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None
 class ClustersSeen:
     """Records which cluster has answered at each address since a watch was last served.
 
-    One foreign answer proves nothing: an address may have gone to another cluster while the watched one lives on.
+    One answer from a different cluster does not show that the watched cluster is gone: that address may have been
+    reused while the watched cluster still runs at the others.
     """
 
     def __init__(self) -> None:
@@ -178,7 +183,7 @@ class ClustersSeen:
             self._stranger_at = now
 
     def strangers(self, known: Collection[str], now: float) -> list[str]:
-        """Return the addresses of another cluster, once it is clear that ours is at none of ``known``."""
+        """Return the addresses at which another cluster has answered, if ours is at none of ``known``; else nothing."""
         found = self._is_ours
         if self._stranger_at is None or any(found.values()) or not found.keys() >= set(known):
             return []
@@ -188,8 +193,10 @@ class ClustersSeen:
 
 
 class Watching:
-    """The state machine of one watch. ``next_step`` gives a step; ``opened``, ``refused`` and ``broke`` report on
-    it.
+    """The state machine of one watch.
+
+    The caller takes the step that ``next_step`` returns, and reports the outcome of a connection with ``opened``,
+    ``refused`` or ``broke``.
     """
 
     def __init__(
@@ -251,7 +258,10 @@ class Watching:
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
 
     def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
-        """Record that the node streams. ``headers`` are its reply's, in lower case. Raises ``WrongCluster``."""
+        """Record that the node has accepted the watch. Raises ``WrongCluster``.
+
+        ``headers`` are those of its reply, with names in lower case.
+        """
         headers = headers or {}
         self._nodes.bind_cluster(headers)
         self._nodes.hear_term(headers)
@@ -324,7 +334,7 @@ def _replaced(node: str) -> ClusterReplaced:
 
 
 def _silence_s(heartbeat: str) -> float:
-    """Return the timeout for silence, given the header in which a node announces its heartbeat's interval."""
+    """Return the seconds of silence after which a stream is dead, given the node's ``X-DKV-Heartbeat`` header."""
     with suppress(ValueError):
         if 0 < (silence_s := HEARTBEATS_MISSED * float(heartbeat)) < SILENCE_S:
             return silence_s
@@ -347,7 +357,7 @@ def _oldest_in(reply: Reply) -> Any:
 
 
 def not_streaming(reply: Reply, node: str) -> DkvError:
-    """Return the error for a success that is no stream, as another kind of server would send."""
+    """Return the error for a 2xx reply that is not an event stream, as a server other than dkv would send."""
     text = f"The reply (status {reply.status}) is not a stream of events: is this the address of a dkv node?"
     error = InternalError(text)
     error.node = node
