@@ -1,7 +1,7 @@
-"""``Authority`` is a small certificate authority for one cluster, which ``dkv certs`` uses. It signs with a key of its
-own making or of another tool's.
+"""A small certificate authority for one cluster, which ``dkv certs`` uses.
 
-The keys that it makes are ECDSA on P-256, which every TLS client knows and which signs fast.
+The authority's key may come from ``new_authority`` or from another tool. The keys generated here are ECDSA on P-256,
+which every TLS client supports and which signs fast.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
 class Pair(NamedTuple):
-    """A certificate, followed by the intermediates above it, and its key, in PEM."""
+    """A certificate and its private key in PEM, and when it expires. Any intermediate certificates follow it."""
 
     certificate: bytes
     key: bytes
@@ -35,7 +35,7 @@ class Pair(NamedTuple):
 
 
 def new_authority(now: datetime) -> Pair:
-    """Create an authority. Its name is random, so that an old and a new one can share a file."""
+    """Create a certificate authority. Its name is random, so that an old and a new one can share a PEM file."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = _name(f"dkv authority {secrets.token_hex(4)}")
     builder = _builder(name, key, now, now + timedelta(days=AUTHORITY_DAYS), is_authority=True)
@@ -43,9 +43,9 @@ def new_authority(now: datetime) -> Pair:
 
 
 class Authority:
-    """Signs nodes' certificates with ``key``, whose certificate must be among ``certificates``.
+    """Signs nodes' certificates with the private ``key``, whose own certificate must be among ``certificates``.
 
-    Raises ``ValueError``.
+    Both are in PEM. The constructor raises ``ValueError`` if they are unusable.
     """
 
     def __init__(self, certificates: bytes, key: bytes) -> None:
@@ -58,7 +58,7 @@ class Authority:
             signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
         ):
             raise ValueError("the key is none of ECDSA, RSA, Ed25519 and Ed448")
-        known.sort(key=lambda each: each.not_valid_after_utc, reverse=True)  # Of a renewed one, the later counts.
+        known.sort(key=lambda each: each.not_valid_after_utc, reverse=True)  # Prefer the newest if it was renewed.
         own = next((each for each in known if _has_key(each, signer.public_key())), None)
         if own is None:
             raise ValueError("the key is not the certificate's")
@@ -67,7 +67,7 @@ class Authority:
     def issue(self, node: str, hosts: Iterable[str], now: datetime, days: float) -> Pair:
         """Issue a certificate for ``node``, valid for ``hosts`` and loopback. Raises ``ValueError``.
 
-        It expires no later than any authority above it.
+        It expires after ``days``, or when any authority in its chain does, if that is sooner.
         """
         ends = min(now + timedelta(days=days), *(each.not_valid_after_utc for each in self._chain))
         if ends < now:
@@ -82,13 +82,16 @@ class Authority:
             builder = builder.add_extension(extension, critical=False)
         is_edwards = isinstance(
             self._key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
-        )  # They hash by themselves.
+        )  # EdDSA takes no separate hash algorithm.
         certificate = builder.sign(self._key, None if is_edwards else hashes.SHA256())
         return _pair(certificate, key, [each for each in self._chain if each.issuer != each.subject])
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        """Return the key identifier that the authority states. Verifiers look it up, and tools derive it
-        differently.
+        """Return the authority key identifier for new certificates, copied from the authority's certificate if
+        possible.
+
+        Verifiers find the issuer by this identifier, and tools compute it in different ways, so it is computed here
+        only if that certificate has none.
         """
         try:
             stated = self._chain[0].extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
@@ -107,7 +110,7 @@ def _has_key(certificate: x509.Certificate, public_key: object) -> bool:
 
 
 def _chain_from(first: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """Return ``first`` and the authorities above it, as far as they are in ``known``."""
+    """Return ``first``, its issuer, that one's issuer and so on, as far as they are in ``known``."""
     chain = [first]
     while chain[-1].issuer != chain[-1].subject:
         above = next((each for each in known if each not in chain and _has_signed(each, chain[-1])), None)

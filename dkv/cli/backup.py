@@ -34,7 +34,7 @@ def keys_text(count: int) -> str:
 
 
 def path_or_pipe(argument: str) -> Path | None:
-    """Return the path, or None for ``-``. The text is compared, because ``Path`` also turns ``./-`` into ``-``."""
+    """Return the path, or None for ``-``. It compares the text, because ``Path`` would turn ``./-`` into ``-`` too."""
     return None if argument == "-" else Path(argument)
 
 
@@ -51,7 +51,7 @@ def reading(file: Path | None) -> Iterator[BinaryIO]:
 
 
 class StatusLine:
-    """One line on standard error that says how far the work is. It is shown only on a terminal."""
+    """A progress line on standard error, which each update overwrites. It is shown only on a terminal."""
 
     def __init__(self) -> None:
         self._is_shown = sys.stderr is not None and sys.stderr.isatty()
@@ -87,7 +87,7 @@ def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
 
     FILE holds all that was acknowledged before the command began. It gets its name only when it is whole, checked and
     on disk, so an earlier FILE outlives a failure. A follower makes it, or else any other node. Without --timeout the
-    command waits for as long as that node works. Where the cluster asks for tokens, it takes an admin's.
+    command waits for as long as that node works. If the cluster requires tokens, it needs an admin's.
 
     FILE "-" is standard output, and with --check standard input. What a failure leaves in a pipe is cut short, so
     --check and "dkv restore" refuse it.

@@ -1,7 +1,7 @@
-"""The commands for many keys at once: ``dkv scan`` lists keys, ``dkv export`` writes them down, and ``dkv import`` sets
-them.
+"""The commands for many keys at once: ``dkv scan``, ``dkv export`` and ``dkv import``.
 
-An export is lines of JSON, a key each, all of one state. Invariant: a line is written whole or not at all.
+An export has one line of JSON for each key, and all lines are from one snapshot. Invariant: a line is written whole or
+not at all.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from dkv.client.scans import PAGE_KEYS_MAX, Item
 from dkv.errors import ClientExit, DkvError, Outcome, UnknownOutcome
 
 WRITTEN_BYTES: Final = 64 * 1024
-"""Lines are written together up to about so many bytes."""
+"""Lines are buffered, and written once they have reached this size."""
 
 PROGRESS_S: Final = 0.2
 
@@ -155,7 +155,8 @@ def _write_lines(lines: Iterable[bytes], progress: Progress) -> None:
 def _interrupted_between_writes() -> Iterator[list[int]]:
     """Defer the first Ctrl-C, so that it cannot cut a line in two; a second one exits at once.
 
-    SIGTERM and SIGHUP exit at once too, but through the client's ``close``, which frees the snapshot on the node.
+    The yielded list becomes non-empty at the first Ctrl-C. SIGTERM and SIGHUP exit at once, but by raising
+    ``SystemExit``, so that the client is closed and the node frees the scan's snapshot.
     """
     noted: list[int] = []
 
@@ -182,9 +183,9 @@ def _interrupted_between_writes() -> Iterator[list[int]]:
     "--from-line", "first", type=click.IntRange(min=1), default=1, metavar="NUMBER", help="Start at this line."
 )
 def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
-    """Set the keys of FILE, which "dkv export" wrote; "-" or nothing: of standard input.
+    """Set the keys in FILE, which "dkv export" wrote. Without FILE, or with "-", read standard input.
 
-    Of several lines for one key the last wins. If it ends early, it says from which line to go on.
+    If a key has several lines, the last wins. If the import ends early, it says from which line to go on.
 
     \b
     Examples:

@@ -92,7 +92,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
 
 
 def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict[str, Pair]:
-    from dkv.cli.authority import Authority, new_authority  # No other command should pay for this import.
+    from dkv.cli.authority import Authority, new_authority  # Imported late, because it is slow to import.
 
     now, files = datetime.now(UTC), (directory / "ca.pem", directory / "ca-key.pem")
     directory.mkdir(parents=True, exist_ok=True)
@@ -111,7 +111,10 @@ def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict
 
 
 def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:
-    """Load each pair as its node would, since another tool's authority may forbid it. Raises ``StartupError``."""
+    """Test each certificate by loading it as its node would. Raises ``StartupError``.
+
+    An authority from another tool may have constraints that make the certificate invalid.
+    """
     with tempfile.TemporaryDirectory(dir=ca.parent, prefix=".trial.") as folder:
         cert, key = Path(folder, "certificate.pem"), Path(folder, "key.pem")
         for name, pair in pairs.items():

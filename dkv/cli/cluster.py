@@ -1,5 +1,4 @@
-"""These commands of ``dkv`` show the cluster or change its members: status, nodes, leader, leave, remove and
-transfer."""
+"""The commands that show the cluster or change its members: status, nodes, leader, leave, remove and transfer."""
 
 from __future__ import annotations
 
@@ -59,7 +58,7 @@ def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the lines below the status table: each trouble, and the members' versions if they differ."""
+    """Return the lines below the status table: each node's ``troubles``, and the members' versions if they differ."""
     lines: list[str] = []
     heard: dict[str, str] = {}
     own: dict[str, str] = {}
@@ -86,7 +85,10 @@ def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _leads(answer: Mapping[str, Any]) -> dict[str, str]:
-    """Return how many groups a node leads in a sharded cluster, where ``role`` describes only the home group."""
+    """Return the column with the number of Raft groups that a node leads, if it has several.
+
+    The column ``role`` describes only group 1.
+    """
     if len(groups := answer.get("groups", ())) <= 1:
         return {}
     return {"leads": f"{sum(group['role'] == 'leader' for group in groups)} of {len(groups)}"}

@@ -55,7 +55,7 @@ FIRST_COLUMNS = (
     "rest",
     "raft",
 )
-"""The columns that come first. The others follow in the order of the answer."""
+"""The columns that come first in a table. The others follow in the order of the reply's fields."""
 
 SPARE_COLUMNS = ("pid", "uptime_s", "phase", "keys", "commit_index", "identity", "raft")
 """The columns that are dropped first, in this order, if the screen is too narrow."""
@@ -64,7 +64,7 @@ KEPT_COLUMNS = frozenset({"node", "name", "id", "role", "rest", "error"})
 """The columns that are never dropped."""
 
 SENTENCES = frozenset({"error"})
-"""Columns that may be folded; addresses, names and numbers stay whole."""
+"""The columns whose text may be wrapped. Addresses, names and numbers are never wrapped."""
 
 SENTENCE_WIDTH = 30
 
@@ -85,7 +85,7 @@ _beyond_ascii = re.compile(r"[^\x00-\x7f]|\x7f")
 
 
 class Unwritten(Exception):
-    """Standard output did not take all data. ``reader_left`` is set if the pipe was closed, as by ``| head``."""
+    """Writing to standard output failed. ``reader_left`` is set if the pipe was closed, as by ``| head``."""
 
     def __init__(self, error: OSError | None) -> None:
         super().__init__(error.strerror or str(error) if error else "it is closed")
@@ -175,7 +175,7 @@ def print_rows(rows: Iterable[Mapping[str, Any]], *, color: bool, only: Collecti
 
 
 class _Page(io.StringIO):
-    """A buffer that reports standard output's encoding, so that Rich draws only with characters that it has."""
+    """A buffer that reports standard output's encoding, so that Rich uses only characters which can be printed."""
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
@@ -197,7 +197,9 @@ def fit(widths: Mapping[str, int], room: int) -> tuple[list[str], int]:
 
 
 def rows_of(document: Any) -> list[dict[str, Any]]:
-    """The rows in an answer such as ``/nodes``: the first array of objects in it, else the object itself."""
+    """Return the table rows in a reply such as that of ``/nodes``: its first array of objects, else the reply
+    itself.
+    """
     candidates = [document, *document.values()] if isinstance(document, dict) else [document]
     for candidate in candidates:
         if isinstance(candidate, list) and candidate and all(isinstance(row, dict) for row in candidate):
@@ -261,8 +263,8 @@ TIMEOUT_S = 5.0
 DEFAULT_NODES = "127.0.0.1:30001"
 
 STDIN_BYTES_MAX = 4 * 1024 * 1024
-"""The most bytes read from standard input: four times a node's default limit. So the node itself can refuse a value
-that is somewhat too large, but a disk image is not read.
+"""The limit for a value read from standard input: four times a node's default limit. So the node itself gets to refuse
+a value that is somewhat too large, while a huge file such as a disk image is not read into memory.
 """
 
 LEVELS = ("linearizable", "weak", "none", "strong")
@@ -405,9 +407,10 @@ _COMMON = (
 def client_command(
     name: str, *, answers_no: bool = False
 ) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
-    """Make a function a command with the common options. A client error ends it with a message and an exit code.
+    """Turn a function into a click command with the common options, which it receives as ``Options``.
 
-    ``answers_no`` is explained in ``exit_code``.
+    A client error ends the command with a message and an exit code. Set ``answers_no`` if the command's exit code 1 is
+    an answer about the data, such as "no value" (see ``exit_code``).
     """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
@@ -461,11 +464,11 @@ def complain(sentence: str) -> None:
 
 
 def exit_code(error: DkvError, *, answers_no: bool = False) -> ClientExit:
-    """Return the exit code for an error. An outage never gets 1, which scripts read as "not found".
+    """Return the exit code for an error. An outage never gets code 1, which scripts read as "not found".
 
-    An outage is an error that a retry may get past, or a reply that is not dkv's, such as a proxy's 502. A full disk or
-    store counts as a refusal, except with ``answers_no``, which marks commands whose 1 is an answer about the data,
-    such as "no value".
+    An *outage* is an error that a retry may get past, or a reply that is not from dkv, such as a proxy's 502. A full
+    disk or store normally gets code 1, as a refusal. But with ``answers_no`` it counts as an outage, because for such
+    commands 1 is an answer about the data, such as "no value".
     """
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN
@@ -552,7 +555,7 @@ def _from_stdin(options: Options) -> str | bytes:
         raise click.UsageError("standard input is closed; nothing was sent")
     try:
         data = sys.stdin.buffer.read(STDIN_BYTES_MAX + 1)
-    except OSError as error:  # a folder, say
+    except OSError as error:  # For example, it is a directory.
         raise click.UsageError(f"standard input cannot be read: {error.strerror}; nothing was sent") from error
     if len(data) > STDIN_BYTES_MAX:
         with options.client() as client:
@@ -564,7 +567,7 @@ def _from_stdin(options: Options) -> str | bytes:
 
 
 def value_limit(client: Client) -> str:
-    """A clause that names the cluster's limit for a value, for input that is too large even to be sent."""
+    """Return a clause that states the cluster's size limit for a value, for input that is too large to be sent."""
     with suppress(DkvError):
         if limit := client.status().get("value_bytes_max"):
             return f"for a value the limit is {limit} bytes"
@@ -576,7 +579,7 @@ def value_limit(client: Client) -> str:
 @click.option("--ttl", type=_Seconds(arguments.TTL_S_MAX), required=True, metavar="SECONDS", help="From now on.")
 @_cas
 def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
-    """Let KEY live for so long from now on. Its value and revision stay. Exit code 1 if it has no value.
+    """Make KEY expire --ttl seconds from now. Its value and revision stay. Exit code 1 if it has no value.
 
     \b
     Example:

@@ -1,7 +1,8 @@
 """``Download`` fetches a backup from a cluster into a file or to standard output, for ``dkv backup``.
 
-A file gets its name only when it is whole, checked and on disk. Standard output gets the backup's last bytes only when
-all were checked, so whatever a failure leaves there is cut short, and every reader of backups refuses it.
+A file gets its final name only when it is complete, verified and on disk. Standard output gets the backup's last bytes
+only after the whole backup was verified. So a failure always leaves truncated output, which every reader of backups
+refuses.
 """
 
 from __future__ import annotations
@@ -42,27 +43,29 @@ from dkv.runtime.certificates import explain
 from dkv.runtime.files import OS_FILES
 
 SILENCE_S: Final = 2.0
-"""After this long without data, the node is asked for its status. A node that is writing a checkpoint still answers."""
+"""After this long without data, a request for the node's status checks that it is still alive. A node that is only busy
+writing a checkpoint answers that request.
+"""
 
 ROUNDS: Final = 3
 PAUSE_S: Final = 1.0
 """Each node is tried ``ROUNDS`` times, with this pause between rounds, which together outlast an election."""
 
 REFUSAL_BYTES_MAX: Final = 64 * 1024
-"""The most bytes read of an error reply, which has only a few sentences."""
+"""How many bytes of an error reply are read at most. A real one has only a few sentences."""
 
 Write = Callable[[bytes], object]
 
 
 class Unsaved(Exception):
-    """The local disk or standard output did not take the backup, so another node would not help."""
+    """Writing the backup to the local disk or to standard output failed, so trying another node would not help."""
 
 
 def candidates(given: list[str], nodes: Any) -> list[str]:
-    """Return the nodes to ask, in order, given the answer of ``/nodes``.
+    """Return the addresses to ask for a backup, in order. ``nodes`` is the reply of ``/nodes``.
 
-    Followers come first, because sending slows a leader's writes. But if none of the given addresses has a member's
-    port, they are a proxy's and come first, because the members' own may be unreachable.
+    Followers come first, because sending a backup slows a leader's writes. But if none of the addresses ``given`` by
+    the user has a member's port, they are taken for a proxy and come first, because the members may be unreachable.
     """
     members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
     followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]
@@ -73,7 +76,7 @@ def candidates(given: list[str], nodes: Any) -> list[str]:
 
 
 class Download:
-    """Downloads one backup. ``waiting`` receives the node that prepares it, and ``progress`` the bytes so far."""
+    """Downloads one backup, trying one node after another."""
 
     def __init__(
         self,
@@ -83,7 +86,11 @@ class Download:
         progress: Callable[[int, int], None],
         failed: Callable[[DkvError], None],
     ) -> None:
-        """``failed`` receives the error of each attempt that is followed by another."""
+        """Store the options, and the callbacks that report on the download.
+
+        ``waiting(node)`` is called before a node is asked, ``progress(done, total)`` with the bytes received, and
+        ``failed(error)`` for each failed attempt that is followed by another.
+        """
         self._options, self._waiting, self._progress, self._failed = options, waiting, progress, failed
         self._deadline = time.monotonic() + (options.timeout or float("inf"))
         self._cluster = ""
@@ -110,13 +117,13 @@ class Download:
                     raise
                 except DkvError as error:
                     error.node, error.outcome = node, Outcome.NOT_APPLIED
-                    if self._has_piped:  # Another node's backup has other bytes, so it cannot go on from here.
+                    if self._has_piped:  # Output cannot be undone, and another node's backup would differ.
                         error.message += " What went to standard output is cut short: discard it, and begin again."
                         raise
                     errors.append(error)
                     if not error.retryable:
                         nodes.remove(node)
-        # What a node said explains more than the silence of another.
+        # Prefer an error that a node sent, which explains more than a failure to reach one.
         raise next((error for error in reversed(errors) if not isinstance(error, Unreachable)), errors[-1])
 
     @contextmanager
@@ -204,7 +211,10 @@ class Download:
 
 
 class _Reader(io.RawIOBase):
-    """A stand-in socket for ``HTTPResponse``. A real socket's file cannot be read again after a timeout."""
+    """A stand-in socket for ``HTTPResponse``, which reads by calling ``receive``.
+
+    It is needed because the file object of a real socket cannot be read again after a timeout.
+    """
 
     def __init__(self, receive: Callable[[memoryview], int]) -> None:
         self._receive = receive

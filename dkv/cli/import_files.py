@@ -1,4 +1,4 @@
-"""Reads the input of ``dkv import`` as people save it, in UTF-8 or UTF-16, and recognises other formats."""
+"""Reads the input of ``dkv import`` in UTF-8 or UTF-16, and recognises files in other formats, such as etcd's."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from functools import partial
 from typing import Any, BinaryIO, Final
 
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The longest line. The largest value takes 12 MiB of JSON if every character is escaped."""
+"""The limit for one line. The largest value takes 12 MiB of JSON if every character is escaped."""
 
 SAMPLE_BYTES: Final = 64 * 1024
-"""How much of a file is searched for the marks of another format. They stand before its first value."""
+"""How many bytes of a file are searched for the patterns of another format. They occur before its first value."""
 
 _TO_LINE: Final = 'val: (.value // ""), encoding: "base64", type: "text"'
 FROM_ETCD: Final = f".kvs[] | {{key: (.key | @base64d), {_TO_LINE}}}"
 FROM_CONSUL: Final = f".[] | {{key, {_TO_LINE}}}"
-"""Programs for jq that make lines for ``dkv import``."""
+"""jq programs that convert an export of etcd or Consul into lines for ``dkv import``."""
 
 _BY_ETCDCTL: Final = f"etcdctl get '' --prefix -w json | jq -c '{FROM_ETCD}' | dkv import"
 _BY_CONSUL: Final = f"consul kv export | jq -c '{FROM_CONSUL}' | dkv import"
@@ -40,7 +40,9 @@ _FOREIGN: Final = (
     (rb"\A(\xef\xbb\xbf)?\s*\[\s*\{", "a JSON array. Make a line of each element: jq -c '.[]' FILE | dkv import"),
     (rb"\}\r\{", r"text whose lines end with CR alone. Convert it: tr '\r' '\n' < FILE | dkv import"),
 )
-"""A pattern for each other format, and the advice to give. A value cannot match, since its quotes are escaped."""
+"""A pattern for each other format, and the advice to give. The patterns cannot match inside a value of a dkv export,
+because quotes are escaped there.
+"""
 
 
 def foreign_format(sample: bytes) -> str:
@@ -55,7 +57,7 @@ def lines_of(file: BinaryIO) -> Iterator[bytes]:
     """
     head = file.read(4)
     encoding, whole = json.detect_encoding(head), io.BufferedReader(_Rejoined(head, file), SAMPLE_BYTES)
-    if encoding.startswith("utf-8") or not any(head):  # Four zeros begin a binary file.
+    if encoding.startswith("utf-8") or not any(head):  # Four NUL bytes mean a binary file, not UTF-32.
         return iter(partial(whole.readline, LINE_BYTES_MAX + 1), b"")
     text = io.TextIOWrapper(whole, encoding, errors=_AS_SURROGATE)
     return (line.encode(errors="surrogatepass") for line in iter(partial(text.readline, LINE_BYTES_MAX + 1), ""))
@@ -66,7 +68,7 @@ codecs.register_error(_AS_SURROGATE, lambda error: ("\udc00", getattr(error, "en
 
 
 class _Rejoined(io.RawIOBase):
-    """A stream with the bytes put back that were read from its start. A pipe cannot seek."""
+    """A stream that yields ``head`` and then ``rest``. It undoes the reading of ``head``, since a pipe cannot seek."""
 
     def __init__(self, head: bytes, rest: BinaryIO) -> None:
         self._head, self._read = head, getattr(rest, "read1", rest.read)

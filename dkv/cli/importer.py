@@ -31,15 +31,17 @@ from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 
 BATCH_LINES_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
-"""The most bytes of lines in a batch: a node's limit, less room for the request's JSON."""
+"""The size limit for the lines of one batch: a node's limit, minus room for the request's JSON."""
 
 IN_FLIGHT_MAX: Final = 4
-"""The most batches in flight: one being sent, one being replicated, one being applied, and a spare."""
+"""How many batches may be in flight: one being sent, one being replicated, one being applied, and a spare."""
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
-    """One key of an export; also one of ``items`` of ``GET /v1/kv``. ``revision`` belongs to the cluster that it came
-    from, and is ignored."""
+    """One line of an export, which describes one key. An element of ``items`` in ``GET /v1/kv`` is accepted too.
+
+    ``revision`` is ignored, because it is meaningful only in the cluster that the key came from.
+    """
 
     key: str
     val: str
@@ -67,7 +69,8 @@ Answers = list[Answer | DkvError]
 class _Batch:
     """Lines that are sent in one request.
 
-    ``is_risky`` means that a node might refuse one of them. Such a batch is sent alone, so no later line is stored.
+    ``is_risky`` means that a node might refuse one of them. No other batch is in flight together with such a batch, so
+    that no later line is stored if it is refused.
     """
 
     numbers: list[int] = field(default_factory=list)
@@ -115,7 +118,7 @@ class Importer:
         """Build a batch from any lines. At an invalid one, store those before it and raise ``BadRequest``."""
         batch = _Batch()
         for number, marked in enumerate(raws, first):
-            raw = marked.removeprefix(BOM_UTF8)  # on any line, since files may have been joined
+            raw = marked.removeprefix(BOM_UTF8)  # On any line, since files may have been concatenated.
             if not raw or raw.isspace():
                 continue
             try:
@@ -164,7 +167,7 @@ class Importer:
         if not batch.numbers:
             return
         flying = self._in_flight
-        # The first batch goes alone, to find the leader or an error.
+        # The first batch is sent alone, so that the client finds the leader, or an error, before it sends more.
         batch.is_risky |= not (flying or self.stored or self.kept)
         while flying and (
             batch.is_risky
@@ -175,7 +178,8 @@ class Importer:
         ):
             self._confirm_oldest()
         flying.append(batch)
-        threading.Thread(target=self._send_in_thread, args=(batch,), daemon=True).start()  # Ctrl-C waits for no daemon.
+        # A daemon, so Ctrl-C exits at once.
+        threading.Thread(target=self._send_in_thread, args=(batch,), daemon=True).start()
 
     def _finish(self) -> None:
         while self._in_flight:
@@ -191,10 +195,11 @@ class Importer:
         return self._client._run(calls.sets(commands, _new_id(), atomic=True))
 
     def _ask_cheaply(self, batch: _Batch) -> Answers:
-        """Send a batch in the cheapest way, and fall back to a plain batch for nodes before 0.7.
+        """Send a batch in the way that costs the cluster least. Fall back to an ordinary batch for nodes before 0.7.
 
-        A sharded cluster gets it without two-phase commit. A single group gets a transaction, which has one idempotency
-        id. An ordinary batch has an id for each set, and storing an id costs as much as the set.
+        A sharded cluster gets a non-atomic batch, which needs no two-phase commit. An unsharded one gets a transaction
+        if possible, because that has a single idempotency id. An ordinary batch has an id for each set, and storing an
+        id costs as much as the set.
         """
         call = None
         if self._client._session.nodes.routes.is_sharded:

@@ -1,9 +1,11 @@
-"""The command ``dkv lock`` runs a job while it holds a lock, as flock does on a single machine. ``dkv unlock`` takes a
-lock from its holder.
+"""``dkv lock`` runs a command while it holds a lock, like flock for a cluster. ``dkv unlock`` revokes a lock.
 
-Invariant: the command does not begin without the lock, and it and its descendants are dead before the lock can pass on
-for want of renewals. ``lock_watchdog`` sees to that, also when this process is killed. At a terminal the command is in
-this process's group, so that it can ask there, and Ctrl-C and Ctrl-Z reach it.
+Invariant: the command does not start without the lock. If the lock cannot be renewed, the command and its descendants
+are dead before another client can get it. A separate process, the *watchdog* (``lock_watchdog``), ensures that, even if
+this process is killed.
+
+At a terminal, the command runs in this process's process group, so that it can read from the terminal, and Ctrl-C and
+Ctrl-Z reach it.
 """
 
 from __future__ import annotations
@@ -43,10 +45,12 @@ BY_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 
 UPDATE_INTERVAL_S: Final = 0.25
 UPDATE_INTERVAL_SHARE: Final = 0.05
-"""The watchdog learns of a renewal within this time, or within this share of the TTL if that is shorter."""
+"""How often the watchdog is told the lock's expiry: every ``UPDATE_INTERVAL_S``, or every ``UPDATE_INTERVAL_SHARE`` of
+the TTL if that is shorter.
+"""
 
 NOT_EXECUTABLE, NOT_FOUND, BY_SIGNAL = 126, 127, 128
-"""A shell's exit codes. The signal's number is added to ``BY_SIGNAL``."""
+"""The exit codes that a shell uses for these cases. The signal's number is added to ``BY_SIGNAL``."""
 
 TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
 """The variables that are set in the command's environment."""
@@ -156,7 +160,7 @@ class Run:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """Start the watchdog. This happens before the lock is acquired, so that it uses none of the lock's time."""
+        """Start the watchdog. It starts before the lock is acquired, so that its start-up uses none of the TTL."""
         if not self._command:
             yield
             return
@@ -224,13 +228,16 @@ class Run:
                 self._channel.socket.shutdown(socket.SHUT_WR)
 
     def _pass_on(self, number: int) -> None:
-        """Pass a signal to the command: to it alone if standard input is a terminal, else to its children too."""
+        """Pass a signal to the command, and to its descendants too unless standard input is a terminal.
+
+        A signal that the terminal has already sent to the command is not repeated.
+        """
         if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
             self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
 
 
 def _foreground() -> int | None:
-    """The process group in the foreground of this process's terminal; None if it has no terminal."""
+    """Return the foreground process group of this process's terminal, or None if it has no terminal."""
     try:
         with open("/dev/tty", "rb", buffering=0) as terminal:
             return os.tcgetpgrp(terminal.fileno())
@@ -240,7 +247,7 @@ def _foreground() -> int | None:
 
 @contextmanager
 def _signals_to(take: Callable[[int], None]) -> Iterator[None]:
-    """Route the signals to ``take``. An ignored SIGHUP, as under ``nohup``, stays ignored, also for the command."""
+    """Make ``take`` the handler of ``PASSED_ON``. An ignored SIGHUP (``nohup``) stays ignored, also for the command."""
     heard = [each for each in PASSED_ON if each != signal.SIGHUP or signal.getsignal(each) is not signal.SIG_IGN]
     before = {number: signal.signal(number, lambda number, frame: take(number)) for number in heard}
     try:

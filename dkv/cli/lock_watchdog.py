@@ -1,13 +1,15 @@
-"""The watchdog of ``dkv lock``: a process that runs the job, and ends it before the lock can pass on.
+"""The watchdog of ``dkv lock``: a process that runs the job, and ends it before another client can get the lock.
 
-``lock`` starts it and tells it, after each renewal, until when the lock is held. It needs nothing more from
-that process, which may be killed, stopped or cut off. It is the job's parent, in a process group of its own, and on
-Linux it adopts the job's orphans, so that it finds every descendant.
+``dkv lock`` starts it, and keeps telling it until when the lock is held. The watchdog needs nothing else from that
+process, which may be killed, stopped or cut off. The watchdog is the job's parent, and has a process group of its own.
+On Linux it adopts the job's orphans, so that it finds every descendant.
 
-This file runs by itself, without the package, so that it starts at once. Its argument is the descriptor of a socket,
-on which each line is a JSON array: ``["start", command, environment, process_group, ttl_s]``, ``["until", time]``,
-``["signal", number, to_children]`` and the end of the stream come in, and ``["failed", errno]`` or
-``["ended", status, was_cut]`` goes out.
+This file runs as a script, without importing dkv, so that it starts quickly. Its argument is the descriptor of a
+socket, on which each line is a JSON array:
+
+- It receives ``["start", command, environment, process_group, ttl_s]``, ``["until", time]`` and ``["signal", number,
+  to_children]``. The end of the stream makes it terminate the job.
+- It sends ``["failed", errno]`` if the job cannot be started, or else ``["ended", status, was_terminated]``.
 """
 
 from __future__ import annotations
@@ -28,36 +30,42 @@ import psutil
 
 KILL_AFTER_S: Final = 5.0
 KILL_AFTER_SHARE: Final = 0.25
-"""The time from SIGTERM to SIGKILL: ``KILL_AFTER_S``, or this share of the TTL if that is shorter."""
+"""The time from SIGTERM to SIGKILL: ``KILL_AFTER_S``, or ``KILL_AFTER_SHARE`` of the TTL if that is shorter."""
 
 MARGIN_S: Final = 0.5
 MARGIN_SHARE: Final = 0.1
-"""Likewise the time from SIGKILL to the lock's expiry, in case the machine is slow to wake the watchdog."""
+"""The time from SIGKILL to the lock's expiry: ``MARGIN_S``, or ``MARGIN_SHARE`` of the TTL if that is shorter. It
+allows for a machine that is slow to wake the watchdog.
+"""
 
 POLL_INTERVAL_S: Final = 0.25
-"""The longest wait. Timers stop while the machine is suspended, but the lock's time keeps running."""
+"""The longest sleep between two checks of the clock. Timers stop while the machine is suspended, but the lock's TTL
+keeps running.
+"""
 
 EXIT_POLL_INTERVAL_S: Final = 0.01
 KILL_ROUNDS_MAX: Final = 200
-"""Killing is repeated, since a process may fork meanwhile. One that survives so many rounds hangs in the kernel."""
+"""How often SIGKILL is sent to all descendants at most. It is repeated because a process may fork meanwhile. A process
+that survives all rounds is stuck in the kernel.
+"""
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _OUTLASTED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 
 
 def now() -> float:
-    """The clock of ``dkv.client.locks``, which all processes of a machine share."""
+    """Return the time on the clock of ``dkv.client.locks``, which all processes of a machine share."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def schedule(held_until: float, ttl_s: float) -> tuple[float, float]:
-    """Return when the job gets SIGTERM and SIGKILL, unless its lock is renewed."""
+    """Return the times at which the job gets SIGTERM and SIGKILL, unless its lock is renewed."""
     kill_at = held_until - min(MARGIN_S, ttl_s * MARGIN_SHARE)
     return kill_at - min(KILL_AFTER_S, ttl_s * KILL_AFTER_SHARE), kill_at
 
 
 def adopt_orphans() -> None:
-    """Descendants whose parent ends become this process's children, where the system offers that."""
+    """Make orphaned descendants become this process's children (Linux only)."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
@@ -93,7 +101,7 @@ class Channel:
             self.socket.sendall(json.dumps(message).encode() + b"\n")
 
     def receive(self, timeout_s: float, bell: socket.socket | None = None) -> list[list[Any]]:
-        """Wait up to ``timeout_s`` for messages, and return them. A byte on ``bell`` ends the wait early."""
+        """Wait up to ``timeout_s`` for messages, and return them. A byte on the socket ``bell`` ends the wait early."""
         ready = select.select([self.socket] if bell is None else [self.socket, bell], [], [], max(0.0, timeout_s))[0]
         if bell is not None and bell in ready:
             bell.recv(4096)
@@ -176,7 +184,7 @@ def main() -> None:
     bell, ringer = socket.socketpair()
     ringer.setblocking(False)
     signal.set_wakeup_fd(ringer.fileno(), warn_on_full_buffer=False)
-    # A handler, unlike SIG_IGN, is not inherited by the job.
+    # Survive these signals with an empty handler. SIG_IGN would be inherited by the job.
     for number in (signal.SIGCHLD, *(each for each in _OUTLASTED if signal.getsignal(each) is not signal.SIG_IGN)):
         signal.signal(number, lambda number, frame: None)
     with bell, ringer, socket.socket(fileno=int(sys.argv[1])) as end:

@@ -1,7 +1,7 @@
-"""The command ``dkv``: ``serve`` runs a node, everything else is a client of one.
+"""The command ``dkv``: ``serve`` runs a node, and all other commands are clients or offline tools.
 
-The client's commands are imported only when one is asked for: five nodes that start on two cores should not each
-import a client first.
+Those other commands are imported only when they are needed, so that a node starts faster. That matters when, say, five
+nodes start at once on two cores.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ class _Program(click.Group):
     """The group of all commands. It imports the client's commands only when they are needed."""
 
     def invoke(self, context: click.Context) -> Any:
-        """Run a command. A Ctrl-C that arrives here has changed nothing, since interrupted changes report
-        themselves.
+        """Run a command, and turn Ctrl-C into a message and an exit code.
+
+        A Ctrl-C that gets this far has changed nothing: an interrupted write is reported earlier, as an unknown
+        outcome.
         """
         try:
             return super().invoke(context)
@@ -159,7 +161,8 @@ def serve(**flags: Any) -> None:
     """
     if sys.flags.optimize:
         sys.exit(_refuse("python -O removes the assertions that keep the data safe: start dkv without it."))
-    gc.disable()  # Collecting during the imports finds nothing and takes a tenth of a start. The node enables it again.
+    # During the imports, collection finds nothing and takes a tenth of the start-up time. The node enables it again.
+    gc.disable()
     from dkv.cluster.set_aside import with_room_advice
     from dkv.config import load
     from dkv.node.process import serve_node

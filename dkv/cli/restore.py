@@ -1,7 +1,7 @@
-"""The commands ``dkv restore`` and ``dkv recover`` work on a data directory whose node does not run. ``dkv.backup``
-does the work.
+"""The commands ``dkv restore`` and ``dkv recover``, which prepare the data directory of a node that is not running.
 
-Every command of ``dkv`` imports this file, so what only a node needs is imported when one of these two runs.
+``dkv.backup`` does the work. Every client command imports this file, so modules that only a node needs are imported
+inside the functions.
 """
 
 from __future__ import annotations
@@ -80,8 +80,8 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
     Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
     the one that FILE came from, which may go on running. A FILE that is cut short or changed is refused.
 
-    FILE "-" is standard input. In the place of FILE may stand the data directories of stopped nodes, whose data stay as
-    they are. Of damaged ones it takes the newest whole checkpoint and the unbroken log behind it.
+    FILE "-" is standard input. Instead of FILE you may name the data directories of stopped nodes, whose data stay as
+    they are. From damaged ones it takes the newest intact checkpoint and the unbroken log after it.
 
     \b
     Example:

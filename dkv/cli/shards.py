@@ -1,4 +1,4 @@
-"""The commands ``dkv shards`` show where keys live, and change that."""
+"""The ``dkv shards`` commands, which show and change how keys are spread over Raft groups and nodes."""
 
 from __future__ import annotations
 
@@ -32,6 +32,8 @@ _GROUP = click.argument("group", type=click.IntRange(min=1))
 
 
 class _Shards(click.Group):
+    """The group ``dkv shards``, which runs ``show`` if no subcommand is named."""
+
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         if not args or (args[0].startswith("-") and args[0] not in context.help_option_names):
             args = ["show", *args]
@@ -120,7 +122,7 @@ def _show(options: Options) -> None:
         options.show(table, rows=_group_rows)
         if options.json:
             return
-        if table["version"]:  # Only then do nodes count their load.
+        if table["version"]:  # The cluster is sharded; otherwise nodes do not count their load.
             print_line("")
             options.show(table, rows=_node_rows)
         for line in ("", ask_tolerance(client), *_remarks(table)):

@@ -1,5 +1,4 @@
-"""These functions say how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv
-shards``."""
+"""Reports how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv shards``."""
 
 from __future__ import annotations
 
@@ -12,9 +11,9 @@ from dkv.slots import HOME
 
 
 def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
-    """Say how many nodes can be lost, given the answers of ``/nodes`` and ``/v1/shards``.
+    """Return a sentence on how many nodes can be lost, given the replies of ``/nodes`` and ``/v1/shards``.
 
-    The weakest group decides, and unreachable nodes count as lost already.
+    The Raft group with the fewest spare voters decides, and unreachable nodes count as lost already.
     """
     reached = {member["id"] for member in nodes["members"] if member["reachable"]}
     groups = {group["id"]: group["replicas"] for group in table.get("groups", ())} | {HOME: nodes["voters"]}
@@ -29,7 +28,10 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
 
 
 def ask_tolerance(client: Client) -> str:
-    """Ask the cluster, and return the sentence. An error is returned as text, since the table above it is useful."""
+    """Ask the cluster, and return the sentence of ``tolerance``.
+
+    An error is returned as a sentence too, so that the command does not fail after it has printed its main output.
+    """
     try:
         nodes = client.nodes()
         try:

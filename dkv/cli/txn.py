@@ -26,8 +26,8 @@ _WORD: Final = re.compile(
         ) (?= [ \t\r\n] | \Z )""",
     re.VERBOSE | re.DOTALL,
 )
-"""Matches a word whose quotes and backslashes can only be meant as quoting. A shell would drop others too, but they
-might belong to the value.
+"""Matches a word whose quotes and backslashes can only be meant as quoting. Other words are refused: a shell would drop
+their quotes and backslashes too, but the user may mean those as part of the value.
 """
 
 
@@ -77,7 +77,7 @@ def _words(text: str) -> list[str]:
 
 
 def _json_at_start(text: str) -> str:
-    """The JSON object or array that is the first word of ``text``, as it is typed; empty if there is none."""
+    """Return the first word of ``text`` unchanged if it is a JSON object or array, and otherwise ""."""
     if not text.startswith(("{", "[")):
         return ""
     try:
@@ -96,8 +96,8 @@ def _json_at_start(text: str) -> str:
 def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> None:
     """Compare keys, then change others: all of it at one moment, or nothing.
 
-    Exit code 0 if all conditions held, 1 if one did not. A key or value with blanks, quotes or backslashes stands as a
-    whole in quotes of its own. A JSON object or array needs none, and is taken as it is typed.
+    Exit code 0 if all conditions held, 1 if one did not. A key or value with blanks, quotes or backslashes needs quotes
+    of its own around it. A JSON object or array needs none, and is taken as it is typed.
 
     \b
     Examples:

@@ -1,5 +1,4 @@
-"""The command ``dkv watch`` prints changes as they happen, a line each, until it is interrupted or its reader
-leaves."""
+"""The command ``dkv watch`` prints changes as they happen, until it is interrupted or its output pipe is closed."""
 
 from __future__ import annotations
 
@@ -26,7 +25,7 @@ from dkv.client.watching import WatchEvent
 from dkv.errors import ClientExit, Compacted
 
 POLL_INTERVAL_S = 0.5
-"""The interval at which the watch is checked for trouble."""
+"""How often ``Watch.trouble`` is checked, to report a watch that no node is serving."""
 
 
 @client_command("watch")
@@ -37,7 +36,7 @@ def watch_command(options: Options, prefix: str, token: str | None) -> None:
 
     It goes on by itself when a node is lost, and says on standard error when it finds no other for some seconds. It
     ends with Ctrl-C, or with an error if changes were missed or the cluster was replaced. With -o json each line has
-    the token behind its event, from which another watch can go on.
+    the token after its event, from which another watch can go on.
 
     \b
     Examples:
@@ -83,7 +82,7 @@ def _show_json(event: WatchEvent) -> None:
 
 @contextmanager
 def _reporting_trouble(events: Watch) -> Iterator[None]:
-    """Report when the watch's trouble begins and ends. Otherwise a stalled watch would look like a quiet one."""
+    """Report on standard error when the watch stalls and recovers. Otherwise it would look as if no key changed."""
     ended = threading.Event()
 
     def report_changes() -> None:
@@ -106,16 +105,19 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
 
 
 def _when_reader_leaves(tell: Callable[[], None]) -> None:
-    """Call ``tell`` when the pipe's reader closes it, as ``| head`` does. The next write might be a day away."""
+    """Call ``tell`` when the reader of standard output closes the pipe, as ``| head`` does.
+
+    Without this, the command would notice only at its next write, which might be a day later.
+    """
     try:
         descriptor = sys.stdout.fileno()
-    except (AttributeError, OSError, ValueError):  # closed, or no file at all
+    except (AttributeError, OSError, ValueError):  # Standard output is closed, or is not a real file.
         return
 
     def wait() -> None:
         poll = select.poll()
-        poll.register(descriptor, 0)  # errors alone
-        if any(events != select.POLLNVAL for _, events in poll.poll()):  # macOS cannot poll a terminal
+        poll.register(descriptor, 0)  # Wait only for errors and hang-ups.
+        if any(events != select.POLLNVAL for _, events in poll.poll()):  # POLLNVAL: macOS cannot poll a terminal.
             tell()
 
     threading.Thread(target=wait, daemon=True).start()
