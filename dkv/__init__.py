@@ -6,7 +6,7 @@ __version__ = "0.8.0.dev0"
 """The only definition of the version. Package metadata, gossip, ``/status``, metrics and run manifests use it."""
 
 FORM = "plain" if PathFinder.find_spec("hot__mypyc", __path__) is None else "compiled"
-"""Whether the library that ``dkv/build.py`` compiles from the hot modules is installed."""
+""""compiled" if the library that ``dkv/build.py`` compiles from the hot modules is installed, and otherwise "plain"."""
 
 BUILD = __version__ if FORM == "plain" else f"{__version__} ({FORM})"
 """The version and form, for display and for run manifests."""

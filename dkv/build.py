@@ -40,23 +40,30 @@ if parallel_flags := {parallel_flags!r}:
     library.extra_link_args = [*library.extra_compile_args, "-w"]
 setup(script_args=["--quiet", "build_ext", "--inplace", "--parallel={cores}"], packages=[], ext_modules=extensions)
 """
-"""Assertions stay, since they guard the data. One library for a package lets its modules call each other directly. The
-other extensions are a stub for each module, which loads the library."""
+"""The ``setup.py`` script that compiles one package. Assertions are kept, because they protect the data. All modules of
+the package go into one shared library, so that they can call each other directly. Each module also gets a stub
+extension, which loads that library.
+"""
 
 FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
-"""Without these flags, each call goes through the linker's table and none is inlined."""
+"""Compiler flags for fast calls. Without them, each call goes through the linker's table (PLT) and none is inlined."""
 
 QUICK_PARSE_FLAG: Final = "-Wno-misleading-indentation"
-"""For this warning GCC looks lines up in the source, which takes two minutes in a file of half a million lines. Without
-it the file is parsed in five seconds, and the code is the same."""
+"""Turns off a warning that is slow to check: GCC looks lines up in the source for it, which takes two minutes in a file
+of half a million lines. Without the warning the file is parsed in five seconds, and the generated code is the same.
+"""
 
 PARALLEL_FLAGS: Final = ["-flto=auto", "-flto-partition=balanced"]
-"""A library is one C file, which a compiler translates on one core. With these flags GCC still decides what to inline
-for the whole library, and then generates the code in parts, on all cores if ``make`` is installed."""
+"""Flags that let GCC use all cores. A library is one C file, which is normally compiled on one core. With these flags
+GCC still decides what to inline for the whole library, and then generates the code in parts, in parallel if ``make`` is
+installed.
+"""
 
 
 class Compile(BuildHookInterface):
-    """The build hook. ``DKV_COMPILE=0`` builds the plain form, and ``DKV_COMPILE=1`` forbids falling back to it."""
+    """The build hook. ``DKV_COMPILE=0`` builds pure Python (the plain form). ``DKV_COMPILE=1`` makes a missing C
+    compiler an error; by default the build then falls back to the plain form.
+    """
 
     def dependencies(self) -> list[str]:
         """Return the build's dependencies: mypyc, and the libraries whose types it reads.
@@ -73,7 +80,7 @@ class Compile(BuildHookInterface):
         if not _is_wanted():
             self.app.display_warning("dkv is built plain: DKV_COMPILE is 0, or a C compiler or Python.h is missing.")
             return
-        self._scratch = tempfile.TemporaryDirectory()  # It lasts as long as the build.
+        self._scratch = tempfile.TemporaryDirectory()  # Keep a reference until the build ends.
         scratch = Path(self._scratch.name)
         packages = [Path(self.root, each) for each in self.build_config.packages]
         for package in packages:
@@ -108,7 +115,10 @@ def _compiler() -> list[str]:
 
 
 def _parallel_flags(scratch: Path) -> list[str]:
-    """``PARALLEL_FLAGS`` if a trial library can be built with them, else none: Clang and GCC before 10 refuse them."""
+    """Return ``PARALLEL_FLAGS`` if a trial library can be built with them, and otherwise no flags.
+
+    Clang, and GCC before version 10, reject these flags.
+    """
     (scratch / "trial.c").write_text("int trial(void) { return 0; }\n")
     command = [*_compiler(), *PARALLEL_FLAGS, "-Werror", "-fPIC", "-shared", "trial.c", "-o", "trial"]
     with suppress(OSError, subprocess.CalledProcessError):

@@ -58,8 +58,8 @@ LABEL_BYTES_MAX = 255
 """The limit of memberlist's wire format, which stores the label's length in one byte."""
 
 STATE_SHARE: Final = 1 / 3
-"""The default share of the memory for keys and values. They take twice as much if all of them change while a checkpoint
-is written, and the log comes on top.
+"""The default of ``state_bytes_max``, as a fraction of the machine's memory. Keys and values take twice as much memory
+if all of them change while a checkpoint is written, and the log needs memory too.
 """
 
 STATE_BYTES_LEAST: Final = 1024 * 1024
@@ -72,7 +72,7 @@ COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
 APPEND_BYTES_MIN, APPEND_BYTES_MAX = PROPOSAL_BYTES_MAX + 1024, 5 * 1024 * 1024
-"""An append must hold the largest proposal, and fit into a frame (9 MiB) even if its last entry overshoots."""
+"""The range of ``append_bytes``: the largest proposal must fit, and an overshooting append must fit a 9 MiB frame."""
 
 REST_DEFAULT = Address("127.0.0.1", 30000)
 GOSSIP_DEFAULT = Address("127.0.0.1", 40000)
@@ -80,14 +80,14 @@ RAFT_DEFAULT = Address("127.0.0.1", 50000)
 
 
 STABILIZATION_S: Final = {"local": 0.3, "lan": 2.0, "wan": 10.0}
-"""The default by gossip profile: about two probes, to notice a flapping node (on one machine the links show it)."""
+"""The default ``stabilization_s`` by profile: about two probes, to notice flapping (locally the links show it)."""
 REMOVE_FAILED_AFTER_S: Final = 86_400.0
 """A day, which is longer than repairs and reboots take. Removal within seconds would break a partitioned cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AutopilotOptions:
-    """The delays after which the autopilot promotes a node, and removes or replaces a failed one.
+    """The delays after which the leader's autopilot gives a node a vote, and removes or replaces a failed node.
 
     ``stabilization_s``: how long a node must be alive without a break to get a vote. None: by gossip profile.
     ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
@@ -109,11 +109,11 @@ class IntegrityOptions:
     """How often and how fast a running node checks its files and its state for damage."""
 
     scrub_interval_s: float = 3600.0
-    """The pause between two scrubs of the files. Disks go bad over months."""
+    """The pause between two scrubs (passes that reread and verify all files). Disks take months to go bad."""
     scrub_bytes_per_s: int = 4 * 1024 * 1024
     """The scrub's reading rate: a few per cent of the slowest disk, and a gigabyte in four minutes."""
     compare_interval_s: float = 30.0
-    """The pause between two comparisons of digests with the other members. Each costs one small request per member."""
+    """The pause between two comparisons of state hashes with the other members. Each costs one request per member."""
 
     def __post_init__(self) -> None:
         for each in dataclasses.fields(self):
@@ -135,9 +135,9 @@ class Endpoint(NamedTuple):
 class Config:
     """One node's settings.
 
-    ``join`` holds gossip addresses of members. A node with an empty data directory joins their cluster; any other only
-    looks for its peers there. ``secret``, ``gossip_keyring`` and ``gossip_rpc_token`` are the contents of the files
-    ``secret_file``, ``gossip_key`` and ``gossip_rpc_auth``.
+    ``join`` holds gossip addresses of members. A node with an empty data directory joins their cluster; a node with
+    data only looks for its peers there. ``secret``, ``gossip_keyring`` and ``gossip_rpc_token`` are the contents of the
+    files ``secret_file``, ``gossip_key`` and ``gossip_rpc_auth``.
     """
 
     id: str
@@ -165,11 +165,11 @@ class Config:
     secret: bytes | None = field(default=None, repr=False)
     on_follower: str = "redirect"
     on_damage: str = "mend"
-    """Whether a node with damaged data joins anew by itself, or refuses to run."""
+    """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
-    """Whether a leader that is much slower than its followers hands over, or stays."""
+    """What a leader that is much slower than its followers does: "transfer" its leadership, or "stay"."""
     value_bytes_max: int | None = None
-    """The largest value that clients may set, at all nodes of the cluster. None keeps the cluster's limit."""
+    """The cluster-wide size limit of a value. It can only raise the cluster's limit; None leaves that unchanged."""
     cors_origin: tuple[str, ...] = ()
     """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
@@ -188,7 +188,7 @@ class Config:
     """Whether ``/livez``, ``/readyz`` and ``/metrics`` need a token when other requests do."""
     state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
     groups: Groups | None = None
-    """The number of Raft groups. 0: as suits the cluster's size. "per-node": one per node. None: unchanged."""
+    """The number of Raft groups. 0: chosen by the cluster's size. "per-node": one per node. None: unchanged."""
     replicas: int | None = None
     zone: str = ""
     log_level: str = "info"
@@ -200,7 +200,7 @@ class Config:
 
     @property
     def replace_failed_after_s(self) -> float:
-        """The autopilot's delay in effect. On real hosts the default outlasts a reboot, so that none causes copying."""
+        """The configured delay, or its default. On real hosts that outlasts a reboot, so a reboot copies no data."""
         return self.autopilot.replace_failed_after_s or (30.0 if self.gossip_profile == "local" else 300.0)
 
     @property
@@ -264,7 +264,7 @@ class Config:
         _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
 
     def remarks(self) -> list[str]:
-        """Return warnings about valid but probably unintended settings. None is corrected, as nodes must agree."""
+        """Return warnings about valid but suspicious settings. They are not corrected, since all nodes must match."""
         found = []
         if self.secret and self.secret.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             found.append(
@@ -435,7 +435,7 @@ def _rpc_address(where: str, value: Any) -> Address:
 
 
 def _advertised(where: str, value: Any) -> Address:
-    """Parse ``HOST:PORT`` or a host alone. A lone IPv6 address needs no brackets: Kubernetes passes it so."""
+    """Parse ``HOST:PORT`` or a host alone. A lone IPv6 address needs no brackets, as Kubernetes adds none."""
     text = str(value).strip()
     host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     address = _address(where, text if ":" in host and is_name(host) else str(Address(host, 0)))
@@ -599,7 +599,7 @@ def _table(options: type[T]) -> Callable[[str, Any], T]:
 
 
 def _number(where: str, value: Any, *, whole: bool) -> float:
-    """Parse a number, also from text. ``whole`` demands a count of bytes or entries; others are seconds or shares."""
+    """Parse a number or its text. ``whole``: it must be an integer (bytes or entries), unlike seconds or shares."""
     try:
         number = value if isinstance(value, int) else float(value)
         fits = 0 <= number <= (COUNT_MAX if whole else SECONDS_MAX) and not isinstance(value, bool)

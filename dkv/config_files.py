@@ -1,4 +1,4 @@
-"""Reads the files that settings name, as editors save them. ``config`` uses it; every error is a ``StartupError``."""
+"""Reads the files that settings refer to, in the encodings that editors use. Every error is a ``StartupError``."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from dkv.gossip.wire.encryption import Keyring, KeyringError, key_from_text, key
 from dkv.runtime.user_files import expand_home
 
 SECRET_BYTES_MIN = 16
-"""A shared secret shorter than this is a password, and passwords get guessed."""
+"""The minimum length of the cluster's secret. A shorter one is probably a password, which could be guessed."""
 
 
 def data_directory(where: str, text: str, config_file: Path | None = None) -> Path:
     """Return the data directory that ``text`` names, with ``~`` expanded. ``where`` names the setting in messages.
 
-    Versions before 0.8 created a folder called ``~`` in the working directory. Invariant: an empty store is never
-    started in place of data in such a folder. If the folder is in this working directory, it is used as before. If it
-    is in another likely one (that of ``config_file``, the home directory, or ``/`` as under systemd), the start is
-    refused with its path.
+    Versions before 0.8 did not expand ``~``, and so stored their data in a folder literally named ``~``. Invariant: a
+    node never starts with an empty store while its data are in such a folder. If the folder is in the current working
+    directory, it is still used. If it is in another likely working directory (that of ``config_file``, the home
+    directory, or ``/`` as under systemd), the node refuses to start, and the error names the folder.
     """
     if not text.startswith("~"):
         return expand_home(text)
@@ -48,7 +48,10 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
 
 
 def _holds_files(directory: Path) -> bool:
-    """Return whether a directory may hold data. An unlistable one may; a refused start leaves only ``lock``."""
+    """Return whether a directory may hold a node's data. One that cannot be listed is assumed to.
+
+    ``lost+found`` does not count, and neither does ``lock``, which even a refused start leaves behind.
+    """
     try:
         return not {"lock", "lost+found"}.issuperset(os.listdir(directory))
     except OSError:

@@ -1,8 +1,8 @@
 """The member directory, which maps each member's identity to its name and its REST and Raft addresses.
 
-Membership is replicated as system rows ``member/<identity>`` in the key-value store. Until this node has caught up, it
-also uses gossip and *hints*: the members that it knew when it last ran (``members.json``). Without addresses it could
-not ask any voter for the rows.
+Membership is replicated in the key-value store, as one *system row* (an internal key) ``member/<identity>`` per member.
+Until this node has caught up, it also uses gossip and *hints*: the members that it knew when it last ran
+(``members.json``). Without those addresses it could not reach any voter to fetch the rows.
 
 Invariant: a member's address is taken from gossip if the member is alive there, else from its row, else from a hint.
 Once the rows are known to be complete, they alone decide which members exist.
@@ -53,10 +53,11 @@ class JoinAnswer(msgspec.Struct, frozen=True):
 
 
 def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[str, ...]:
-    """Return the addresses to join: ``targets`` from ``--join``, which are saved, or else those saved earlier.
+    """Return the addresses to join: ``targets`` (from ``--join``), or if it is empty, the ones saved in ``path``.
 
-    Invariant: a data directory that began by joining never founds a cluster, even if its node is restarted without the
-    flag before it was admitted. Raises ``StartupError`` if the file cannot be written or read.
+    Non-empty ``targets`` are saved in ``path``. Invariant: a data directory that began by joining never founds a
+    cluster, even if its node is restarted without the flag before it was admitted. Raises ``StartupError`` if the file
+    cannot be written or read.
     """
     try:
         if targets:
@@ -78,12 +79,12 @@ KEY_PREFIX = SYSTEM_PREFIX + "member/"
 
 
 def key_of(identity: str) -> str:
-    """The directory row's key."""
+    """Return the key of a member's directory row."""
     return KEY_PREFIX + identity
 
 
 def encode(member: MemberInfo) -> str:
-    """The directory row's value (JSON)."""
+    """Return the value of a member's directory row, as JSON."""
     return msgspec.json.encode(member).decode()
 
 
@@ -108,13 +109,13 @@ class Directory:
         self._complete = False
 
     def follow(self, members: Iterable[MemberInfo], *, complete: bool) -> None:
-        """Take the rows that this node has applied. ``complete`` says that it has caught up since it started."""
+        """Replace the members known from applied rows. ``complete``: this node has caught up since it started."""
         self._rows = {member.identity: member for member in members}
         self._complete = self._complete or complete
         self._leaders.clear()
 
     def hear(self, alive: Iterable[MemberInfo]) -> bool:
-        """Take the cluster's members that are alive in gossip, and return whether they have changed."""
+        """Record which of the cluster's members are alive in gossip, and return whether anything has changed."""
         heard = {member.identity: member for member in alive if member.identity != self.me.identity}
         if heard == self._heard:
             return False
@@ -145,7 +146,7 @@ class Directory:
         return [member for member in self.members() if member.name == name]
 
     def hint(self, identity: str | None) -> LeaderHint | None:
-        """Return where to redirect a client that needs ``identity``. It is cached, because each reply asks."""
+        """Return the name and REST address of ``identity``, for redirects. Cached, as every reply needs it."""
         if identity is None:
             return None
         hint = self._leaders.get(identity)
@@ -205,14 +206,14 @@ class HintsFile:
         *,
         files: Files = OS_FILES,
     ) -> None:
-        """``background`` runs a function off the event loop; see ``dkv.raft.host.Host``."""
+        """``background(work, done)`` runs ``work`` in a thread, then calls ``done`` with its result or exception."""
         self._path, self._background, self._files = path, background, files
         self._next: list[MemberInfo] | None = None
         self._writing = False
 
     def remember(self, members: list[MemberInfo]) -> None:
         if not members:
-            return  # A founder has not written its own row yet. The file's entry for it must survive a stop.
+            return  # A founder that has not written its own row yet sees no members. Keep the file's entry for it.
         self._next = members
         if not self._writing:
             self._write()
@@ -233,6 +234,6 @@ class HintsFile:
 
 
 def save_hints(path: Path, members: Iterable[MemberInfo], files: Files = OS_FILES) -> None:
-    """Replace the file in one step, durable on return. Raises ``OSError``."""
+    """Replace the hints file atomically. It is durable on return. Raises ``OSError``."""
     hints = [_Hint(each.identity, each.name, each.rest, each.raft, _crc(each)) for each in members]
     replace_file(files, path, msgspec.json.format(msgspec.json.encode(hints), indent=1))

@@ -62,13 +62,13 @@ class DkvError(Exception):
         self.leader = leader
         self.retry_after_s = retry_after_s
         self.details: dict[str, Any] = {}
-        """More fields of the JSON body: the present ``revision`` of a CAS mismatch, a batch's ``replies``."""
+        """More fields of the JSON body, such as a CAS mismatch's current ``revision`` or a batch's ``replies``."""
         self.node: str | None = None
         """Set by clients only: the address (``host:port``) of the last node that answered, or failed to."""
 
 
 class InternalError(DkvError):
-    """A bug in dkv: nobody knows whether the operation took effect."""
+    """A bug in dkv. Whether the operation took effect is unknown."""
 
     code = "INTERNAL"
     default_outcome = Outcome.UNKNOWN
@@ -157,7 +157,7 @@ class TxnFailed(DkvError):
 
 
 class Locked(DkvError):
-    """Somebody else holds the lock, and whoever asked for it does not."""
+    """The lock is held by another owner, so the caller did not get it."""
 
     code, status = "LOCKED", 409
 
@@ -243,7 +243,7 @@ class NoLeader(DkvError):
 
 
 class SlotMoved(DkvError):
-    """A key is on its way to another group, or a transaction over several groups holds it."""
+    """The key is being moved to another Raft group, or is locked by a transaction over several groups."""
 
     code, status, retryable = "SLOT_MOVED", 503, True
 
@@ -287,7 +287,7 @@ class NoSpace(DkvError):
 
 
 class UnknownOutcome(DkvError):
-    """Raised by clients only: the connection ended, or the time ran out, after the request had left."""
+    """Raised by clients only: the connection ended, or the deadline passed, after the request had been sent."""
 
     code, status, retryable = "UNKNOWN_OUTCOME", 0, False
     default_outcome = Outcome.UNKNOWN
@@ -304,7 +304,10 @@ class FatalError(Exception):
 
 
 class ForeignFiles(FatalError):
-    """The data directory of a running node, or a file in it, is no longer this node's. The text says what to do."""
+    """A running node's data directory, or a file in it, is no longer the one that the node opened.
+
+    The message says what to do.
+    """
 
 
 class StartupError(Exception):
@@ -376,7 +379,7 @@ class VerbExit(ExitCode):
 
 
 class VerdictExit(ExitCode):
-    """The exit codes of commands that give a verdict. Invariant: 1, and only 1, says that the system is wrong."""
+    """The exit codes of commands that judge a system. Invariant: 1, and only 1, means that the system is wrong."""
 
     VALID = 0, "valid"
     INVALID = 1, "invalid"
@@ -397,7 +400,7 @@ class DoctorExit(ExitCode):
 
 
 class BenchExit(ExitCode):
-    """The exit codes of the benchmarks. Results measured before trouble or Ctrl-C are kept."""
+    """The exit codes of the benchmarks. Results measured before an error or Ctrl-C are kept."""
 
     DONE = 0, "done"
     TROUBLE = 3, "trouble"

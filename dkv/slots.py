@@ -7,9 +7,11 @@ from zlib import crc32
 
 SLOTS: Final = 256
 HOME: Final = 1
-"""The group in which every node votes. It keeps the table of slots, the members, the tokens and the locks."""
+"""The id of the home group: the Raft group in which every node votes. It stores the table that maps slots to groups,
+the members, the tokens and the locks.
+"""
 HEADER: Final = "X-DKV-Shards"
-"""The version of the answering node's table, in each reply of a sharded cluster."""
+"""The HTTP header, in each reply of a sharded cluster, that carries the version of the answering node's slot table."""
 
 
 def tag_of(key: str) -> str:
