@@ -16,10 +16,12 @@ from dkv.protocol.auth import root_tokens_in
 from dkv.runtime.certificates import Certificates, explain
 
 POLL_INTERVAL_S: Final = 1.0
-"""How often the files are polled. Contents are compared, as Kubernetes and others swap symlinks and keep mtimes."""
+"""How often the files are polled. Their contents are compared, because Kubernetes and others replace a file by swapping
+a symlink, which need not change its mtime.
+"""
 
 FILE_BYTES_MAX: Final = 1024 * 1024
-"""The most that is read of one file: several times the size of a system's whole CA bundle."""
+"""The maximum number of bytes read from one file. It is several times the size of a system's whole CA bundle."""
 
 log = logging.getLogger(__name__)
 
@@ -44,8 +46,8 @@ class Renewal:
     def reload(self) -> None:
         """Poll the files, and reload them if they have changed. Blocks.
 
-        Files that belong together are replaced one by one, so a failure is reported only once they are the same in two
-        successive polls.
+        Files that belong together (a key and its certificate) are replaced one by one, so a load may fail in between. A
+        failure is therefore reported only if the files have not changed since the previous poll.
         """
         before, self._seen = self._seen, self._contents()
         if self._seen != self._loaded:

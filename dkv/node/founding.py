@@ -1,11 +1,12 @@
-"""Checks whether a founder is in fact a member of a cluster that still runs, as it is after losing its data.
+"""Keeps a node that has lost its data from founding a second cluster while its original cluster still runs.
 
-The check runs before the node founds a cluster, and then for as long as it is alone in that cluster. The other cluster
-makes itself known: a node that lists this one as a member dials its Raft address, is told that it belongs elsewhere,
-and then contacts it in gossip (``Membership.on_foreign_peer``). ``dkv.cluster.precedence`` makes the decision.
+The check runs before the node founds a cluster, and then for as long as it is alone in that cluster. The original
+cluster makes itself known: one of its members dials this node's Raft address, is refused as belonging to another
+cluster, and then contacts this node by gossip (``Membership.on_foreign_peer``). ``dkv.cluster.precedence`` decides
+whether this node joins that cluster.
 
 Invariant: gossip only supplies the addresses to ask. The decision rests on the answer of the other cluster's leader,
-once that has proven at its Raft address that it belongs to that cluster and knows our secret.
+which must first prove by a handshake at its Raft address that it belongs to that cluster and knows our secret.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 CALL_S = 3.0
-"""The timeout for one answer of the other cluster. A healthy one takes milliseconds."""
+"""The timeout for one request to the other cluster. A healthy cluster answers in milliseconds."""
 
 INTRODUCTION_S = 5.0
-"""How long a start waits for the nodes that dialled it to appear in gossip as well.
+"""How long a starting node waits for the nodes that dialled its Raft address to appear in gossip as well.
 
 They normally appear within milliseconds. Older versions make contact only now and then, and a node with another gossip
 key or label never does, so the wait must be bounded.
@@ -43,8 +44,8 @@ WATCH_S = 1.0
 """The polling interval after ``INTRODUCTION_S``, and while the node serves."""
 
 SETTLED_S = 30.0
-"""How long a serving node waits before it asks a cluster again that has no claim on it. Two clusters may share their
-gossip permanently.
+"""How long a serving node waits before it asks another cluster again, after it has decided not to join that cluster.
+Two clusters may share their gossip permanently.
 """
 
 Prove = Callable[[str, str, str], Awaitable[None]]
@@ -54,7 +55,7 @@ log = logging.getLogger(__name__)
 
 
 class OlderCluster(NamedTuple):
-    """The cluster to join: its id, and the gossip addresses of its members."""
+    """A cluster that this node may have to join: its id, and the gossip addresses of its members."""
 
     cluster: str
     gossip: tuple[str, ...]
@@ -98,9 +99,9 @@ class OlderClusterFinder:
             heard |= await callers()
 
     async def watch(self, ours: Callable[[], Ours]) -> OlderCluster | None:
-        """Poll until an older cluster takes precedence over this node's own, and return it.
+        """Poll until an older cluster takes precedence over this node's own, and return the older cluster.
 
-        Returns None once another node has joined this node's cluster, which from then on never has to give way.
+        Returns None once a second node has joined this node's cluster, because such a cluster is never abandoned.
         """
         while ours().alone:
             for older, judgement in (await self._judge_all(ours())).items():

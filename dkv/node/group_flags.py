@@ -1,4 +1,8 @@
-"""Applies ``--groups`` and ``--replicas`` while this node leads the home group: shards the cluster, or adds groups."""
+"""Applies ``--groups`` and ``--replicas``, by sharding the cluster or adding Raft groups to it.
+
+Only the leader of the home group does so. That group stores the *table*, which holds these settings and maps keys to
+groups.
+"""
 
 from __future__ import annotations
 
@@ -34,8 +38,9 @@ def order_of(groups: Groups | None, replicas: int | None, table: Table) -> Setti
 
 
 async def apply_flags(config: Config, sharding: Sharding) -> None:
-    """Apply the flags whenever this node leads. Returns once the table satisfies them, even if another leader did
-    it.
+    """Apply the flags whenever this node leads the home group.
+
+    Returns once the table satisfies the flags, whichever leader made the change.
     """
     routing, reminders = sharding.routing, Reminders()
     while order_of(config.groups, config.replicas, routing.table) is not None:

@@ -1,7 +1,7 @@
-"""Derives a node's troubles from its condition, in pure functions. ``/status``, ``/readyz`` and the metrics show them.
+"""Derives a node's *troubles* (health problems) from a snapshot of its condition, in pure functions.
 
-A trouble that makes a service unavailable names the check of ``/readyz`` that it fails. With any other trouble the node
-still serves, but needs an operator's attention.
+``/status``, ``/readyz`` and the metrics show the troubles. A trouble that keeps the node from serving names the check
+of ``/readyz`` that it fails. With any other trouble the node still serves, but needs an operator's attention.
 """
 
 from __future__ import annotations
@@ -19,20 +19,22 @@ from dkv.runtime.metrics import GroupFigures
 from dkv.slots import HOME, SLOTS
 
 SLOW_COMMIT_S: Final = 1.0
-"""A disk commit this slow is a trouble: followers consider a leader dead that is blocked for so long."""
+"""The duration of a disk commit at which ``disk_slow`` is reported. Followers consider a leader dead if it is blocked
+for that long.
+"""
 
 FILES_SHARE: Final = 0.95
 """The share of the process's file descriptor limit at which ``few_files`` is reported."""
 
 MEMORY_SHARE: Final = 0.8
-"""The share of the state's limit at which ``memory_nearly_full`` is reported. The rest gives the operator time to
-delete keys or to add memory.
+"""The share of the store's memory limit at which ``memory_nearly_full`` is reported. The remainder gives the operator
+time to delete keys or to add memory.
 """
 
 RENEWAL_S: Final = 14 * 86_400
 RENEWAL_SHARE: Final = 0.2
-"""``certificate_expiring`` is reported when less than both ``RENEWAL_S`` and this share of the lifetime is left. Tools
-that renew automatically do so earlier, even for certificates that last only a day.
+"""``certificate_expiring`` is reported when the time left is less than both ``RENEWAL_S`` and ``RENEWAL_SHARE`` of the
+certificate's lifetime. Tools that renew automatically do so earlier, even for certificates that last only a day.
 """
 
 CODES: Final = (
@@ -72,7 +74,7 @@ class Trouble(NamedTuple):
 
 
 class Memory(NamedTuple):
-    """The estimated memory use of the state, and the smallest limit of any member, that of the node ``limited_by``."""
+    """The store's estimated memory use, and the smallest limit of any member. ``limited_by`` names that member."""
 
     used_bytes: int
     limit_bytes: int
@@ -92,6 +94,8 @@ class Certificate(NamedTuple):
 class Condition:
     """The facts about a node at one moment from which ``troubles`` are derived.
 
+    ``room``: which kinds of write the disk still has space for.
+    ``is_receiving``: whether the node is receiving a snapshot.
     ``slow_commit_s``: the duration of a recent disk commit, if it was slow.
     ``files`` and ``files_max``: the open file descriptors and their limit, which is 0 if there is none.
     """
@@ -112,7 +116,7 @@ class Condition:
     certificate: Certificate | None = None
     groups: Sequence[GroupFigures] = ()
     dissenters: Mapping[int, Collection[str]] = field(default_factory=dict)
-    """Group → the members whose digest differs from this node's."""
+    """For each group, the members whose digest (state hash) differs from this node's at the same log index."""
 
 
 def damaged(name: str, what: str, waiting_for: str) -> Trouble:
@@ -170,8 +174,10 @@ def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Troub
 
 
 def _may_be_led(group: GroupFigures) -> bool:
-    """Whether the group may have a leader. A node without a replica gets no heartbeats, so it goes by whether it
-    reaches a majority of the voters.
+    """Return whether the group may have a leader.
+
+    A node without a replica of the group gets no heartbeats, so it assumes a leader if it can reach a majority of the
+    group's voters.
     """
     return 2 * group.voters_reachable > group.voters if group.has_leader is None else group.has_leader
 

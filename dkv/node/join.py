@@ -1,8 +1,8 @@
 """Joins a new node to a cluster, and confirms the membership of a node that restarts.
 
 The members to ask are found through gossip. A node with ``--join`` never founds a cluster, unless it is the first of
-``--initial-members``; ``founding`` decides whether a node without ``--join`` may. A join request is always safe to
-repeat, so it is repeated until the node is a voter.
+``--initial-members``; the module ``founding`` decides whether a node without ``--join`` may. A join request is always
+safe to repeat, so it is repeated until the node is a voter.
 """
 
 from __future__ import annotations
@@ -66,9 +66,10 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
 
 
 def awaited(views: Iterable[MemberView], initial_members: Sequence[str]) -> list[str] | None:
-    """Return the nodes that the first initial member still awaits before it founds; None if a cluster already runs.
+    """Return the names of the nodes that must appear in gossip before the first initial member may found the cluster.
 
-    It waits for all of them and not for a majority, because any one that is missing may hold the only data left.
+    Returns None if a cluster already runs. The founder waits for all initial members, and for any failed member of an
+    existing cluster. A majority is not enough, because any missing node may hold the only remaining copy of the data.
     """
     nodes = sightings(views)
     if any(node.cluster and node.is_alive for node in nodes):
@@ -96,31 +97,31 @@ def _nobody(targets: Iterable[Address]) -> str:
 
 
 CALL_S = 5.0
-"""The timeout for one request. A join is answered only once the node's directory row is committed."""
+"""The timeout for one request. A join is answered only once the joiner's entry in the member list is committed."""
 
 RETRY_S = 0.25
 """The pause between two rounds of join requests. An election takes about a second."""
 
 COMPLAIN_S, COMPLAIN_S_MAX = 5.0, 60.0
-"""The first and the longest interval between the warnings of a start that is waiting. The interval doubles each
-time.
+"""The first and the longest interval between the warnings that a node logs while it waits to join or found a cluster.
+The interval doubles each time.
 """
 
 REFUSED_MAX = 20
-"""The number of refusals after which the start fails, which takes 5 s. A refusal may be temporary: another change is
-under way, or the node's former identity is not yet known to be dead.
+"""The number of refused join requests after which the start fails, which takes 5 s. A refusal may be temporary: another
+membership change is under way, or the node's former identity is not yet known to be dead.
 """
 
 LOST_S = 10.0
-"""After this long without a leader, a node asks the other members whether it is still a member."""
+"""How long a node goes without a leader before it asks the other members whether it is still a member."""
 
 ASK_AGAIN_S = 2.0
-"""After this long without a leader, a joiner repeats its request. The leader that admitted it may have lost the
-leadership before it sent anything, and its successor does not know of the admission.
+"""How long a joiner goes without a leader before it repeats its request. The leader that admitted it may have lost the
+leadership before it sent the joiner anything, and the next leader may not know of the admission.
 """
 
 POLL_INTERVAL_S = 1.0
-"""How often a settled node checks whether it still has a leader."""
+"""How often a node checks whether it still has a leader, once it is a voter that has caught up."""
 
 REMOVED = "this node was removed from the cluster; to come back it needs an empty --data-dir and --join"
 
@@ -152,9 +153,10 @@ class Joiner:
         """The cluster's feature level, valid once ``join`` has returned."""
 
     async def should_found(self, initial_members: Sequence[str]) -> bool:
-        """Whether this node, whose data directory is empty, is to found the cluster as the first initial member.
+        """Return whether this node, whose data directory is empty, is to found the cluster.
 
-        That member waits here until gossip shows either all initial members or an existing cluster.
+        Only the first of ``initial_members`` does. It waits here until gossip shows either all initial members (True)
+        or an existing cluster (False).
         """
         if not initial_members or initial_members[0] != self._me.name:
             return False
@@ -169,8 +171,8 @@ class Joiner:
     async def join(self, *, returns: bool = False) -> Identity:
         """Ask to join until admitted, and return the identity to store. For a node with an empty data directory.
 
-        A former member (``returns``) retries after any number of refusals, since the name is its own and another
-        membership change may take long. Raises ``StartupError`` when the node gives up.
+        ``returns`` is True for a former member. Such a node retries after any number of refusals, since the name is its
+        own and another membership change may take long. Raises ``StartupError`` when the node gives up.
         """
         answer = await self._ask_until_let_in(returns)
         self.feature_level = answer.feature_level
@@ -179,7 +181,8 @@ class Joiner:
 
     async def _ask_until_let_in(self, returns: bool) -> JoinAnswer:
         refused, warnings = 0, _Warnings(self._clock)
-        # The last member that refused. A node whose name is taken falls silent in gossip, and then finds no members.
+        # The last member that refused, which is asked again if gossip shows no members. That happens to a node whose
+        # name is taken, because it pauses its gossip agent.
         refuser: tuple[str, ...] = ()
         while True:
             found = search(self._gossip.members(), self._me.name, self._targets)
@@ -246,7 +249,7 @@ class Joiner:
         row = components.directory.row(self._me.identity)
         if components.replica.is_leader:
             await components.membership.write_me(deadline)
-            # A new cluster thus has all features from its first request on.
+            # Raise the feature level now, so that a new cluster has all features from its first request on.
             await components.membership.advance(deadline)
             settled.set()
         elif row is None:
@@ -259,8 +262,8 @@ class Joiner:
     async def _ask_again(self, components: Components) -> None:
         """Repeat the join request if this node is not a voter as far as it knows, or if its Raft address has changed.
 
-        Other voters need not ask, as their peers dial them. Gossip reports a new address sooner, but not where it is
-        blocked, nor to a leader of version 0.1.
+        A voter at an unchanged address need not ask, because its peers dial it. Gossip normally reports a new address
+        sooner, but not if gossip is blocked, and not to a leader of version 0.1.
         """
         me = self._me
         if me.identity in components.replica.status().voters:
@@ -281,9 +284,9 @@ class Joiner:
                 log.info("%s does not let this node in yet: %s", member.name, error)
 
     async def _is_listed(self, components: Components) -> bool | None:
-        """Whether all members that know a leader list this node; None if no such member answers.
+        """Return whether all members that know a leader list this node as a member, or None if no such member answers.
 
-        False means that this node was removed while it could not be told.
+        False means that this node was removed while it was unreachable.
         """
         listed = None
         for member in components.directory.members():

@@ -1,9 +1,9 @@
-"""Moves the process's heap into large pages (transparent huge pages) once the state is large.
+"""Moves the process's heap into large pages (transparent huge pages) once the store holds much data.
 
-A set touches about ten places in the heap, and with a million keys nearly each access misses the TLB, which is a good
-tenth of the cost of a set. Linux 6.1 and later moves existing memory into pages of 2 MiB on request. The request is
-made in a thread, each time the state has grown by half. Nothing happens on other systems, or where large pages are
-turned off (``never``).
+A ``set`` command touches about ten places in the heap. With a million keys nearly every such access misses the TLB,
+which accounts for over a tenth of the command's cost. Linux 6.1 and later moves existing memory into pages of 2 MiB on
+request. The request is made in a thread, each time the state has grown by half. Nothing happens on other systems, or
+where large pages are turned off (``never``).
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 STATE_BYTES_MIN = 4 * 1024 * 1024
-"""The state's size at the first move: about 50,000 small rows, in 15 MiB of memory. Below that the TLB suffices."""
+"""The size of the state at which the heap is first moved. That is about 50,000 small keys, which take 15 MiB of memory.
+Below that the TLB suffices.
+"""
 
 Background = Callable[[Callable[[], object], Callable[[Any], None]], None]
 
@@ -23,7 +25,7 @@ Background = Callable[[Callable[[], object], Callable[[Any], None]], None]
 class LargePages:
     """Runs ``move`` in the background each time the state has grown by half.
 
-    ``state_bytes`` returns the current size of the state. The host calls ``follow`` between turns to check it.
+    ``state_bytes`` returns the current size of the state. The Raft host calls ``follow`` regularly to check that size.
     """
 
     def __init__(self, state_bytes: Callable[[], int], background: Background, move: Callable[[], object]) -> None:

@@ -1,11 +1,11 @@
 """Binds a node's three ports (REST, Raft, gossip), and determines the addresses that it advertises.
 
-A node that was given no ports reuses those of its last run, so that all nodes can be restarted at once and still find
+A node that was given port 0 reuses the port of its last run, so that all nodes can be restarted at once and still find
 each other.
 
-Host names are advertised unresolved, so that peers look them up at each dial. Only gossip needs an IP address. A node's
-own name often appears some seconds after its container, or at first resolves to the previous container, so a start
-retries the look-up.
+Host names are advertised unresolved, so that peers look them up at each dial. Only gossip needs an IP address. A
+container's own name often becomes resolvable only some seconds after it starts, or at first resolves to the previous
+container, so a starting node retries the look-up.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ is probably mistyped.
 """
 
 NAME_RETRY_S: Final = 0.5
-"""The pause between two look-ups. It adds little to a start and is no load for a name server."""
+"""The pause between two look-ups. It hardly delays a start, and puts no noticeable load on a name server."""
 
 Serve = Callable[[str, int], Awaitable[int]]
 """Serves HTTP on a host and port, and returns the real port. Raises ``StartupError``."""
@@ -89,7 +89,10 @@ async def _serve_again(serve: Serve, host: str, wanted: int, before: int) -> int
 
 
 async def _bindable(host: str) -> str:
-    """Return the host to bind: ``host`` itself, or a local address of it if it also has others. Raises ``NotFound``."""
+    """Return the host to bind: ``host``, or its first local address if it also resolves to other machines.
+
+    Raises ``NotFound`` if it resolves to no local address.
+    """
     if not is_name(host):
         return host
     ips = await ips_of(host)

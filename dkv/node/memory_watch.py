@@ -21,7 +21,7 @@ LIMITS_PERIOD_S: Final = 1.0
 class MemoryWatch:
     """Updates ``quota`` with the memory in use and the smallest limit of any member.
 
-    ``own_bytes`` is this node's limit. The host calls ``follow`` after each turn.
+    ``own_bytes`` is this node's limit. The Raft host calls ``follow`` after it has applied entries, and periodically.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class MemoryWatch:
             log.warning("the store %s: it takes %s of the %s that %s allows", news, *sizes, quota.limit.node)
 
     def _smallest_limit(self) -> Limit:
-        """Return the smallest limit of any member, even of one that is down: it must hold the state on its return."""
+        """Return the smallest limit of any member. A member that is down counts: the state must fit on its return."""
         members = {member.identity for member in self._directory.members()}
         told = [
             Limit(seen.state_bytes_max, seen.member.name)

@@ -1,9 +1,9 @@
-"""Makes a damaged node wait until the cluster can do without its data, so that it can set them aside and rejoin.
+"""Makes a node with damaged data wait until the cluster can do without them, so that it can discard them and rejoin.
 
 ``Node`` runs this instead of Raft. The node gossips like a new one, so that it finds members that have moved, but it
-accepts no Raft link, so it casts no vote and counts for no majority. ``dkv.cluster.readmission`` makes the decision.
-The node then proceeds like any that has lost its disk: it joins under a new identity, and the leader removes the former
-one.
+accepts no Raft link, so it casts no vote and counts for no majority. ``dkv.cluster.readmission`` decides when the wait
+is over. The node then moves its data aside and proceeds like one that has lost its disk: it joins under a new identity,
+and the leader removes the former identity.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from dkv.runtime.files import Files
 from dkv.runtime.logs import Reminders
 
 CALL_S: Final = 2.0
-"""The timeout for one request. A healthy node takes milliseconds, and the leader half a second if some node does not
-report.
+"""The timeout for one request. A healthy node answers in milliseconds. The leader takes half a second if it has to wait
+for another node's report.
 """
 
 POLL_INTERVAL_S: Final = 0.25
@@ -83,7 +83,8 @@ class Mending:
     async def wait_permit(self, gossip: Gossip) -> Permit | Step:
         """Wait until each of this node's groups has a healthy majority, and return the permit to rejoin.
 
-        Returns the step instead if the decision is ``STOP`` or ``GO_ON``.
+        Returns ``Step.STOP`` instead if the cluster has removed this node, and ``Step.GO_ON`` if the damaged replica is
+        no longer needed.
         """
         while True:
             nodes, others = await self._ask_around(gossip)
@@ -102,9 +103,10 @@ class Mending:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:
-        """Ask all known members for ``/nodes``. Return the leader's answer, or else any member's, and which answered.
+        """Ask all known members for ``/nodes``. Return the best answer, and which members serve, refuse or are silent.
 
-        A node of another cluster at a member's address counts as no answer.
+        The best answer is the leader's, or else any member's. A node of another cluster at a member's address counts as
+        silent.
         """
         members = [*self._hints, *(seen.member for seen in sightings(gossip.members()) if seen.is_alive)]
         names = {member.rest: member.name for member in members if member.name != self.former.name}

@@ -1,15 +1,15 @@
-"""Starts, runs and stops one node. ``wiring`` builds its components.
+"""Starts, runs and stops one node. The module ``wiring`` builds its components.
 
-Order of start: the fault port (if configured), storage, HTTP (``/livez`` answers from here on, the rest is refused),
-gossip, identity (from disk, by founding, or by joining), recovery, peer links, client requests.
+Order of start: the port for fault injection (if configured), storage, HTTP (``/livez`` answers from here on, the rest
+is refused), gossip, identity (from disk, by founding, or by joining), recovery, peer links, client requests.
 
 Order of stop: transfer the leadership, refuse new requests, finish those in flight, then close HTTP, gossip (announcing
 a leave if the node will not return), peer links, the Raft host and storage.
 
 Invariant: the cluster recorded in the data directory takes precedence over every flag.
 
-A ``Damaged`` error from any component stops this ``Node``. The process then runs a new one, which waits to rejoin
-(``mending``).
+A ``Damaged`` error (corrupt data) from any component stops this ``Node``. The process then runs a new ``Node``, which
+*mends* the node: it waits until it is safe to set the data aside and rejoin the cluster (see ``mending``).
 """
 
 from __future__ import annotations
@@ -80,15 +80,17 @@ from dkv.store.store import NotReadyStore, Store
 from dkv.watch.history_search import HistorySearch
 
 READY_TIMEOUT_S = 2.0
-"""How long a start waits to settle in its cluster. After that the node announces that it is ready even without a
-leader, because its peers may start later.
+"""How long a starting node waits to catch up with its cluster as a voter. After that it announces that it is ready even
+without a leader, because its peers may start later.
 """
 
 TRANSFER_S = 2.0
 """The timeout for the leadership transfer when a leader stops. An election takes at most 1.2 s."""
 
 DRAIN_S = 1.0
-"""How long accepted writes may take to commit before the node gives its cluster up. Most take milliseconds."""
+"""How long to wait for accepted writes to commit before the node abandons its own cluster for an older one. Most writes
+take milliseconds.
+"""
 
 DEPART_S = 10.0
 """The timeout for leaving the cluster after an operator has told this node to leave gossip."""
@@ -97,23 +99,23 @@ CLOSE_S = 3.0
 """The timeout for closing the peer links. They take a second at most, and a stop must not hang on the network."""
 
 DISK_RETRY_S = 5.0
-"""The pause between two attempts to write the plan by which this node sets its data aside and joins anew."""
+"""The pause between two attempts to record on disk that this node is to set its data aside and rejoin."""
 
 DIRECTORY_POLL_S = 0.25
 """How often an idle node checks that the data directory is still its own. Each write checks as well."""
 
 GC_THRESHOLD = 50_000
-"""Allocations between two garbage collections (the default is 700 to 2,000).
+"""Allocations between two garbage collections (Python's default is 700 to 2,000).
 
-Reference counting frees a request's objects, and the recovered state is frozen, so collections only have to find the
-rare cycle of an exception's traceback.
+Reference counting frees a request's objects, and ``gc.freeze`` exempts the recovered state, so collections only have to
+find the rare cycle of an exception's traceback.
 """
 
 log = logging.getLogger(__name__)
 
 
 class Node:
-    """One run of a node, from start to stop. A process runs a further ``Node`` to mend itself or to change clusters."""
+    """One run of a node, from start to stop. To mend itself or change clusters, a process runs another ``Node``."""
 
     def __init__(self, config: Config, raft: socket.socket | None = None, before: Node | None = None) -> None:
         """Create the parts that need no storage.
@@ -297,12 +299,15 @@ class Node:
         return listeners
 
     def _targets(self, told: Iterable[str]) -> tuple[Address, ...]:
-        """Return the gossip addresses to join: ``told``, which are saved for later starts, or else those saved."""
+        """Return the gossip addresses to join: ``told``, or if it is empty, those that an earlier call has saved."""
         targets = recall_targets(self._config.data_dir / "join.json", list(told), self._files)
         return tuple(map(parse_address, targets))
 
     async def _may_found(self, finder: OlderClusterFinder, me: MemberInfo, listener: socket.socket) -> bool:
-        """Whether this node may found a cluster. If a running cluster lists it as a member, set ``join`` to that."""
+        """Return whether this node may found a cluster.
+
+        It may not if a running cluster lists it as a member. ``config.join`` is then set to that cluster's addresses.
+        """
         listener.listen(LISTEN_BACKLOG)
         older = await finder.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
         if older is not None:
@@ -418,9 +423,9 @@ class Node:
             self._components.membership.on_gossip_change()
 
     async def _watch(self, finder: OlderClusterFinder, components: Components, new: bool) -> None:
-        """Look for an older cluster that lists this node, while it is alone in its own. If there is one, rejoin it.
+        """While this node is alone in its cluster, look for an older cluster that lists it, and rejoin that one.
 
-        ``new``: whether the cluster was founded in this run.
+        ``new``: whether this node's own cluster was founded in this run.
         """
         me, membership = components.directory.me, components.membership
         older = await finder.watch(lambda: Ours(me, components.cluster, membership.is_alone, new))
@@ -461,11 +466,14 @@ class Node:
         self.stop(why)
 
     async def _give_up(self, storage: Storage, identity: Identity, detector: SuccessorDetector) -> None:
-        """Wait until another cluster has replaced this one, then stop for good, so that no client reaches both."""
+        """Wait until ``dkv recover`` has replaced this cluster by another, then record that and stop the node.
+
+        The node must never serve again, or clients could reach both clusters.
+        """
         replaced = msgspec.structs.replace(identity, replaced_by=await detector.successor())
         log.error("%s", identities.why_replaced(replaced, self._config.data_dir))
         self.stop("its cluster was replaced")
-        with suppress(DiskFull):  # The next start then has to detect the replacement again.
+        with suppress(DiskFull):  # Without the record, the next start has to detect the replacement again.
             storage.write_identity(identities.encode(replaced))
 
     async def _depart(self) -> None:
@@ -509,7 +517,7 @@ class Node:
         """Run ``work``, and fail the node at once on damage or a broken invariant, even during the start."""
         try:
             await work
-        except DiskFull as error:  # Only during the start: later the host waits for free space.
+        except DiskFull as error:  # Raised only during the start: later the Raft host waits for free space.
             raise StartupError(f"{error} with the next start") from error
         except (Damaged, FatalError, AssertionError) as error:
             self._fail(error)
@@ -526,7 +534,8 @@ class Node:
         # A copy without the traceback, which would keep the whole state alive.
         self.damage = Damaged(error.what, error.group)
         self._store.close(DAMAGED)
-        if self._components is not None:  # Damage found earlier needs no record, as every start finds it again.
+        # Damage found before the components exist needs no record on disk, because every start finds it again.
+        if self._components is not None:
             self._components.host.halt()
             self._components.host.channels.clear()
             try:
@@ -587,7 +596,8 @@ class Node:
     async def _end(self) -> None:
         components = self._components
         if components is not None and self.damage is None:
-            # Requests are still served, since a write that is refused now could only be sent back to this node.
+            # Requests are still served during the handover: the client of a refused write could only be redirected back
+            # to this node, which still leads.
             await self._hand_over(components)
         await self._server.stop()
         if self._gossip_agent is not None:

@@ -21,7 +21,9 @@ from dkv.raft.data_directory import check_access
 from dkv.runtime import logs
 
 OPEN_FILES = (1 << 20, 10_240)
-"""The limits to try if the system refuses the hard limit: those of Linux (``fs.nr_open``) and macOS (``OPEN_MAX``)."""
+"""The open-file limits to try if the system refuses to raise the soft limit to the hard one. They are the maxima of
+Linux (``fs.nr_open``) and macOS (``OPEN_MAX``).
+"""
 
 
 def serve_node(config: Config) -> None:
@@ -42,9 +44,9 @@ def serve_node(config: Config) -> None:
 def _listen_early(config: Config) -> socket.socket | None:
     """Listen at the Raft address before the slow imports, if this node may be about to found a cluster.
 
-    If the node has lost its data and its cluster still runs, the members dial it during the imports, which are most of
-    a start, so no start has to wait for them (``founding``). Returns None if this is not needed, or if the bind fails,
-    which the node reports later.
+    If the node has lost its data and its cluster still runs, the members keep dialling this address, and ``founding``
+    detects them by those connections. They queue up during the imports, which take most of the start-up time, so the
+    check adds no wait. Returns the socket, or None if it is not needed or the bind fails (the node reports that later).
     """
     places = ("log.db", "journal", "members.json", "join.json", set_aside.PLAN)
     if config.join or not config.raft.port or any(os.path.exists(config.data_dir / name) for name in places):
@@ -59,8 +61,8 @@ def _listen_early(config: Config) -> socket.socket | None:
 def allow_open_files() -> None:
     """Raise the limit on open files as far as the system allows, since each client connection takes one.
 
-    Shells set 1,024 for the sake of programs that use ``select``, which cannot handle more. A node does not use it, and
-    starts no other program that would inherit the limit.
+    Shells set 1,024 for the sake of programs that use ``select``, which cannot handle more. A node does not use
+    ``select``, and starts no other program that would inherit the limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for limit in (hard, *OPEN_FILES):
@@ -93,7 +95,7 @@ def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
     if isinstance(error, FatalError | AssertionError):
         die(error)
     if isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":
-        # A peer died during one of our HTTPS requests, which fails with an error of its own.
+        # A peer died during one of our HTTPS requests. The request itself fails too, so logging is enough.
         logging.getLogger(__name__).info("a connection broke: %s", error)
         return
     logging.getLogger(__name__).error("unhandled: %s", context.get("message", error), exc_info=error)

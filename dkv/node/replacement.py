@@ -1,9 +1,10 @@
-"""Stops the nodes that a cluster recovery gave up as lost if they come back, before they serve a client.
+"""Stops the nodes of a cluster that ``dkv recover`` has replaced, if they come back, before they serve a client.
 
-Either side may have moved, so each looks for the other. An old node asks at its members' addresses and searches gossip
-(``SuccessorDetector``), and the recovered cluster dials the lost nodes' addresses (``ReplacementNotifier``). Only a
-handshake at a Raft address counts as proof, so stopping a node takes the cluster's secret and a certificate, where
-these are configured:
+A recovery builds a new cluster (the *successor*) from surviving members, and gives the other members up as lost. Either
+side may have moved since, so each looks for the other. An old node asks at its members' addresses and searches gossip
+(``SuccessorDetector``), and the successor dials the lost nodes' addresses (``ReplacementNotifier``). Only a handshake
+at a Raft address counts as proof, so stopping a node takes the cluster's secret and a certificate, where these are
+configured. There are two such proofs:
 
 - The old node dials, and the peer proves a cluster id that names the cluster it replaces (``dkv.cluster.identity``).
 - The notifier dials with the old cluster's id, and authenticates as ``NAME.replaced-by.CLUSTER``. No node uses such a
@@ -34,30 +35,34 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 DIAL_S: Final = 0.25
-"""The pause between two dials of a notifier, the same as for any member that is down."""
+"""The pause between two attempts of a notifier to dial a lost member, the same as for any member that is down."""
 
 POLL_INTERVAL_S: Final = 0.025
 SEARCHES: Final = 40
-"""A restarted node that misses a member polls this many times before it serves: one second, or four dials of a
-notifier. Polls are counted instead of time, because a node receives nothing while it applies a long log.
+"""How many times a restarted node checks for a successor before it serves, if it has no link to some member.
+
+The checks are ``POLL_INTERVAL_S`` apart, which makes one second, or four dials of a notifier. They are counted instead
+of timed, because a node receives nothing while it applies a long log.
 """
 
 CALL_S: Final = 2.0
 """The timeout for one request or handshake. A healthy node takes milliseconds."""
 
 WATCH_S: Final = 1.0
-"""The pause between two searches of a serving node."""
+"""The pause between two searches for a successor while the node serves."""
 
 CLAIMS_MAX: Final = 16
-"""The most claims from gossip that one search verifies. They are limited because any gossip agent can make them."""
+"""The maximum number of nodes that one search verifies, of those that claim in gossip to belong to a successor. There
+is a limit because any gossip agent can make that claim.
+"""
 
 ANSWERED_S: Final = 2.0
 """A notifier's pause after something answered at the address, or after its host name was not found."""
 
 EAGER_MS: Final = 30 * 86_400_000
 LATE_S: Final = 10.0
-"""The pause between two dials once ``EAGER_MS`` (a month) has passed since the recovery. By then the addresses have
-probably been reassigned.
+"""A notifier's pause between two dials once ``EAGER_MS`` (a month) has passed since the recovery. By then the addresses
+have probably been reassigned.
 """
 
 _REPLACED_BY: Final = ".replaced-by."
@@ -78,7 +83,7 @@ class SuccessorDetector:
         self._reminders = Reminders()
 
     def called_by(self, caller: str) -> None:
-        """Handle a peer that has authenticated at this node's Raft address. A notifier's name reveals the successor."""
+        """Check the identity of a peer that has passed the handshake. If it is a notifier's, record the successor."""
         if successor := caller.partition(_REPLACED_BY)[2]:
             self._find(successor)
 
@@ -95,9 +100,10 @@ class SuccessorDetector:
             search.cancel()
 
     async def may_serve(self) -> bool:
-        """Whether a restarted node may serve, after a short wait for a successor. Call while ``successor`` runs.
+        """Wait briefly for a successor to show up, and return True if none did. Call while ``successor`` runs.
 
-        A recovery starts from a surviving member, so the wait ends as soon as all members are linked.
+        A recovery takes a surviving member into the new cluster. So if all members are linked to this node, there was
+        no recovery, and the wait ends early.
         """
         for _ in range(SEARCHES):
             if self._successor or not self._missed():

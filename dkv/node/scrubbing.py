@@ -2,7 +2,8 @@
 
 A node otherwise reads its log and checkpoints only when it starts. Damage would accumulate unseen on all nodes, and
 show on a majority at once after a power loss. A running node has the files' contents in memory, so it can rewrite them
-and keep its identity. The checkpoint of a closed replica is skipped: nothing depends on it until it is opened and read.
+and need not rejoin under a new identity. The checkpoint of a closed replica is skipped: nothing depends on it until it
+is opened and read.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from dkv.runtime.files import drop_cache
 from dkv.sharding.routing import Routing
 
 PORTION_BYTES: Final = 1024 * 1024
-"""How much of a checkpoint a thread reads at once, before the pause that limits the rate."""
+"""How many bytes of a checkpoint are read at a time. A pause follows each portion, to limit the rate."""
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +46,7 @@ class Scrubber:
 
     @property
     def log_format(self) -> str:
-        """The log's format as ``/status`` names it. Only in a journal is all damage detected."""
+        """The log's format as ``/status`` names it. Only the "journal" format can detect all damage."""
         return "journal" if self._storage.has_journal else "sqlite"
 
     @property
@@ -54,7 +55,10 @@ class Scrubber:
         return self._storage.repairs + self._routing.repairs
 
     async def run(self) -> None:
-        """Scrub periodically, after a first pause, as the start has just read everything. Raises ``ForeignFiles``."""
+        """Scrub every ``scrub_interval_s``. Raises ``ForeignFiles``.
+
+        The loop begins with a pause, because the node has just read all files at its start.
+        """
         while True:
             await asyncio.sleep(self._options.scrub_interval_s)
             try:

@@ -61,14 +61,19 @@ from dkv.watch.history_search import HistorySearch
 log = logging.getLogger(__name__)
 
 READ_S = 0.7
-"""The timeout for the read of ``/readyz``. Probes wait for a second, and one that times out is told no reason."""
+"""The timeout for the test read of ``/readyz``. Health probes typically wait one second, and a probe that times out
+never sees why the node is not ready.
+"""
 
 DAMAGED = "This node's data are damaged, and it serves nothing until it has joined anew."
 
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """The components of a node, as ``Wiring.assemble`` builds them. ``replica`` and ``store`` are the home group's."""
+    """The components of a node, as ``Wiring.assemble`` builds them.
+
+    ``replica`` and ``store`` belong to the home group, the Raft group that includes every node.
+    """
 
     cluster: str
     host: Host
@@ -92,7 +97,7 @@ class NodeOperations:
     """Implements ``dkv.api.operations.Operations`` on a node's components."""
 
     def __init__(self, config: Config, version: str, clock: Clock, stop: Callable[[str], None]) -> None:
-        """``stop`` is called with a reason to stop the node in order."""
+        """``stop(reason)`` begins an orderly stop of the node."""
         self._config, self._version, self._clock, self._stop = config, version, clock, stop
         self._started = clock.now()
         self._gossip_agent: GossipAgent | None = None
@@ -121,7 +126,7 @@ class NodeOperations:
         self._mending = mending
 
     def follow(self) -> None:
-        """Count and log changes of the leader. Called after each turn."""
+        """Count and log changes of the leader. Called after each turn (one pass of the node's Raft work)."""
         leader = self._inside().replica.leader
         if leader is not None and leader != self._leader:
             self._leader_changes += 1
@@ -142,7 +147,7 @@ class NodeOperations:
         return components.directory.hint(components.replica.leader)
 
     def hashkv(self) -> dict[str, Any]:
-        """Return each local replica's applied index and digest. At equal indexes, any two nodes' digests must match."""
+        """Return each local replica's applied index and digest (state hash). At equal indexes, all digests match."""
         components = self._inside()
         return {
             "node": self._config.id,
@@ -328,7 +333,8 @@ class NodeOperations:
     async def readiness(self, deadline: float) -> dict[str, str]:
         """Run the checks of ``/readyz``, and return "ok" or the problem for each.
 
-        They cover the troubles of ``/status`` that make a service unavailable, and a real linearizable read.
+        The checks cover those troubles (health problems) of ``/status`` that keep the node from serving, and a real
+        linearizable read.
         """
         if self._mending is not None:
             return {"started": self._damaged(self._mending).message}
@@ -462,7 +468,7 @@ def _resources(components: Components) -> dict[str, Any]:
 
 
 def _speed(components: Components) -> dict[str, Any]:
-    """Return the part of ``/status`` about the delays by which nodes are compared."""
+    """Return the part of ``/status`` about this node's disk, network and CPU delays, which reveal a slow leader."""
     slow_leader, replica = components.slow_leader, components.replica
     delays, slowness = slow_leader.delays(), slow_leader.slowness
     trip_s = majority_trip_s(replica.me, replica.voters, delays.round_trips_s)

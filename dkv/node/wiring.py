@@ -66,11 +66,14 @@ class Wiring:
     call: Call
     gossip: Gossip
     fail: Callable[[BaseException], object] = die
-    """Called with the error that ends a turn or a task: ``Damaged``, or a broken invariant."""
+    """Called with a fatal error of the Raft host or of a task: ``Damaged`` (corrupt data), or a broken invariant."""
     certificates: Certificates | None = None
 
     async def assemble(self, storage: Storage, identity: Identity, directory: Directory) -> Components:
-        """Recover the home group's replica and build the components, without starting them. Raises ``Damaged``."""
+        """Recover the replica of the home group (the Raft group that includes every node), and build the components.
+
+        Nothing is started. Raises ``Damaged``.
+        """
 
         def grow() -> None:
             try:
