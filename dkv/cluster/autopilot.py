@@ -1,9 +1,9 @@
-"""Decides which members the leader promotes or removes by itself, like Consul's autopilot. Pure.
+"""Decides which members the leader promotes or removes by itself, like Consul's autopilot. It does no I/O.
 
-A node in the directory is *promoted* (gets a vote) once gossip has had it alive for a while without a break. A node
-that left is *removed* at once, and one that failed after a long time. A removal that would cost the quorum is reported
-instead. A leader whose disk is nearly full hands the leadership to a voter that has room.
-``membership.AutopilotRunner`` carries the decisions out.
+A node in the directory (the replicated member list) is *promoted* (gets a vote) once gossip has seen it alive for a
+while without a break. A node that left is *removed* at once, and one that failed after a long time. A removal that
+would cost the quorum is reported instead. A leader whose disk is nearly full hands the leadership to a voter that has
+free space. ``autopilot_runner.AutopilotRunner`` carries the decisions out.
 
 Invariants: there is at most one change at a time. Gossip about another cluster's node, or another incarnation of a
 member, causes no change. A voter that answers is never removed because gossip thinks it failed. The leader is never
@@ -26,10 +26,12 @@ LOW_DISK_S: Final = 1.0
 """How long a leader's disk must be nearly full before it hands over: a checkpoint may be just about to free space."""
 
 TENURE_S: Final = 5.0
-"""How long a node leads at least before it hands over. If all disks are filling up, the leadership must not circle."""
+"""The minimum time that a node leads before it hands over because of its disk. Without it, the leadership would pass
+round and round when all disks are filling up.
+"""
 
 ASK_AGAIN_S: Final = 5.0
-"""The pause before the next attempt to hand over, after no other voter had room or the transfer failed."""
+"""The pause before the next attempt to hand over, after no other voter had free space or the transfer failed."""
 
 
 class Kind(StrEnum):
@@ -82,9 +84,9 @@ class Evaluation(NamedTuple):
 
 
 class Autopilot:
-    """Chooses the next promotion or removal. A leader has one instance for each time that it leads.
+    """Chooses the next promotion or removal. A node creates a new instance each time it becomes the leader.
 
-    It remembers since when each member has been missing, which changes have failed, and what it has reported.
+    The instance remembers how long each member has been missing, which changes have failed, and what it has reported.
     """
 
     def __init__(self, stabilization_s: float, remove_failed_after_s: float) -> None:
@@ -102,7 +104,7 @@ class Autopilot:
             for member in past.keys() - due.keys():
                 del past[member]
         changes = [decision for decision in due.values() if decision.kind is not Kind.KEEP]
-        # A change that has failed goes behind the others. Among equals, min takes the first, which is the most urgent.
+        # Prefer the change that has failed least often. Among equals, min takes the first, which is the most urgent.
         change = min(changes, key=lambda decision: self._attempts.get(decision.member, 0), default=None)
         made = [decision for decision in due.values() if decision is change or decision.kind is Kind.KEEP]
         news = tuple(decision for decision in made if self._told.get(decision.member) is not decision.kind)
@@ -114,9 +116,9 @@ class Autopilot:
         self._attempts[change.member] = self._attempts.get(change.member, 0) + 1
 
     def _update_missing(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> None:
-        """Update since when each member has shown no sign of life, in gossip or in Raft.
+        """Update the time since which each member has shown no sign of life, either in gossip or in Raft.
 
-        A missing member need not be known to gossip, which forgets dead nodes after a day.
+        A member also counts as missing if gossip does not know it at all, since gossip forgets dead nodes after a day.
         """
         present = {node for node, each in seen.items() if each.status in (Status.ALIVE, Status.LEAVING)}
         missing = {*picture.members} - present - {*picture.linked} - {*picture.live} - {picture.me}
@@ -145,12 +147,12 @@ def _removal(node: NodeId, why: str, picture: Picture) -> Decision:
 
 
 class Tenure:
-    """Decides when a leader whose disk is nearly full should seek a successor. One instance per leadership."""
+    """Decides when a leader whose disk is nearly full should seek a successor. Created anew for each term led."""
 
     def __init__(self, now: float) -> None:
         self._may_end_at = now + TENURE_S
         self.was_told = False
-        """Whether the lack of a successor has been reported, which is done once."""
+        """Whether the lack of a successor has been logged. It is logged only once."""
         self._low_disk_since: float | None = None
 
     def is_over(self, now: float, *, has_room: bool) -> bool:

@@ -1,6 +1,6 @@
-"""Runs the autopilot at the leader: carries out its decisions, and hands the leadership over if the disk is full.
+"""Runs the autopilot, by which the leader promotes and removes members, and steps down if its disk is nearly full.
 
-``autopilot`` decides, and ``Membership`` makes the changes of members.
+The module ``autopilot`` makes the decisions, and ``Membership`` carries out the changes of members.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ TRANSFER_S: Final = 2.0
 """The timeout for the other voters to say whether they are ready, and again for one of them to take over."""
 
 REMOVE_S: Final = 10.0
-"""The timeout for a removal, which takes two entries of the log, and for a new feature level, which takes one."""
+"""The timeout for a removal (two log entries), and for raising the cluster's feature level (one log entry)."""
 
 DECISIONS_MAX: Final = 32
 """How many decisions are kept for ``GET /nodes``. The log has all of them."""
@@ -51,7 +51,7 @@ class Succession:
     def __init__(
         self, host: Host, replica: Replica[KeyValue], directory: Directory, call: Call, *, clock: Clock
     ) -> None:
-        """For ``call`` see ``Call``."""
+        """``call`` sends a request to another node's REST API."""
         self._host, self._replica, self._directory, self._call, self._clock = host, replica, directory, call, clock
 
     @property
@@ -61,7 +61,10 @@ class Succession:
         return None if room is Room.ALL else f"its {REFUSALS[room]}"
 
     async def hand_over(self) -> NodeId | None:
-        """Hand the leadership to the ready voter whose log is furthest, and return it, or None. Raises ``DkvError``."""
+        """Transfer the leadership to the ready voter with the highest match index, and return that voter.
+
+        Returns None if no other voter is ready. Raises ``DkvError``.
+        """
         deadline = self._clock.now() + TRANSFER_S
         status = self._replica.status()
         others = [node for node in status.voters if node != status.me]
@@ -74,7 +77,7 @@ class Succession:
         return successor
 
     async def _is_ready(self, node: NodeId, deadline: float) -> bool:
-        """Whether the node's ``/readyz`` succeeds. That covers the disk in every version, so any node can be asked."""
+        """Return whether the node's ``/readyz`` succeeds. In every version of dkv, that includes a disk check."""
         member = self._directory.find(node)
         if member is None:
             return False
@@ -115,8 +118,9 @@ class AutopilotRunner:
             self._leads.set()
 
     async def _until_leader(self) -> None:
-        """Sleep until this node leads. A follower does not poll: each wake-up costs an idle node more than the
-        check.
+        """Sleep until this node leads.
+
+        A follower does not poll, because on an idle node each wake-up costs more than the check itself.
         """
         self._leads.clear()
         await self._leads.wait()
@@ -126,7 +130,7 @@ class AutopilotRunner:
         return list(self._decisions)
 
     async def run(self) -> None:
-        # Two loops, because a member may take minutes to catch up.
+        # The disk has its own loop, because a promotion may block the other one for minutes while a member catches up.
         await asyncio.gather(self._poll_members(), self._poll_disk())
 
     async def _poll_disk(self) -> None:

@@ -1,8 +1,8 @@
-"""Checks at a start whether the data directory still holds all that the node had flushed.
+"""Checks at start-up whether the data directory still holds everything that the node had flushed.
 
 ``Node`` and the offline commands open the log through this module. The log and the checkpoints raise ``Damaged`` for
 what they can detect by themselves. This module adds what only the directory as a whole shows: a log that is gone
-although other files prove a membership, and damage that an earlier run has recorded.
+although other files prove that the node was a cluster member, and damage that an earlier run has recorded.
 
 Invariant: a directory with any trace of membership never counts as empty, so its node never founds a cluster.
 """
@@ -49,7 +49,10 @@ def record(directory: Path, damage: Damaged, files: Files) -> None:
 
 
 def open_storage(directory: Path, faults: Faults | None, lock: DirectoryLock | None = None) -> Storage:
-    """Open the log of an undamaged or new node, sharing ``lock``. Raises ``Damaged`` or another ``StartupError``."""
+    """Open the node's log, sharing the directory ``lock``.
+
+    Raises ``Damaged`` if damage was recorded or the log is missing, empty or corrupt, or another ``StartupError``.
+    """
     names = os.listdir(directory) if os.path.isdir(directory) and os.access(directory, os.R_OK) else []
     if VERDICT in names:
         raise Damaged(recorded(directory / VERDICT))
@@ -69,16 +72,17 @@ def open_storage(directory: Path, faults: Faults | None, lock: DirectoryLock | N
 
 
 def recorded(path: Path) -> str:
-    """What the verdict at ``path`` says."""
+    """Return the description of the damage that ``record`` wrote to ``path``, or a generic one if it is unreadable."""
     with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
         return msgspec.json.decode(path.read_bytes(), type=_Verdict).what
     return f"an earlier run has said so in {path}"
 
 
 def read_replica(storage: Storage, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
-    """Verify what the group's replica would read at a start, without building its state. Yields each block's size.
+    """Verify what the group's replica would read at start-up, without building its state.
 
-    The log is taken as of this call. Raises ``Damaged``, or ``DiskFull`` if no file descriptor is free.
+    The log is read during this call. The returned iterator reads the checkpoint, and yields each block's size. Raises
+    ``Damaged``, or ``DiskFull`` if no file descriptor is free.
     """
     state = storage.group(group).state
     logged = LoggedState(storage.entries(group), state.term, state.vote, state.commit_index, state.base_voters)
@@ -97,10 +101,10 @@ def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: G
 
 
 def check_replicas(storage: Storage, cluster: str) -> None:
-    """Verify this node's replicas, except that of the home group, which is loaded at once anyway.
+    """Verify the files of this node's replicas, except the home group's, which is loaded right afterwards anyway.
 
-    The others are opened later, when the node has already voted and counted as a healthy member. Blocks, and raises as
-    ``read_replica`` does.
+    The other replicas are opened only after the node has voted and counted as a healthy member, which would be too late
+    to find damage. Blocks, and raises as ``read_replica`` does.
     """
     for group in storage.groups:
         checkpoints = storage.checkpoints(cluster, group, only_reads=True)

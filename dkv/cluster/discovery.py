@@ -21,7 +21,7 @@ ROLE: Final = "dkv"
 """The value of the tag ``role``, which tells dkv nodes from plain agents."""
 
 IDENTITY_TAG: Final = "id"
-"""By this tag gossip recognizes a node that comes back at another address."""
+"""The name of the tag that holds a node's identity. It lets gossip recognize a node that returns at another address."""
 
 _NUMBER: Final = re.compile("[0-9]{1,18}")
 
@@ -31,9 +31,9 @@ class Sighting:
     """A dkv node as gossip sees it.
 
     ``cluster``: the id of its cluster, empty while the node belongs to none.
-    ``since``: see ``MemberView``.
-    ``version``: its version of dkv, empty if it names none.
-    ``state_bytes_max``: the largest state that it can hold, 0 if it names none.
+    ``since``: when it got its current ``status``, on this node's clock.
+    ``version``: its version of dkv, or empty if its tags have none.
+    ``state_bytes_max``: its memory limit for keys and values, or 0 if its tags have none.
     """
 
     member: MemberInfo

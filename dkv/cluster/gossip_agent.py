@@ -1,7 +1,8 @@
 """Runs the node's gossip agent: starts it, sets its tags, restarts it after a conflict or a new address, and stops it.
 
-Invariant: a node goes on without gossip. The others may know another member under this node's name, such as the node
-itself before it lost its data, until they give that member up. The agent then stops for a while and tries again.
+Invariant: a node keeps running even if its gossip agent cannot. The other nodes may still know another member under
+this node's name, such as this node itself before it lost its data. The agent then stops for a while and tries again,
+until they have given that member up.
 """
 
 from __future__ import annotations
@@ -36,15 +37,17 @@ if TYPE_CHECKING:
 
 
 RECLAIM_S: Final = 5.0
-"""How soon a dead member's name may have another address (memberlist's DeadNodeReclaimTime). A node is identified by
-its incarnation, not its address. Without this, a node that moved and was wiped would wait for half a minute.
+"""How long after a member's death another address may take over its name (memberlist's DeadNodeReclaimTime).
+
+dkv identifies a node by its incarnation, not its address. Without this setting, a node that moved and was wiped would
+wait for half a minute.
 """
 
 SILENCE_S: Final = 5.0
 """How long the agent stays stopped after it found its name, or its port, taken."""
 
 LOOK_UP_AGAIN_S: Final = 2.0
-"""The interval at which the node resolves its own host name: less than the others take to give up a silent member."""
+"""How often the node resolves its own host name. It is less than the others take to declare a silent member failed."""
 
 LEAVE_S: Final = 5.0
 """How long to wait for the others to hear that this node leaves. Serf takes about two seconds."""
@@ -53,7 +56,7 @@ log = logging.getLogger(__name__)
 
 
 class GossipAgent:
-    """Wraps the gossip ``Agent``, which it replaces at each restart; a ``discovery.Gossip``. Call ``start`` first."""
+    """Implements ``discovery.Gossip`` with an ``Agent``, which it replaces at each restart. Call ``start`` first."""
 
     def __init__(
         self,
@@ -124,11 +127,11 @@ class GossipAgent:
         return self._agent.figures()
 
     def force_leave(self, name: str) -> None:
-        """Mark the failed member ``name`` as gone for good."""
+        """Mark the failed member ``name`` as having left, so that gossip stops trying to reach it."""
         self._agent.force_leave(name)
 
     def call(self, name: str) -> None:
-        """Exchange member lists with the node at ``name``'s last address, and at its host name's current one."""
+        """Exchange member lists with the member ``name``, at its last known address and also by its host name."""
         for view in self._agent.members():
             if view.name == name:
                 self._agent.call(view.address)

@@ -1,7 +1,7 @@
 """Reconnects gossip to the members that Raft can reach but gossip does not know.
 
-Gossip remembers its members in a file that is not flushed. After a power loss of all nodes, every node may have
-forgotten all others, while the directory, which Raft keeps, still names them all.
+Gossip remembers its members in a file that is not flushed. After a power loss of all nodes, every node's gossip may
+have forgotten all the others, while the directory (the member list replicated by Raft) still names them all.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ class _Status(msgspec.Struct):
 async def repair_gossip(
     directory: Directory, is_up: Callable[[NodeId], bool], gossip: GossipAgent, call: Call, clock: Clock
 ) -> None:
-    """Check periodically, for as long as the node runs, for linked members that gossip lacks, and contact them.
+    """Check periodically for members that have a Raft link but are unknown to gossip, and contact them by gossip.
 
-    The directory has no gossip addresses, so each such member is asked for its own.
+    The directory has no gossip addresses, so each such member is first asked for its own by REST. Runs until cancelled.
     """
     while True:
         await asyncio.sleep(POLL_INTERVAL_S)

@@ -1,11 +1,15 @@
 """A node's identity as stored on its disk: its cluster, name and incarnation, and the cluster's founder.
 
-Invariant: an identity is drawn once, for an empty directory. A wiped directory means a new incarnation, so no identity
-ever votes twice in a term.
+The *incarnation* is the random suffix in an identity such as ``n1.3f9a2c1b``. Invariant: it is generated once, for an
+empty data directory. A wiped node is thus a new voter, so no identity ever votes twice in a term.
 
-The id of a cluster that began with another's data shows its lineage. ``OWN-from-MARK`` was restored, and
-``OWN-after-MARK-…`` was recovered and replaces the clusters of these marks. A *mark* is the last eight digits of a
-cluster's ``OWN`` part. So every joiner inherits the lineage, and a handshake that proves the id proves the lineage too.
+If a cluster began with another's data, its id shows that lineage. ``OWN`` below is the cluster's own unique id, and a
+*mark* is the last eight digits of another cluster's ``OWN``:
+
+- ``OWN-from-MARK``: ``dkv restore`` copied the data of the marked cluster.
+- ``OWN-after-MARK-…``: ``dkv recover`` made this cluster, and it replaces the marked clusters.
+
+Because the lineage is part of the id, every joiner learns it, and a handshake that proves the id proves it too.
 """
 
 from __future__ import annotations
@@ -21,8 +25,9 @@ from dkv.errors import StartupError
 FORMAT = 1
 
 _TIME_DIGITS, _CHANCE_BYTES = 12, 4
-"""A cluster's id is the time of its founding and some random bytes, as in a UUID of version 7. So the ids, which all
-versions pass on in gossip, on links and in replies, show which of two clusters is older. Old ids are 16 random digits.
+"""The parts of a cluster id: ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_CHANCE_BYTES`` random
+bytes, as in a version 7 UUID. The ids thus show which of two clusters is older, and all versions of dkv already pass
+them on in gossip, on links and in replies. Ids made by old versions are 16 random digits.
 """
 
 _TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _CHANCE_BYTES}}}")
@@ -69,18 +74,19 @@ def founding(name: str, identity: str, wall_ms: int) -> Identity:
 
 
 def restoring(name: str, origin: str, wall_ms: int) -> Identity:
-    """Return the identity of the first node of a cluster that copies ``origin``'s data, and may run beside it."""
+    """Return the identity of the first node of a cluster restored from ``origin``'s data. ``origin`` may still run."""
     return _first_node(name, _draw_cluster(wall_ms) + _RESTORED + _mark(origin))
 
 
 def recovering(name: str, former: str, wall_ms: int) -> Identity:
-    """Return the identity of the first node of a cluster that replaces ``former``, and all that it replaced."""
+    """Return the identity of the first node of a cluster that replaces ``former`` and the clusters that it replaced."""
     marks = [_mark(former), *_marks(former, _RECOVERED)][:REPLACED_MAX]
     return _first_node(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(marks))
 
 
 def _first_node(name: str, cluster: str) -> Identity:
-    # Not ``alone``, or the node would give way to an older cluster that lists a member of its name and address.
+    # ``alone`` stays False. Otherwise the node would abandon this cluster for an older one that lists a member with its
+    # name and address.
     identity = draw(name)
     return Identity(cluster=cluster, name=name, identity=identity, founder=identity)
 
@@ -90,7 +96,7 @@ def _draw_cluster(wall_ms: int) -> str:
 
 
 def is_recovered(cluster: str) -> bool:
-    """Whether ``cluster`` replaces any other."""
+    """Return whether the id ``cluster`` was made by ``dkv recover``, so that the cluster replaces another."""
     return _SUCCESSOR.fullmatch(cluster) is not None
 
 

@@ -1,4 +1,7 @@
-"""The list of members that ``dkv recover`` left behind. It is a system row, so the whole new cluster knows it."""
+"""The list of members that ``dkv recover`` left behind.
+
+It is stored in a system row (an internal key of the replicated store), so every node of the new cluster knows it.
+"""
 
 from __future__ import annotations
 

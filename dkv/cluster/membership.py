@@ -1,6 +1,7 @@
 """Changes the cluster's members: the leader updates the directory and the voters together, one change at a time.
 
-The changes are those that operators and joiners ask for, and those that ``autopilot_runner`` passes on.
+The *directory* is the replicated member list, with one row (an internal key of the store) for each member's addresses.
+Changes are requested by operators, by joining nodes and by ``autopilot_runner``.
 
 Invariants: a joining member gets its directory row first and its vote last, and a leaving one loses its vote first and
 its row last, so a voter's address is always known. A removal never leaves fewer live voters than a majority of those
@@ -35,10 +36,10 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 CALL_PAUSE_S = 0.5
-"""The least time between two gossip contacts to members that seem to have lost their data."""
+"""The minimum time between two attempts to contact, by gossip, members that seem to have lost their data."""
 
 LIVE_S = 2.0
-"""A voter that has answered the leader within this time counts as alive. It exceeds ``check_quorum_s`` (1.2 s)."""
+"""A voter counts as alive if it has answered the leader within ``LIVE_S``, which exceeds ``check_quorum_s`` (1.2 s)."""
 
 FORMER_ADDRESS_KEPT_S = 10.0
 """How long a former member's address is kept, because that node must still learn that it was removed."""
@@ -62,8 +63,8 @@ class Links(Protocol):
 class Membership:
     """Adds, promotes and removes members, and keeps this node's links in step with the directory and with gossip.
 
-    As a change of members must not overlap with them, it also raises the feature level and begins sharding. ``follow``
-    must be called after each turn (one round of the Raft host).
+    It also raises the feature level (the set of features that all members support) and begins sharding, because neither
+    may overlap with a change of members. ``follow`` must be called after each turn (one round of the Raft host).
     """
 
     def __init__(
@@ -105,7 +106,7 @@ class Membership:
         self._gives_way = False
         self._reminders = Reminders()
         self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
-        """Moves a member's replicas of the other groups away, before the member loses its vote in this group."""
+        """Moves a member's replicas of the other Raft groups to other nodes. Called before it loses its vote here."""
 
     # ---- following the directory and gossip
 
@@ -128,7 +129,8 @@ class Membership:
         """Log a warning for each node of another cluster, such as one that was wiped and started without --join."""
         for each in strangers:
             if replaces(each.cluster, self._cluster) or replaces(self._cluster, each.cluster):
-                continue  # The replaced node stops, and says why: see ``dkv.node.replacement``.
+                # A recovery replaced one of the two clusters: ``dkv.node.replacement`` stops its nodes and logs why.
+                continue
             if not self._reminders.is_due(each.member.identity, self._clock.now()):
                 continue
             advice = "If they are to have nothing in common, give each its own --gossip-label."
@@ -143,9 +145,9 @@ class Membership:
             )
 
     def on_foreign_peer(self, identity: NodeId) -> None:
-        """Contact a member by gossip, because the node at its address belongs to another cluster, or to none yet.
+        """Contact a member by gossip, because the node at its Raft address belongs to another cluster, or to none yet.
 
-        A member that has lost its data does not know this cluster, and would never contact it.
+        The member has probably lost its data. It then does not know this cluster, and would never make contact itself.
         """
         alive = [each.member for each in self._sightings if each.is_alive]
         called = any(each.name == name_in(identity) and each.identity != identity for each in alive)
@@ -154,17 +156,20 @@ class Membership:
             self._gossip.call(name_in(identity))
 
     def on_link_up(self, identity: NodeId) -> None:
-        """Contact a member by gossip if its link is up but gossip has it as failed, and would retry only every 30 s."""
+        """Contact a member by gossip if its link is up but gossip considers it failed.
+
+        Gossip by itself retries failed members only every 30 s.
+        """
         if any(each.member.identity == identity and each.status is Status.FAILED for each in self._sightings):
             self._gossip.call(name_in(identity))
 
     def caught_up(self) -> None:
-        """Note that this node's rows are up to date, so that the directory drops its hints."""
+        """Note that this node's rows are up to date, so that the directory ignores members saved by earlier runs."""
         self._directory.follow(members_in(self._replica.machine.system), complete=True)
         self.refresh()
 
     def refresh(self) -> None:
-        """Give the links the addresses of the members and of those that have just left, and store the members."""
+        """Pass the addresses of current and just-removed members to the links, and save the members to disk."""
         if self._closed:
             return
         now = self._clock.now()
@@ -193,7 +198,8 @@ class Membership:
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
             self._refuse_copy(joiner)
             self._mark_multi_node()
-            await self.write_me(deadline)  # The founder's own row, before another node can take the leadership from it.
+            # Write the founder's own row before another node can take the leadership from it.
+            await self.write_me(deadline)
             for former in self._directory.named(joiner.name):
                 if former.identity != joiner.identity:
                     await self._replace(former, deadline)
@@ -203,7 +209,7 @@ class Membership:
         return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
     def _refuse_copy(self, joiner: MemberInfo) -> None:
-        """Refuse a member's new address while it still answers at the old one: two copies would vote twice."""
+        """Refuse a member's new address while it still answers at the old one: two copies could vote twice."""
         known = self._directory.find(joiner.identity)
         if known is not None and known.raft != joiner.raft and joiner.identity in self._live():
             raise MembershipRefused(
@@ -226,12 +232,15 @@ class Membership:
             self._grow = None
 
     def give_way(self) -> bool:
-        """Stop admitting joiners, so that this node can join another cluster. False if one was or is being admitted."""
+        """Stop admitting joiners, so that this node can abandon its cluster and join another.
+
+        Returns False, and changes nothing, if a joiner has been admitted or a change is in progress.
+        """
         self._gives_way = self._gives_way or (self.is_alone and not self.is_changing)
         return self._gives_way
 
     async def write_me(self, deadline: float) -> None:
-        """Write this node's own row if it is missing or outdated: at the founder, or at a leader that has moved."""
+        """Write this node's own row if it is missing (at a new founder) or outdated (at a leader that has moved)."""
         if self._directory.row(self._directory.me.identity) != self._directory.me:
             await self._write_row(self._directory.me, deadline)
 
@@ -253,8 +262,9 @@ class Membership:
     # ---- upgrades
 
     def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
-        """Return the members that keep the cluster below ``level``, each name with the reason. Empty once it is
-        there.
+        """Map the name of each member that keeps the cluster below the feature level ``level`` to the reason.
+
+        The result is empty once the cluster has reached that level.
         """
         if self._replica.machine.feature_level >= level:
             return {}
@@ -262,9 +272,9 @@ class Membership:
         return lagging(self._replica.me, {*members, *self._replica.status().voters}, self._sightings, level)
 
     async def advance(self, deadline: float) -> None:
-        """As the leader, raise the feature level by a step that all members support.
+        """As the leader, raise the feature level by one step, if all members support that step.
 
-        Also stores this node's limit of a value's size as the cluster's, if it is higher.
+        Also raises the cluster's size limit for values to this node's ``value_bytes_max``, if that is higher.
         """
         if self._value_bytes_max > self._replica.machine.value_bytes_max:
             setting = Command(Op.SET, settings.VALUE_BYTES_MAX_KEY, str(self._value_bytes_max))
@@ -281,7 +291,10 @@ class Membership:
         return next((level for level in higher if not self.lagging(level)), None)
 
     async def begin_sharding(self, commands: Sequence[Command], deadline: float) -> None:
-        """Write the first table of slots, after the feature level that it needs. Raises ``UpgradePending``."""
+        """Raise the feature level for sharding, then write ``commands``, which create the table of slots and groups.
+
+        Raises ``UpgradePending`` if a member's version cannot shard.
+        """
         async with self._one_change(deadline):
             if behind := self.lagging(features.SHARDED):
                 told = "; ".join(f"{name}: {why}" for name, why in behind.items())
@@ -365,7 +378,7 @@ class Membership:
         return self._change.locked()
 
     def picture(self) -> Picture:
-        """Return the autopilot's input."""
+        """Return a snapshot of the members, voters, links and gossip, from which the autopilot decides."""
         members = [member.identity for member in self._directory.members()]
         return Picture(
             me=self._replica.me,

@@ -1,11 +1,11 @@
-"""Decides whether a node gives up the cluster that it founded, to join another one that lists it as a member. Pure.
+"""Decides whether a node abandons the cluster that it founded, to join another one that lists it as a member.
 
-That happens when a founder loses its disk and is started again with its first command line. It founds a new cluster,
-while the other members live on or come back later.
+That happens when a founder loses its disk and is started again with its original command line. It founds a new cluster,
+while the other members keep running or come back later. This module does no I/O.
 
-Invariant: only a cluster that has never had a second member gives way. It gives way only to one that has other members,
-a leader, and an earlier incarnation of this node in its directory, at the same address. So of any two clusters at most
-one gives way, and never one that several nodes keep.
+Invariant: a cluster is abandoned (*gives way*) only if it has never had a second member. The other cluster must have
+other members, a leader, and an earlier incarnation of this node in its member list, at the same address. So of any two
+clusters at most one gives way, and never one whose data several nodes hold.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ class Nodes(msgspec.Struct, frozen=True):
 class Ours(NamedTuple):
     """This node and its own cluster, as input for ``judge``.
 
-    ``cluster``: empty for a node that has founded nothing yet.
-    ``alone``: see ``Identity``.
+    ``cluster``: the cluster's id, empty for a node that has founded nothing yet.
+    ``alone``: whether this node founded the cluster and has never admitted another member.
     ``new``: whether this very process founded the cluster, and so has held its address since before the founding.
     """
 
@@ -128,7 +128,7 @@ def judge(ours: Ours, theirs: Nodes) -> Judgement:
             f"this node is a member of cluster {theirs.cluster}, says {theirs.node}, and has lost its data. It joins "
             f"again when that cluster has a leader, for which most of its members must run. {meanwhile}",
         )
-    # This node is at that address, so they have not noticed the end of its former incarnation yet.
+    # The former incarnation cannot be reachable, since this node has its address. The leader has not noticed yet.
     if former.reachable:
         return Judgement(Step.WAIT, "")
     return Judgement(Step.JOIN, "")

@@ -1,7 +1,8 @@
-"""Decides whether a damaged node may give up its data and join anew, from the leader's view of the cluster. Pure.
+"""Decides whether a damaged node may discard its data and rejoin, from the leader's view of the cluster. No I/O.
 
-``dkv.node.mending`` is the caller. One identity serves all groups, so every group that the node votes in loses it. Its
-data may be the last copy of some writes, unless each of those groups has a leader and a majority without it.
+``dkv.node.mending`` is the caller. A node has one identity for all Raft groups, so rejoining under a new one removes it
+from every group in which it votes. Its data may be the last copy of some writes, unless each of those groups has a
+leader and a majority without it.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ class Former(NamedTuple):
     identity: str = ""
     cluster: str = ""
     damaged_group: int | None = None
-    """See ``Damaged.group``."""
+    """The Raft group that lost entries or its checkpoint, if no term or vote was lost (``Damaged.group``)."""
 
 
 class Others(NamedTuple):
-    """The names of the other members that this node knows of, sorted by the result of asking them."""
+    """The names of the other members that this node knows of, classified by how they answered its request."""
 
     serving: Collection[str] = ()
     refusing: Collection[str] = ()
@@ -63,7 +64,8 @@ class Group(msgspec.Struct, frozen=True):
 class Step(StrEnum):
     """What the damaged node does next.
 
-    ``STOP``: the cluster has removed this node, which a healthy node would not undo either.
+    ``JOIN``: set the data aside, and join under a new identity. ``WAIT``: ask again later.
+    ``STOP``: the cluster has removed this node. A healthy node would not rejoin by itself either.
     ``GO_ON``: the damage is only in a replica that has moved to other nodes, so this node keeps its identity.
     """
 
@@ -94,7 +96,7 @@ def unanswered(others: Others) -> Readmission:
 
 
 def _wait(why: str, others: Others) -> Readmission:
-    """Return the decision to wait because of the clause ``why``. The advice is to start only the silent nodes."""
+    """Return the decision to wait. Its reason is the clause ``why``, plus advice on which nodes to start."""
     advice = "All other members run, so none needs a start."
     if others.silent:
         advice = f"No answer comes from {_names(others.silent)}: start what is down."
@@ -122,8 +124,8 @@ def _listed(former: Former, nodes: Nodes) -> Listed | None:
 def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others) -> Readmission:
     """Decide what the damaged node does.
 
-    ``nodes`` is an answer that ``concerns`` this node. ``groups`` is the leader's list of groups, and empty if the
-    leader's version has only one group.
+    ``nodes`` is an answer to ``GET /nodes`` for which ``concerns`` is true. ``groups`` is the leader's list of Raft
+    groups, and empty if the leader's version has only one group.
     """
     if former.cluster not in ("", nodes.cluster):
         text = f"dkv recover has replaced its cluster by {nodes.cluster}"
@@ -146,9 +148,10 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
 
 
 def _survives_without(group: Group, name: str, healthy: Collection[str]) -> bool:
-    """Whether the group does not need the node ``name``: it is elsewhere, or has a leader and a healthy majority.
+    """Return whether the group can do without the node ``name``.
 
-    During a change of voters, a majority of those before or of those after it counts, as the leader goes by either.
+    It can if that node holds no replica of it, or if it has a leader and a healthy majority. During a change of voters,
+    a majority of either the old or the new voters is enough, because the leader may be using either set.
     """
     before = [node for node in group.hosts if node not in group.adding]
     if name not in group.hosts:

@@ -1,10 +1,11 @@
-"""Moves a node's data into a folder of their own, so that the node can join a cluster anew and nothing is lost.
+"""Moves a node's data into a subfolder, so that the node can join a cluster as a new member without losing them.
 
-``Node`` does so when its cluster gives way to an older one (``founding``), and when its data are damaged (``mending``).
+``Node`` does so when it abandons its own cluster for an older one (``founding``), and when its data are damaged
+(``mending``).
 
-The folder lies within the data directory, which may be a mount point and so cannot be renamed. Invariant: ``begin``
-records the plan, and from then on every start calls ``finish`` first. So whenever the node is killed, it belongs wholly
-to one cluster or to the other.
+The files go into a subfolder because the data directory may be a mount point, which cannot be renamed. Invariant:
+``begin`` records the move in the file ``PLAN``, and from then on every start calls ``finish`` first. So whenever the
+node is killed, it belongs wholly to one cluster or to the other.
 """
 
 from __future__ import annotations
@@ -28,18 +29,19 @@ from dkv.runtime.files import OS_FILES, Files, replace_file
 
 PLAN: Final = "set-aside.json"
 RECORD: Final = "about.json"
-"""The name of the plan's file in the folder, once the plan is carried out."""
+"""The name that the ``PLAN`` file gets in the subfolder, once the data have been moved."""
 
 FOLDER: Final = "set-aside-"
 
 DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, MARK)
-"""The name prefixes of the files that are moved. Other files are the node's own, or not dkv's (``lost+found``).
-Gossip's file stays too: without it, a node that is started on the folder for inspection does not disturb the others.
+"""The name prefixes of the files that are moved. Other files belong to no cluster, or not to dkv (``lost+found``).
+Gossip's file of known members is not moved either, so a node that is started on the subfolder for inspection does not
+contact the other nodes.
 """
 
 DAMAGED_KEPT: Final = 2
-"""How many folders of damaged data are kept. A healthy majority had all that they hold, so they only serve to find out
-what went wrong, and a disk that keeps failing must not fill up with them.
+"""How many folders of damaged data are kept. A healthy majority had all of those data, so the folders are only for
+diagnosis, and they must not fill up a disk that keeps failing.
 """
 
 log = logging.getLogger(__name__)
@@ -49,8 +51,8 @@ class SetAside(msgspec.Struct, frozen=True, kw_only=True):
     """The plan to set data aside, and afterwards the record of it.
 
     ``cluster``: the cluster that the data belong to. ``elder``: the cluster that the node is to join.
-    ``keys``: how many keys the younger cluster had, all written while this node knew of no other. None for damaged
-    data.
+    ``keys``: the number of keys in the abandoned cluster, all written while this node knew of no other cluster. None
+    for damaged data.
     ``at``: the time, in ISO 8601.
     ``identity``, ``damage``: only for damaged data, the node's former identity and what was damaged.
     """
@@ -79,7 +81,7 @@ def finish(data_dir: Path, files: Files = OS_FILES) -> None:
 
     Call this with the directory's lock held, before the node opens its log.
     """
-    if not os.path.exists(data_dir / PLAN):  # Also False without permission, which opening the log then reports.
+    if not os.path.exists(data_dir / PLAN):  # Also taken if permission is lacking; opening the log reports that.
         return
     path = data_dir / PLAN
     try:
@@ -130,7 +132,7 @@ def damaged(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
 def room_advice(data_dir: Path) -> str:
     """Return advice for a full disk, which names the folders of damaged data that may be deleted. Empty if none.
 
-    Data that gave way to an older cluster are not named, since no other node has them.
+    The data of a cluster that was abandoned for an older one are not named, since no other node has them.
     """
     folders = ", ".join(str(folder) for folder, _ in damaged(data_dir))
     return folders and f"To make room, move or delete {folders}: damaged data, which the cluster does not need"
@@ -145,7 +147,10 @@ def with_room_advice(failure: str, data_dir: Path) -> str:
 
 
 def was_member(data_dir: Path) -> bool:
-    """Whether data were ever set aside here, which shows that the node was to join a cluster. Any folder counts."""
+    """Return whether data were ever set aside here. If so, the node must join a cluster, and never found one.
+
+    Any such folder counts, even one without a readable record.
+    """
     return any(data_dir.glob(f"{FOLDER}*/"))
 
 

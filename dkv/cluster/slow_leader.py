@@ -1,6 +1,7 @@
 """Measures this node's delays, exchanges them with its peers, and hands leaderships over while the node is slow.
 
-``dkv.raft.slowness`` decides. The notices travel on the Raft links, and only to versions that know them.
+``dkv.raft.slowness`` makes the decisions. The messages between nodes (*notices*) travel on the Raft links, and are sent
+only to nodes whose version understands them.
 """
 
 from __future__ import annotations
@@ -28,16 +29,20 @@ from dkv.raft.space import Room
 from dkv.runtime.clock import NEVER, Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1
-"""The group number of the notices' frames."""
+"""The reserved group number that marks a frame on a Raft link as a notice."""
 
 SAMPLE_INTERVAL_S: Final = (0.05, 0.15)
-"""The range of the random time between two samples. A fixed one could keep step with the period of a CPU quota."""
+"""The range of the random time between two samples. A fixed interval could fall in step with a CPU quota's period."""
 
 TIMER_SAMPLES: Final = 7
-"""How many timers' lags are kept: about 0.7 s, which outlasts a garbage collection or the start of a checkpoint."""
+"""How many samples of the timer's lateness are kept. They cover about 0.7 s, which outlasts a garbage collection or the
+start of a checkpoint.
+"""
 
 ASK_INTERVAL_S: Final = 0.15
-"""The least time between two requests for reports. Between distant sites the nodes ask all the time."""
+"""The minimum time between two requests for the peers' delays. If the nodes are at distant sites, they keep asking at
+this rate.
+"""
 
 TRANSFER_S: Final = 2.0
 """The timeout for a transfer, which gives up by itself after an election timeout."""
@@ -48,10 +53,10 @@ log = logging.getLogger(__name__)
 
 
 class SlowLeader:
-    """Runs one node's ``SlownessDetector``. It is a ``Channel`` of the Raft host.
+    """Runs one node's ``SlownessDetector``. The Raft host passes it incoming notices, as a ``Channel``.
 
-    ``home`` is the replica whose voters are the cluster's members. ``knows_notices(node)`` says whether that node's
-    version reads the notices. Without ``hands_over`` slowness is only reported.
+    ``home`` is the replica of the home group, whose voters are the cluster's members. ``knows_notices(node)`` says
+    whether that node's version understands notices. If ``hands_over`` is false, slowness is only reported.
     """
 
     def __init__(
@@ -81,7 +86,7 @@ class SlowLeader:
         return self._detector.slowness
 
     def delays(self) -> Delays:
-        """The figures that this node reports to its peers."""
+        """Return this node's disk, CPU and network delays, as it reports them to its peers."""
         return self._samples().worse()
 
     def is_avoided(self) -> bool:
@@ -106,7 +111,7 @@ class SlowLeader:
             self._send(sender, self._report(self._samples(), asks=False))
 
     def lost(self, node: NodeId) -> None:
-        """Nothing to do: a report expires by itself, and a voter without a link is not caught up."""
+        """Ignore a lost link. The peer's report expires anyway, and a voter without a link is not caught up."""
 
     async def run(self, spawn: Callable[[Coroutine[Any, Any, None]], None]) -> None:
         """Sample and decide until cancelled. ``spawn`` starts a task."""

@@ -1,8 +1,9 @@
-"""The rules for raising a cluster's feature level (``dkv.kv.features``) once all members run a newer version.
+"""The rules for raising a cluster's feature level once all members run a newer version.
 
-The leader writes the level when every member and voter is alive in gossip and supports it. A dead member holds the
-level back, since it may come back with any version. From then on older versions are not admitted, and each node that
-has applied the level raises its log's format, so that they cannot open it.
+The *feature level* (``dkv.kv.features``) says which kinds of log entries and files all members can read. The leader
+raises it when every member and voter is alive in gossip and supports the new level. A dead member holds the level back,
+since it may come back with any version. From then on older versions are not admitted, and each node that has applied
+the level raises the format number of its log, so that older versions cannot open the log.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from dkv.kv import features
 from dkv.raft.contracts import DiskFull, NodeId
 
 RETRY_TURNS = 1000
-"""How many turns to wait before raising the format again, after an attempt found the disk full."""
+"""How many calls of ``FileFormat.follow`` are skipped after an attempt to raise the format found the disk full."""
 
 
 def lagging(
     me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.LATEST
 ) -> Mapping[str, str]:
-    """Return the members that keep the cluster below ``level``, each name with the reason."""
+    """Map the name of each member that keeps the cluster below the feature level ``level`` to the reason."""
     alive = {seen.member.identity: seen for seen in sightings if seen.is_alive}
     found: dict[str, str] = {}
     for member in sorted(set(members) - {me}):
@@ -52,7 +53,7 @@ class Machine(Protocol):
 
 
 class FileFormat:
-    """Raises the format of the node's log to the cluster's feature level. Call ``follow`` after each turn."""
+    """Raises the format of the node's log to the cluster's feature level. The Raft host calls ``follow`` regularly."""
 
     def __init__(
         self,
