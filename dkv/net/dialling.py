@@ -12,8 +12,8 @@ import aiohappyeyeballs
 from dkv.protocol.addresses import is_name
 
 NEXT_ADDRESS_S: Final = 0.25
-"""The delay after which the next address is dialled in parallel with the first (RFC 8305). The event loop would try
-them in turn, and spend the whole timeout of every dial on the same dead one.
+"""The delay after which the next address is dialled in parallel with the first (RFC 8305). The event loop by itself
+would try the addresses one after another, so one dead address could use up the timeout of every dial.
 """
 
 
@@ -22,7 +22,8 @@ async def dial(
 ) -> None:
     """Connect to ``host``, resolving a name anew at each call. The caller limits the time. Raises ``OSError``."""
     loop = asyncio.get_running_loop()
-    # A source address is used on loopback, where every address answers at once.
+    # Parallel dials are needed only for a host name. A source address means loopback, where all addresses answer at
+    # once.
     if not is_name(host) or source is not None:
         await loop.create_connection(new_protocol, host, port, local_addr=source)
         return

@@ -1,9 +1,9 @@
 """Accepts the connections of peers, and keeps one authenticated inbound link for each.
 
 Three limits protect the listener: the number of connections that are still in their handshake, the time that a
-handshake may take, and the number of authenticated peers. At the first limit the oldest connection is closed, because a
-real handshake takes milliseconds. Of two connections of one identity the newer wins: the older one's process is dead,
-or has given that connection up.
+handshake may take, and the number of authenticated peers. When too many connections are in their handshake, the oldest
+is closed, because a real handshake takes milliseconds. If a peer connects a second time, the new connection replaces
+the old one, which belongs to a dead process or was abandoned.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from dkv.runtime.tls import between_nodes
 
 LISTEN_BACKLOG = 128
 REFUSALS_LOGGED_INTERVAL_S = 1.0
-"""The least time between two log lines about refused connections, so that they cannot fill the disk. The same host and
-reason are logged at growing intervals.
+"""The minimum time between two log lines about refused connections, so that they cannot fill the disk. Repeats of the
+same host and reason are logged at growing intervals.
 """
 
 log = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ def bind(host: str, port: int) -> socket.socket:
         raise StartupError(f"cannot use {host}:{port} for the peers' connections: {error}") from error
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if address[0] == "::":  # It takes IPv4 as well, whatever the system's default is.
+        if address[0] == "::":  # Accept IPv4 as well, whatever the system's default is.
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.bind(address)
     except OSError as error:

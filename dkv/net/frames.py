@@ -1,11 +1,11 @@
-"""The framing by which the messages of many groups share one byte stream.
+"""The framing by which the messages of many Raft groups share one byte stream.
 
 A frame is ``length u32 | crc32 u32 | group u32 | body``, big-endian. ``length`` counts the body, and the checksum
 covers group and body.
 
 The decoder cuts whole frames straight out of the received data. It keeps only the last, incomplete frame, and parses
-that again when enough has come to complete it. So the cost is linear in the bytes received, however they are split, and
-at most one frame is buffered. After one invalid frame the whole stream is refused.
+that again when enough has arrived to complete it. So the cost is linear in the bytes received, however they are split,
+and at most one frame is buffered. After one invalid frame the whole stream is refused.
 """
 
 from __future__ import annotations
@@ -19,10 +19,12 @@ Frame = tuple[int, bytes]
 """Group id and body."""
 
 FRAME_BYTES_MAX: Final = 9 * 1024 * 1024
-"""The size limit of a frame: an append of up to 4 MiB, the one entry (up to ~3 MiB) that may exceed that, and slack."""
+"""The size limit of a frame. It leaves room for an AppendEntries message of 4 MiB, for a last entry (up to ~3 MiB) that
+overshoots that size, and for some slack.
+"""
 
 LINK_GROUP: Final = 0xFFFF_FFFF
-"""The group number of the link's own frames. An empty one is a ping, which asks for an acknowledgement."""
+"""The reserved group number of the link's own frames. An empty one is a ping, which asks for an acknowledgement."""
 
 _HEADER: Final = struct.Struct(">III")
 _HEADER_BYTES: Final = _HEADER.size

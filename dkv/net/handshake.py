@@ -28,17 +28,19 @@ from dkv.runtime.tls import HELLO
 
 PROTOCOL_VERSION = 1
 MAGIC = b"\xd6dkv"
-"""The first bytes of every message. No ASCII protocol, pickle or TLS record begins with the first one."""
+"""The first four bytes of every message. No ASCII protocol, pickle or TLS record begins with the byte 0xD6."""
 
 NONCE_BYTES = 32
 MESSAGE_BYTES_MAX = 512
-"""Far above the longest message: prefix, nonce, MAC and two names of at most 128 bytes."""
+"""The size limit of a message, far above the longest one: prefix, nonce, MAC and two names of at most 128 bytes."""
 
 NAME_BYTES_MAX = 128
 """The length limit of a cluster id or an identity (``name.incarnation``: at most 73)."""
 
 _PREFIX = struct.Struct(">4sBBH")
-"""Magic, version, kind, and the payload's length. It is the same in all versions, so any two can refuse each other."""
+"""A message's header: magic, version, kind, and the payload's length. It never changes, so that any two versions can at
+least refuse each other.
+"""
 
 _MAC_BYTES = 32
 _PUBLIC_KEY = b"dkv cluster without a secret"
@@ -110,7 +112,10 @@ class _Side:
         self._received = bytearray()
 
     def feed(self, data: bytes) -> bytes:
-        """Take received bytes, return those to send. Raises ``HandshakeRefused``. Only until ``peer`` is known."""
+        """Consume received bytes, and return the bytes to send in reply. Raises ``HandshakeRefused``.
+
+        Must not be called once the handshake is complete (``peer`` is set).
+        """
         assert self.peer is None, "the handshake is over: these bytes are frames"
         # One byte beyond the limit is enough to know that it was exceeded.
         self._received += data[: MESSAGE_BYTES_MAX + 1]

@@ -3,9 +3,9 @@
 A link is a TCP connection that carries frames one way only, from the dialler to the acceptor. Invariant: what is sent
 on a link arrives in order and without a gap, or the link is closed. A full send queue therefore closes it.
 
-After the handshake the acceptor sends only acknowledgements, which are u64 counts of the bytes received: at once when
-pinged (by an empty frame of ``LINK_GROUP``), and regularly while much comes in. They show the dialler that the peer is
-alive, and give the round-trip time.
+After the handshake the acceptor sends only acknowledgements, each a u64 count of all bytes received. It sends one at
+once when pinged (by an empty frame of ``LINK_GROUP``), and one after every ``ACK_INTERVAL_BYTES``. They show the
+dialler that the peer is alive, and give the round-trip time.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from dkv.runtime.clock import Clock
 OnFrame = Callable[[str, int, bytes], None]
 
 ACK_INTERVAL_BYTES = 256 * 1024
-"""An acknowledgement is sent after this many bytes (one read of asyncio's), so a long queue is not taken for
-silence.
+"""How many received bytes trigger an acknowledgement (one full read of asyncio). Without these, a ping that waits
+behind a long queue would make the peer seem silent.
 """
 
 RTT_WEIGHT = 0.125
 """The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2)."""
 
 RTT_SAMPLES = 3
-"""How many single round trips are kept. The shortest of three has rarely waited in a queue."""
+"""How many recent round-trip times are kept. The shortest of three has rarely been delayed by a queue."""
 
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
@@ -49,7 +49,10 @@ L_contra = TypeVar("L_contra", bound="Link", contravariant=True)
 
 
 class Owner(Protocol[L_contra]):
-    """The keeper of links. It is told when each is connected, authenticated and lost: once, in order, by the loop."""
+    """The object that manages links. It is told when each is connected, authenticated and lost.
+
+    Each call comes at most once per link, in that order, and from the event loop.
+    """
 
     def link_made(self, link: L_contra) -> None: ...
     def link_up(self, link: L_contra) -> None: ...
@@ -133,15 +136,16 @@ class Link(asyncio.Protocol):
             self._write(reply)
 
     def eof_received(self) -> bool | None:
-        # Not left to asyncio: it would wait for our queue to drain, into a process that may be dead.
+        # Abort, because asyncio's own close would wait for our send queue to drain to a process that may be dead.
         self.reset = self.ended is None
         self.abort("closed by the other side")
         return None
 
     def finish(self, why: str) -> None:
-        """Stop sending, so that the other side reads the rest and closes. The caller or a timeout bounds that.
+        """Half-close the connection, so that the other side reads what remains and then closes it.
 
-        This is a half-close, because a close with unread acknowledgements is a reset, which destroys data in flight.
+        The caller or a timeout must limit that wait. A full close would not do: with unread acknowledgements it becomes
+        a TCP reset, which destroys data in flight.
         """
         self.ended = self.ended or why
         if not self._transport.is_closing():
@@ -158,7 +162,7 @@ class Link(asyncio.Protocol):
         self.connection_lost(None)
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self.closed.done():  # Already called by hand, for a connection that the loop gave up.
+        if self.closed.done():  # ``abort_abandoned`` has already called this method.
             return
         if self._deadline is not None:
             self._deadline.cancel()
@@ -179,7 +183,7 @@ class Outbound(Link):
         self.rtt_s: float | None = None
         """The smoothed round-trip time, including the peer's event loop."""
         self.round_trips_s = deque([0.0] * RTT_SAMPLES, RTT_SAMPLES)
-        """The latest round trips, the oldest first. Those that a new link has not made yet count as 0."""
+        """The latest round-trip times, the oldest first. A new link starts with zeros."""
         self._clock = clock
         self._hello = handshake.hello()
         self._acked_bytes = 0
@@ -225,7 +229,7 @@ class Outbound(Link):
             self.abort(f"no sign of life for {silent_s:g} s")
 
     def measure(self) -> None:
-        """Begin to measure a round trip, unless a ping is unanswered."""
+        """Send a ping to measure the round-trip time, unless an earlier ping is still unanswered."""
         if self.ended is None and self._pinged_at is None:
             self._pinged_at = self._clock.now()
             self.ask()
@@ -301,8 +305,8 @@ class Inbound(Link):
             self._acknowledge()
 
     def _acknowledge(self) -> None:
-        # The counts are cumulative, so skipping one while the kernel's buffer is full bounds the queue and loses
-        # nothing.
+        # Skip this acknowledgement if the kernel's buffer is full, so that the send queue stays bounded. The counts are
+        # cumulative, so nothing is lost.
         if not self._transport.is_closing() and not self._transport.get_write_buffer_size():
             self._acked_bytes = self.received_bytes
             self._write(ACK.pack(self.received_bytes))

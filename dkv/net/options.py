@@ -14,10 +14,14 @@ class Options:
     """The settings of the peer links. The defaults are for a local network, and tests shrink them."""
 
     send_queue_bytes_max: int = 32 * 1024 * 1024
-    """The send queue per peer, beyond the kernel's: several of the largest appends. Only a stalled peer fills it."""
+    """The limit of the send queue to one peer, not counting the kernel's buffer. It holds several of the largest
+    AppendEntries messages, so only a stalled peer fills it.
+    """
 
     handshake_deadline_s: float = 3.0
-    """The timeout of a handshake: a thousand times what it takes, yet soon enough to free an intruder's slot."""
+    """The timeout of a handshake. That is a thousand times its usual duration, yet an intruder cannot occupy one of the
+    ``pending_max`` places for long.
+    """
 
     connect_deadline_s: float = 3.0
     """The timeout of a dial. It outlasts one lost SYN (1 s), but does not wait for the kernel's third try (7 s) after a
@@ -32,15 +36,16 @@ class Options:
 
     backoff_min_s: float = 0.02
     backoff_max_s: float = 0.25
-    """The ceilings of the first wait between two dials, and of any wait. The latter is less than a process takes to
-    start, so a node that comes back without its data is dialled before it could found a cluster of its own.
+    """The upper bounds of the random wait between two dials: ``backoff_min_s`` at first, doubling up to
+    ``backoff_max_s``. The maximum is less than a process takes to start, so a node that comes back without its data is
+    dialled before it could found a cluster of its own.
     """
 
     ping_interval_s: float = 0.5
     silent_pings_max: int = 6
-    """A link whose receiver acknowledges nothing for this many intervals (3 s) is closed and redialled: after a
-    partition a new connection is far quicker than the kernel's backed-off retransmissions. Only intervals in which this
-    process ran are counted, so a node that was itself paused does not blame its peers.
+    """A link is closed and redialled if its receiver acknowledges nothing for ``silent_pings_max`` ping intervals (3
+    s). After a partition, a new connection is far quicker than the kernel's backed-off retransmissions. Only intervals
+    in which this process ran are counted, so a node that was itself paused does not blame its peers.
     """
 
     close_deadline_s: float = 1.0
@@ -48,7 +53,7 @@ class Options:
 
 
 _DOUBLINGS_MAX = 30
-"""Keeps the power small; any sensible ceiling is reached long before."""
+"""The cap on the back-off's exponent, which avoids huge numbers. Any sensible ``max_s`` is reached long before."""
 
 
 class Backoff:

@@ -3,7 +3,7 @@
 Each node dials every other one, and uses that connection only to send. ``Peers`` owns one task for each dialled peer.
 
 All callbacks come from the event loop, never from within ``send`` or ``set_addresses``. For each node ``on_up`` and
-``on_down`` alternate, beginning with ``on_up``. After ``close`` was called there are none.
+``on_down`` alternate, beginning with ``on_up``. No callback is made once ``close`` has been called.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class LinkState(StrEnum):
     WAITING = "waiting"
     """Between two dials."""
     UNDIALLED = "undialled"
-    """The peer is connected to us, but the directory does not name it."""
+    """The peer is connected to us, but we do not dial it, because it is not in the member list."""
 
 
 class Sender:
@@ -96,7 +96,7 @@ class Sender:
             self.dropped_frames += len(frames)
 
     def ping(self) -> None:
-        """See ``Outbound.ping``."""
+        """Ping the peer if the link is up. A link that has been silent for too long is closed instead."""
         if self.state is LinkState.UP and self.link is not None:
             self.link.ping()
 
@@ -148,7 +148,7 @@ class Sender:
                 if self._faults is not None:
                     await self._faults.passage(name_in(self.node))
                 await dial(lambda: between_nodes(self._new_link(), tls, dials=True), host, port, self._source)
-        except BaseException:  # whatever ended the dial, cancellation above all
+        except BaseException:  # Clean up whatever ended the dial, above all a cancellation.
             if self.link is not None:
                 self.link.abort_abandoned("given up by this node")
             raise
@@ -185,8 +185,8 @@ class Sender:
             self._on_stranger()
         if self.connected_since is None:
             return
-        # A link that dies at once does not reset the back-off: two processes that compete for one identity must not
-        # spin.
+        # Reset the back-off only if the link lasted a while. Otherwise two processes with the same identity would
+        # displace each other's links in a tight loop.
         if self._clock.now() - self.connected_since >= self._options.backoff_max_s:
             self._backoff.reset()
         self.state, self.connected_since = LinkState.WAITING, None
@@ -265,9 +265,9 @@ class Peers:
         self.on_stranger: Callable[[NodeId], None] = lambda node: None
         """Called at each dial that finds a node of another cluster at that peer's address."""
         self.on_reached: Callable[[NodeId], None] = lambda node: None
-        """Called after each ``on_up``, for a second listener."""
+        """A second callback for a link that has come up, called after each ``on_up``."""
         self.on_caller: Callable[[NodeId], None] = lambda node: None
-        """Called when a node has dialled this one and passed the handshake, whether it is in the directory or not."""
+        """Called when any node, member or not, has dialled this one and passed the handshake."""
         self._on_up, self._on_down = on_up, on_down
         self._clock, self._rng = clock, rng
         self._bind_host, self._bind_port = bind_host, bind_port
@@ -315,9 +315,9 @@ class Peers:
                 self._senders[node] = self._new_sender(node, address)
 
     def send(self, node: NodeId, frames: Sequence[Frame]) -> None:
-        """Send ``frames`` to ``node`` in one write. Without a live link, or beyond its queue's limit, they are lost.
+        """Send ``frames`` to ``node`` in one write. They are dropped if no link is up or its send queue is full.
 
-        A loss on a live link brings that link down (``on_down``, then a new ``on_up``).
+        A full queue also closes the link, so the caller learns of the loss (``on_down``, then a new ``on_up``).
         """
         sender = self._senders.get(node)
         if sender is not None:
@@ -334,14 +334,14 @@ class Peers:
             link.measure()
 
     def round_trips_s(self) -> dict[NodeId, Sequence[float]]:
-        """Return ``Outbound.round_trips_s`` for each peer to which a link is up."""
+        """Return the latest round-trip times to each peer to which a link is up."""
         return {node: link.round_trips_s for node, link in self._links().items()}
 
     def _links(self) -> dict[NodeId, Outbound]:
         return {node: each.link for node, each in self._senders.items() if each.link and each.state is LinkState.UP}
 
     def status(self) -> dict[NodeId, PeerStatus]:
-        """Return the status of every peer in the directory, and of any other node that is connected to this one."""
+        """Return the status of every peer that this node dials, and of any other node that is connected to it."""
         return {node: self._status_of(node) for node in sorted({*self._senders, *self._listener.inbound})}
 
     @property
@@ -407,8 +407,8 @@ class Peers:
     def _renew_one(self, tls: Certificates) -> None:
         """Close one link that still uses outdated certificates, so that it is dialled again with the new ones.
 
-        Links live for months, so they must follow a renewal. One at a time, because followers that lost their leader's
-        links together would take the leader for dead.
+        Links last for months, so they would otherwise never pick up a renewal. Only one is closed at a time, because
+        followers that lost their links to the leader together would consider it dead.
         """
         for link in (*(sender.link for sender in self._senders.values()), *self._listener.inbound.values()):
             if link is not None and link.ended is None and link.tls is not None and link.tls not in tls.contexts:

@@ -1,12 +1,15 @@
-"""The two ends of a link with injected faults (``LinkFaults``): all that is sent or received passes through a *lane*.
+"""The two ends of a link with injected network faults (``LinkFaults``), for tests.
+
+Everything sent or received passes through a *lane*: a queue for one direction that applies the faults. A lane is
+*straight* while it has no effect, and *cut* while it lets nothing through.
 
 Messages pass a lane one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
 so a ping is repeated. Handshakes are only delayed. The links do not know message types; ``LinkFaults.name_of`` does.
 
-What a cut link holds is bounded as on any link: by its send queue, and by its unanswered pings. So a cut of less than
-``silent_pings_max`` intervals loses nothing, and a longer one closes the link. While the sending direction is cut, a
-link ends without the other side being told. While the receiving direction is cut, the link does not read, so the kernel
-holds what comes, and not even the end of the stream is seen.
+The data waiting on a cut link are bounded as on any link: by the send queue's limit, and by unanswered pings. So a cut
+of less than ``silent_pings_max`` ping intervals loses nothing, and a longer one closes the link. While the sending
+direction is cut, the other side is not told when the link ends. While the receiving direction is cut, the link does not
+read its socket, so the kernel buffers incoming data, and not even the end of the stream is seen.
 """
 
 from __future__ import annotations
@@ -25,7 +28,9 @@ from dkv.net.options import Options
 from dkv.runtime.clock import Clock
 
 READ_AHEAD_BYTES = 8 * 1024 * 1024
-"""What a slow receiving lane may hold before reading pauses and TCP holds the rest: a full window of appends."""
+"""How many bytes a slow receiving lane may hold before reading pauses and TCP holds the rest. It equals Raft's default
+window of unacknowledged entries (``window_bytes``).
+"""
 
 _FRAME_BYTES = 12
 """The size of a frame's header."""
@@ -55,7 +60,9 @@ class _Shaped(Link):
     _lanes: Lanes | None = None
     _paused = False
     _gone = False
-    """Whether writing is over: the transport has closed and the lane delays that, or a cut link holds it open."""
+    """Whether nothing may be written any more. Either the transport has closed and the receiving lane is delaying that
+    news, or the link was aborted during a cut and its transport stays open until the cut heals.
+    """
 
     _finished = False
     """Whether this end has half-closed the connection. Messages that were still in the lane are lost."""
@@ -84,7 +91,7 @@ class _Shaped(Link):
             self._transport.pause_reading() if pause else self._transport.resume_reading()
 
     def _arrive(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
-        """Put received data into the receiving lane, which runs ``call`` when it lets them out."""
+        """Put received data into the receiving lane, which runs ``call`` when the data are due for delivery."""
         if self._lanes is not None:
             self._lanes.receive.put(partial(self._take_out, call), size_bytes, kind, name)
             self._update_reading()
@@ -203,7 +210,7 @@ class ShapedOutbound(_Shaped, Outbound):
     def ping(self) -> None:
         asked = self._pinged_at is not None
         if not asked:
-            self._ping_end_bytes = sys.maxsize  # Until the ping has left the lane.
+            self._ping_end_bytes = sys.maxsize  # No acknowledgement can answer the ping until it has left the lane.
         super().ping()
         if asked and self.ended is None:
             self.ask()  # Repeat the ping, since it or its answer may be lost.
@@ -223,7 +230,8 @@ class ShapedOutbound(_Shaped, Outbound):
             return
         kind = Kind.STREAM
         if self.peer is not None:
-            # Acknowledgements can be lost, but not a part of one.
+            # Mark the data as losable (SIGN) only if they are whole acknowledgements. Losing part of one would corrupt
+            # the stream.
             before, self._ack_bytes = self._ack_bytes, (self._ack_bytes + len(data)) % ACK.size
             kind = Kind.SIGN if not before and not self._ack_bytes else Kind.STREAM
         self._arrive(partial(super().data_received, data), len(data), kind)
@@ -245,8 +253,8 @@ class ShapedInbound(_Shaped, Inbound):
 
     def _write_stream(self, data: bytes) -> None:
         if self._lanes is None and self.ended is None and self._acceptor.claimed:
-            # This answers HELLO, which was read before the peer's rules were known. So it takes HELLO's place in the
-            # receiving lane.
+            # This is the answer to HELLO. HELLO bypassed the receiving lane, because the peer was not known yet. So the
+            # answer goes through that lane instead, to get the delay that HELLO missed.
             lanes = self._open_lanes(self._acceptor.claimed)
             lanes.receive.put(partial(super()._write_stream, data), len(data), Kind.STREAM)
         else:

@@ -24,9 +24,9 @@ HELLO_S = 1.0
 
 
 async def callers(listener: socket.socket, me: str, tls: Certificates | None = None) -> dict[str, str]:
-    """Return the cluster, by identity, of each node that has dialled ``listener`` since the last call.
+    """Return identity → cluster id for each node that has dialled ``listener`` since the last call.
 
-    Each caller is refused with ``WRONG_CLUSTER``. Returns at once if no connection waits.
+    Each caller is refused with ``WRONG_CLUSTER``. Returns at once if no connection is waiting.
     """
     listener.setblocking(False)
     waiting: list[socket.socket] = []
