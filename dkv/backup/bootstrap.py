@@ -2,7 +2,7 @@
 
 A backup contains log entries, and applying them needs the whole state in memory. So ``dkv restore`` only copies them
 into the seed. The node, which has to load the state anyway, applies them at its first start, and then writes an
-ordinary checkpoint. A node that joins before that is sent the seed, and arrives at the same state.
+ordinary checkpoint. A node that joins before then receives the seed as its snapshot, and computes the same state.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ MAGIC: Final = b"dkv-seed"
 """The beginning of a seed's first block. No block of an ordinary checkpoint begins like this."""
 
 NOT_RESTORED: Final = (MEMBER_PREFIX, lost.KEY)
-"""The prefixes of the system rows that describe the old cluster's nodes. These rows are not restored."""
+"""The key prefixes of the system rows (dkv's own keys) that describe the old cluster's nodes. They are not restored."""
 
 
 class Seed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -63,16 +63,17 @@ def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
         return kind.load(merged(replicas, seed.revision, NOT_RESTORED))
     deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(NOT_RESTORED)]
     machine.apply(seed.revision, encode_batch(Batch(machine.clock_ms, deletes)))
-    for _ in machine.history.retire():  # A watch cannot be resumed in another cluster.
+    # Drop the history of changes, because a watch cannot be resumed in another cluster.
+    for _ in machine.history.retire():
         pass
     machine.history.begin_after(seed.revision)
     return machine
 
 
 def merged(replicas: Sequence[unshard.Replica], revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
-    """Merge the replicas into the blocks of one unsharded state.
+    """Merge the replicas of several Raft groups into the checkpoint blocks of one unsharded state.
 
-    The table of slots is left out, and so are the system rows with a prefix in ``without``.
+    The table that maps slots to groups is left out, and so are the system rows with a prefix in ``without``.
     """
     system = {key: row for key, row in replicas[0].machine.system.items() if not key.startswith((*without, tables.KEY))}
     system[features.KEY] = Row(str(features.unsharded(replicas[0].machine.feature_level)), revision)
@@ -80,7 +81,7 @@ def merged(replicas: Sequence[unshard.Replica], revision: int, without: tuple[st
 
 
 def _replayed(part: Part, records: Iterator[bytes], kind: type[KeyValue]) -> KeyValue:
-    """Rebuild one group's state from its checkpoint and log in ``records``, and check its digest."""
+    """Rebuild one group's state from its checkpoint and log in ``records``, and verify its digest (state hash)."""
     machine = kind.load(islice(records, part.blocks)) if part.blocks else kind()
     for index, command in enumerate(islice(records, part.entries), part.index - part.entries + 1):
         if command[0] == REGULAR:

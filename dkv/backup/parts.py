@@ -1,8 +1,8 @@
 """Serves this node's replicas as parts of a backup.
 
-A part is an *excerpt*: a replica's newest checkpoint and the log entries after it. The excerpt is *pinned* in one step
-of the event loop, and fetched afterwards at the pace of the backup's reader. The node that takes the backup (``take``)
-asks for it by RPC, even from itself.
+A part is an *excerpt*: a replica's newest checkpoint and the log entries after it. The excerpt is *pinned* (its file is
+opened and its entries are captured) in one step of the event loop, and fetched afterwards at the pace of the backup's
+reader. The node that takes the backup (module ``take``) requests every excerpt by RPC, including its own.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ from dkv.sharding.tasks import Tasks
 from dkv.store.contract import elsewhere
 
 ROW_BYTES: Final = 20
-"""Roughly what a row takes in a checkpoint besides its key and value."""
+"""The approximate overhead of one key in a checkpoint, in addition to the bytes of the key and its value."""
 SLACK_BYTES: Final = 1024 * 1024
-"""If an excerpt would be larger than twice the state plus this, a new checkpoint is written first."""
+"""If an excerpt would be larger than twice the state plus ``SLACK_BYTES``, a new checkpoint is written first."""
 LEASE_S: Final = 60.0
-"""Excerpts are released when their backup has been silent for this long, because its node may have died."""
+"""How long excerpts stay pinned without a renewal. After that, the node that takes the backup is presumed dead."""
 PINS_MAX: Final = 256
-"""Each pinned excerpt keeps a file open. This is enough for four backups of the greatest possible number of groups."""
+"""The maximum number of pinned excerpts, each of which keeps a file open. It allows four backups at once, even with the
+maximum number of groups.
+"""
 
 ASK_ANOTHER: Final = "No backup was made; try again, or ask another node."
 
@@ -47,8 +49,8 @@ BackupId = tuple[int, int]
 class ReadyExcerpt(GroupRequest, frozen=True):
     """Asks a replica to get ready for a backup.
 
-    The answer is the node, and 0 if it is ready, or else the index of the checkpoint that it has to write first. The
-    caller then polls, passing that ``index``.
+    The answer is ``(node, index)``. The index is 0 if the replica is ready, and otherwise that of the checkpoint that
+    it has to write first. The caller then repeats the request with that ``index`` until the answer is 0.
     """
 
     index: int = 0
@@ -57,7 +59,8 @@ class ReadyExcerpt(GroupRequest, frozen=True):
 class PinExcerpt(GroupRequest, frozen=True):
     """Pins a replica's current state, and is answered with ``Pinned``.
 
-    A sharded group raises ``SlotMoved`` unless the read lock ``hold`` still covers its keys.
+    ``hold`` is the id of the backup's read lock on all keys, or None in an unsharded cluster. A sharded group raises
+    ``SlotMoved`` if that lock is no longer held.
     """
 
     backup: BackupId
@@ -72,7 +75,7 @@ class FetchExcerpt(GroupRequest, frozen=True):
 
 
 class KeepExcerpts(Request, frozen=True):
-    """Renews the lease on a backup's excerpts or, unless ``is_needed``, releases them."""
+    """Renews the lease on a backup's excerpts if ``is_needed`` is true, and otherwise releases them."""
 
     backup: BackupId
     is_needed: bool
@@ -111,7 +114,7 @@ class _Pin:
 
 
 class Excerpts:
-    """Handles the requests above for all replicas of this node."""
+    """Serves ``ReadyExcerpt``, ``PinExcerpt``, ``FetchExcerpt`` and ``KeepExcerpts`` for all replicas of this node."""
 
     def __init__(self, routing: Routing, host: Host, tasks: Tasks) -> None:
         self._routing, self._host, self._tasks, self._name = routing, host, tasks, name_in(routing.me)
@@ -122,7 +125,7 @@ class Excerpts:
         routing.rpc.serve(KeepExcerpts, self._keep)
 
     def replace_seed(self) -> None:
-        """If the newest checkpoint is a seed (``bootstrap``), have an ordinary one written now."""
+        """Have an ordinary checkpoint written if the newest is still a restored backup (a seed, see ``bootstrap``)."""
         replica = self._routing.home.replica
         if index := replica.status().checkpoint_index:
             with suppress(DiskFull), closing(replica.open_checkpoint()) as file:
@@ -141,7 +144,7 @@ class Excerpts:
         local = await self._current(request.group, deadline)
         replica, machine, space = local.replica, local.replica.machine, self._host.space
         index, written = request.index or replica.applied_index, replica.status().checkpoint_index
-        # A checkpoint that does not fit on the disk makes the node refuse sets, and a backup must not cause that.
+        # Ask for a checkpoint only if it fits on the disk. Otherwise the node would refuse sets because of a backup.
         has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
             excerpt.close()
@@ -220,11 +223,12 @@ class Excerpts:
             return None
 
     async def _chunks(self, local: LocalGroup, excerpt: Excerpt, checkpoint_index: int) -> AsyncIterator[bytes]:
-        """Read the excerpt and check its blocks, so that damaged data never get the backup's own checksum."""
+        """Yield the excerpt in chunks. Its blocks are verified, or the backup's checksum would vouch for damage."""
         try:
             while excerpt.has_blocks:
                 chunk = await asyncio.to_thread(excerpt.read, CHUNK_BYTES)
-                excerpt.check(chunk)  # In the thread it would wait for the GIL after each block.
+                # Checked here, because the thread would have to wait for the GIL after each block.
+                excerpt.check(chunk)
                 yield chunk
         except (CheckpointCorrupt, OSError) as error:
             self._found_damaged(local, checkpoint_index, error)

@@ -3,12 +3,13 @@
 ``dkv recover`` calls this while the node is stopped. Invariant: whenever the command is killed, the directory belongs
 wholly to the old cluster or wholly to the new one.
 
-The switch is one commit of the log. Before that commit, the old files are saved in a folder and the new checkpoint is
-written. The old log ignores that checkpoint, because it lies beyond the log's end (``dkv.raft.recovery``).
+The switch between the clusters is one commit of the log. Before that commit, the old files are saved in a subfolder and
+the new checkpoint is written. A node that starts on the old log ignores that checkpoint, because it lies beyond the
+log's end (``dkv.raft.recovery``).
 
-A damaged log cannot commit, so it is replaced by a new one. Meanwhile a verdict file (``dkv.cluster.damage``) keeps
-nodes from starting in the directory, and points the next ``dkv recover`` to the saved files. Here the switch is the
-deletion of that file.
+A damaged log cannot commit, so it is replaced by a new one. Meanwhile the file ``damaged.json``
+(``dkv.cluster.damage``) keeps nodes from starting in the directory, and points the next ``dkv recover`` to the saved
+files. In this case the switch is the deletion of that file.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ PROBE_S: Final = 3.0
 """How long a member has to answer a probe. A running one takes milliseconds."""
 
 _MEMBER_FILES: Final = ("members.json", "join.json", SNAPSHOT)
-"""The files that name the old members, and are removed. The node's ports and gossip's keys stay."""
+"""The files that name the old cluster's members, which a recovery removes. Saved ports and gossip keys stay."""
 
 
 class Sign(StrEnum):
@@ -111,14 +112,15 @@ def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs
 
 
 def kept_folder(node: Stopped) -> Path:
-    """The folder in which the old files are saved. It is inside the data directory, which may be the only lasting
-    disk.
+    """Return the folder in which the old files are saved.
+
+    It is inside the data directory, because that may be the only persistent storage, as in a container.
     """
     return node.directory / f"before-recovery-{identities.own_part(node.identity.cluster)}"
 
 
 def startable(found: Survivors) -> list[str]:
-    """The identities of the survivors that have lost nothing, and so would vote again."""
+    """Return the identities of the survivors whose data are complete, so that they could restart and vote."""
     return [
         node.identity.identity
         for node in found.nodes
@@ -131,7 +133,10 @@ def startable(found: Survivors) -> list[str]:
 
 
 def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
-    """Write the data of all survivors into the first one's directory, as a new cluster. This consumes their states."""
+    """Write the data of all survivors into the first survivor's directory, as a new cluster of one node.
+
+    The states in ``found`` are consumed. ``above`` is the lowest revision at which the new cluster may begin.
+    """
     node = found.nodes[0]
     old, machine, directory = node.identity, found.home, node.directory
     identity = identities.recovering(old.name, old.cluster, wall_ms)
@@ -220,7 +225,7 @@ def _keep(paths: list[Path], folder: Path) -> None:
 
 
 def _copy(path: Path, target: Path) -> None:
-    """Copy a file with its modification time, which tells the state's age. Unreadable blocks become zeros."""
+    """Copy a file and its modification time, which shows the age of the data. Unreadable blocks become zeros."""
     status = path.stat()
     with closing(OS_FILES.create(target)) as copy:
         copy.write(read_blocks(OS_FILES, path)[0] or b"")

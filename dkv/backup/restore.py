@@ -31,18 +31,21 @@ from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 
 REVISION_GAP: Final = 10**9
-"""How much higher than the restored state the new cluster's revisions begin. The old cluster went on after the state
-was taken, and clients hold its later revisions and fencing tokens. At 1,000 entries a second this gap lasts for eleven
-days.
+"""How far above the restored state's revisions the new cluster's revisions begin.
+
+The old cluster kept running after the state was saved, and clients hold its later revisions and fencing tokens, which
+must not be given out again. At 1,000 log entries per second, this gap covers eleven days.
 """
 
 AGE_MS_MAX: Final = 365 * 86_400_000
-"""Each millisecond of the state's age widens the gap by one, so that a second restore of a backup begins above the
-first. At most a year is counted, or a wrong clock would use up all revisions.
+"""The greatest age of a restored state that counts towards the gap: one year.
+
+Each millisecond of age widens ``REVISION_GAP`` by one, so that a second restore of the same backup begins above the
+first. Without the cap, a wrong clock could use up all revisions.
 """
 
 FIRST_REVISION_MAX: Final = (1 << INDEX_BITS) - 50 * REVISION_GAP
-"""Leaves the log room for more than a year at 1,000 entries a second."""
+"""The highest revision at which a new cluster may begin. It leaves indexes for over a year at 1,000 entries/s."""
 
 _NOT_DATA: Final = frozenset({"lost+found", "lock"})
 
@@ -74,9 +77,10 @@ class Source(NamedTuple):
 
 
 def first_revision(greatest: int, age_ms: int, above: int) -> int:
-    """The revision at which a new cluster begins, at least ``above``. Raises ``StartupError`` if that is too high.
+    """Return the revision at which a new cluster begins. Raises ``StartupError`` if that is too high.
 
-    ``greatest`` is the greatest revision or fencing token of the restored state.
+    ``greatest`` is the greatest revision or fencing token of the restored state, and ``age_ms`` is that state's age.
+    The result is at least ``above``.
     """
     revision = max(greatest + REVISION_GAP + min(max(age_ms, 0), AGE_MS_MAX), above)
     if revision > FIRST_REVISION_MAX:
@@ -85,7 +89,7 @@ def first_revision(greatest: int, age_ms: int, above: int) -> int:
 
 
 def first_header(identity: Identity, revision: int, term: int) -> CheckpointHeader:
-    """The header of a new cluster's first checkpoint, in which its founder is the only voter."""
+    """Return the header of a new cluster's first checkpoint, in which its founder is the only voter."""
     previous, last = Entry(NO_OP, revision - 1, term), Entry(NO_OP, revision, term)
     return CheckpointHeader(identity.cluster, HOME, previous, last, (identity.identity,))
 
@@ -93,7 +97,7 @@ def first_header(identity: Identity, revision: int, term: int) -> CheckpointHead
 def write_checkpoint(
     directory: Path, header: CheckpointHeader, blocks: Iterable[bytes], file_format: int = FORMAT
 ) -> None:
-    """Write a checkpoint. It is durable on return, and nothing is left of it after an error."""
+    """Write a checkpoint. It is durable on return; after an error, no partial file remains."""
     writer = FileCheckpoints(directory, header.cluster, header.group).create(header, file_format)
     try:
         for block in blocks:
@@ -104,16 +108,17 @@ def write_checkpoint(
 
 
 def restore(state: Source, directory: Path, name: str, *, above: int, wall_ms: int) -> Founded:
-    """Write ``state`` into a new data directory.
+    """Write ``state`` into a new data directory, for a node called ``name``.
 
-    The checkpoint gets its final name only after all of ``state`` was checked. After an error nothing is left.
+    The checkpoint gets its final name only after all of ``state`` was checked. After an error, everything written is
+    removed again.
     """
     identity = identities.restoring(name, state.cluster, wall_ms)
     revision = first_revision(max(state.revision, state.survey.token), wall_ms - state.taken_ms, above)
     header = first_header(identity, revision, state.term + 1)
     with _new_storage(directory) as storage:
-        # The log is written first. After a kill, a node then finds its checkpoint missing and serves nothing. Without a
-        # log it would found an empty cluster.
+        # The log is written first. If the command is then killed, a node started here finds its checkpoint missing and
+        # serves nothing. Without a log it would found an empty cluster.
         storage.begin_anew(identities.encode(identity), header, state.survey.feature_level)
         write_checkpoint(directory, header, state.blocks(revision), state.file_format)
     return Founded(name, identity.cluster, revision, state.survey.keys, state.cluster, state.revision, state.groups)
@@ -155,8 +160,9 @@ def from_backup(source: BinaryIO, path: Path | None, progress: Progress) -> Iter
 
 @contextmanager
 def _checkpoint_in(reader: backup_format.Reader, path: Path | None, progress: Progress) -> Iterator[OpenCheckpoint]:
-    """Check and open the checkpoint in a backup of format 1. It is read twice more, so a pipe is saved to a file
-    first.
+    """Verify and open the checkpoint in a backup of format 1.
+
+    The caller reads the checkpoint twice more, so a backup that comes from a pipe is saved to a temporary file.
     """
     size_bytes, checking = reader.manifest.checkpoint_bytes, partial(progress, "checking")
     if path is not None and path.is_file():

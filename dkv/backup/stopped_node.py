@@ -32,7 +32,9 @@ from dkv.runtime.files import OS_FILES, Files
 from dkv.slots import HOME
 
 INTERRUPTED: Final = "dkv recover was interrupted, and has to be run again; the data are in "
-"""The text of the verdict file while ``recover`` replaces a damaged log. The name of the kept folder follows it."""
+"""The text that ``recover`` records in ``damaged.json`` while it replaces a damaged log. It is followed by the name of
+the folder with the saved files.
+"""
 
 _CHECKPOINT_NAME: Final = re.compile(r"checkpoint-(\d+)-(\d+)")
 
@@ -57,17 +59,17 @@ class Stopped:
     knows_groups: bool
     """Whether ``copies`` provably has all groups that the node had."""
     damage: list[str]
-    """A clause of text for each file that is damaged, missing or not the node's own."""
+    """One description, for messages, of each file that is damaged, missing or not the node's own."""
     is_log_whole: bool
     verdict: str
-    """The damage that the node recorded while it ran, or "". With a verdict, files may look whole and still be
-    wrong.
+    """The damage that the node recorded in ``damaged.json`` while it ran, or "". If there is any, the files may pass
+    all checksums and still be wrong.
     """
     written_s: float
     """When the log last changed, in seconds since the epoch."""
     complete_s: float
-    """The time up to which the files surely have all that the node wrote. It is earlier than ``written_s`` if the end
-    of the log is not proven.
+    """The time (seconds since the epoch) up to which the files certainly have all that the node wrote. It is earlier
+    than ``written_s`` if the log may have lost entries at its end.
     """
     unlock: Callable[[], None]
     """Releases the read lock on the directory, so that it can be locked for writing."""
@@ -98,17 +100,17 @@ def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -
 
 
 def log_paths(directory: Path) -> list[Path]:
-    """The paths of the log's files, in any format."""
+    """Return the paths of the log's files, in any format."""
     return [path for name in LOG_NAMES for path in sorted(directory.glob(f"{name}*"))]
 
 
 def stamps_of(directory: Path) -> dict[str, tuple[int, int]]:
-    """The size and modification time of each file of the log. A running node changes them."""
+    """Return the size and modification time of each file of the log. A change shows that a node has run since."""
     return {path.name: (path.stat().st_size, path.stat().st_mtime_ns) for path in log_paths(directory)}
 
 
 def counted(blocks: Iterable[bytes], verb: str, total_bytes: int, progress: Progress) -> Iterator[bytes]:
-    """Pass the blocks through, and report to ``progress`` how many bytes have passed."""
+    """Yield the blocks unchanged, and report to ``progress`` how many bytes have been yielded."""
     done_bytes = 0
     for block in blocks:
         done_bytes += len(block)
@@ -203,9 +205,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
 def _require_own_log(
     directory: Path, identity: Identity, headers: list[CheckpointHeader | None], members: set[NodeId]
 ) -> None:
-    """Refuse a foreign log that has replaced the node's own, if ``members.json`` and a checkpoint both contradict
-    it.
-    """
+    """Raise ``StartupError`` if the log belongs to another cluster than ``members.json`` and a checkpoint do."""
     for header in filter(None, headers) if identity.identity not in members else ():
         is_related = header.cluster == identity.cluster or replaces(identity.cluster, header.cluster)
         if not is_related and members.intersection(header.voters):
@@ -216,10 +216,10 @@ def _require_own_log(
 
 
 def _is_older_copy(copy: Copy, identity: Identity) -> bool:
-    """Whether the log was replaced by an older copy: it ends before a checkpoint, and no snapshot explains that.
+    """Return whether the log was replaced by an older copy of itself, which shows as a checkpoint beyond its end.
 
-    A snapshot that is received but not yet installed also lies beyond the log's end. But such a snapshot comes from
-    another voter, and the checkpoint with which the log begins is still there.
+    A snapshot that was received but not yet installed also lies beyond the log's end, and does not count. It can be
+    told apart: it comes from another voter, and the checkpoint with which the log begins is still there.
     """
     within = [header for header in copy.checkpoints if header.last.index <= copy.log.state.last_index]
     beyond = [header for header in copy.checkpoints if header not in within]
@@ -237,17 +237,17 @@ def _newest_s(directory: Path, beginnings: tuple[str, ...]) -> float:
 
 
 def _oldest_s(directory: Path) -> float:
-    """The oldest modification time of the files that hold the state.
+    """Return the oldest modification time of the files that hold the state.
 
-    The marker ``log.db`` is left out, because it is as old as the node.
+    ``log.db`` is left out if it only holds the node's identity, because it is then as old as the node.
     """
     return min(_times_s(directory, (JOURNAL, SEGMENT, "checkpoint-")) or _times_s(directory, LOG_NAMES), default=0.0)
 
 
 def _checkpoint_headers(directory: Path, files: Files) -> dict[tuple[GroupId, int], CheckpointHeader | None]:
-    """The header of each checkpoint, by the group and index in the file's name.
+    """Return the header of each checkpoint, by the group and index in the file's name.
 
-    A header is None if the file cannot be opened, or is not what its name says.
+    A header is None if the file cannot be opened, or if it has another group or index than its name says.
     """
     headers: dict[tuple[GroupId, int], CheckpointHeader | None] = {}
     for name in filter(None, map(_CHECKPOINT_NAME.fullmatch, sorted(files.names(directory)))):
@@ -272,9 +272,9 @@ def _is_whole(path: Path, files: Files, progress: Progress) -> bool:
 def _identity_by_checkpoints(
     directory: Path, headers: list[CheckpointHeader | None], log: StoredLog, members: set[NodeId]
 ) -> Identity:
-    """Work out the cluster from the checkpoints, for a log that has lost its identity.
+    """Derive the cluster from the checkpoints, for a log from which the node's identity can no longer be read.
 
-    If ``members.json`` is there, it tells the node's own cluster from others.
+    ``members`` (from ``members.json``, if it exists) rules out checkpoints of other clusters.
     """
     clusters = {each.cluster for each in headers if each and (not members or members & set(each.voters))}
     if len(clusters) == 1:

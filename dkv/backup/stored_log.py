@@ -1,11 +1,14 @@
 """Reads the log in a data directory that may be damaged, without changing anything. ``stopped_node`` calls it.
 
 This module finds out which files are the node's own. ``dkv.raft.file_remains`` and ``dkv.raft.database_remains`` then
-put the entries together. Each log has a random *salt*, which is in its segments and enters its journal's checksums.
-Once a log consists of such files, ``log.db`` is only a *marker* with the node's identity.
+put the entries together.
 
-Invariant: a segment or a record of another log, or of the cluster that ``dkv recover`` has replaced in this log, is
-never used. If the files do not show which of two logs is the node's, neither is used.
+A log is either the SQLite database ``log.db``, or a *journal* of the latest commits plus *segment* files of older
+entries. In the second case ``log.db`` is only a *marker* that holds the node's identity. Such a log has a random
+*salt*, which is stored in each segment's manifest and mixed into the journal's checksums, and so identifies its files.
+
+Invariant: a segment or a journal record of another log, or of the cluster that ``dkv recover`` has replaced in this
+log, is never used. If the files do not show which of two logs is the node's, neither is used.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ _SALT: Final = re.compile(rb"\xa4salt\xcf(.{8})", re.DOTALL)
 class StoredLog(NamedTuple):
     """What is left of a node's log, by group.
 
-    ``knows_groups`` says that ``logs`` provably has all groups. ``damage`` has a clause of text for each fault.
+    ``knows_groups`` says that ``logs`` provably has all groups. ``damage`` describes each problem found, for messages.
     """
 
     identity: Identity | None
@@ -54,7 +57,8 @@ def read_log(directory: Path, files: Files, members: Collection[NodeId]) -> Stor
     names = files.names(directory)
     database = read_blocks(files, directory / DATABASE)[0] or b""
     if log_database.is_marker(database):
-        # Writing the marker commits a migration from SQLite, and the new journal is renamed only afterwards.
+        # A migration from SQLite commits by writing the marker, and renames the new journal only afterwards. After a
+        # crash in between, the journal still has its temporary name.
         name = NEW_JOURNAL if NEW_JOURNAL in names and JOURNAL not in names else JOURNAL
         return _LogFiles(directory, files, name).read(log_database.identity_in(database), members)
     found = read_database(database, read_blocks(files, directory / WAL)[0] or b"")
@@ -111,7 +115,8 @@ class _LogFiles:
         records = journal.scan(data, salt)
         doubt = self._why_end_is_unproven(data, salt, records, of_log)
         if records and identities.is_recovered(identity.cluster):
-            # Records from before the recovery may be left, and the groups of both clusters have the same numbers.
+            # Skip records left from before the recovery. They would be mistaken for the new cluster's, since the groups
+            # of both clusters have the same numbers.
             first = min(own, default=max([records[-1].generation, *(number + 1 for number in of_log)]))
             records = [record for record in records if record.generation >= first]
         logs, knows_groups = file_remains.replay(own, records, is_end_proven=not doubt)
@@ -119,13 +124,17 @@ class _LogFiles:
         return StoredLog(identity, logs, knows_groups, self._damage)
 
     def _owner(self, marked: Identity | None, newest: int, members: Collection[NodeId]) -> Identity:
-        """The identity of the log. The marker and the ``newest`` readable segment may differ only after a recovery."""
+        """Return the identity that the log belongs to, from the marker's and that of the ``newest`` readable segment.
+
+        If one replaces the other by a recovery, the later one wins. Otherwise a mismatch raises ``StartupError``,
+        unless ``members`` confirms the segment's identity.
+        """
         owner = self._identity_of(self._segments[newest])
         if marked is None or marked.cluster == owner.cluster or identities.replaces(owner.cluster, marked.cluster):
             return owner
         if identities.replaces(marked.cluster, owner.cluster):
             return marked
-        if owner.identity in members:  # Then the marker is the foreign file.
+        if owner.identity in members:  # ``members.json`` confirms the segment, so the marker is the foreign file.
             return owner
         raise _two_logs(self._directory, [DATABASE, f"{SEGMENT}{newest}"])
 
@@ -133,8 +142,10 @@ class _LogFiles:
         return identities.read(segment.manifest.identity, self._directory)
 
     def _own_salt(self, identity: Identity | None, marked: bytes | None, members: Collection[NodeId]) -> int | None:
-        """The salt of the node's own log. The journal and the marker each point to one. Without both, ``members``
-        decide.
+        """Return the salt of the node's own log, or None if it cannot be found.
+
+        A salt is a candidate if the journal's checksums match it, or if its segments have the marker's identity. If
+        there is no candidate and no marker, ``members`` decide. Raises ``StartupError`` if several candidates remain.
         """
         names = {each.manifest.salt: f"{SEGMENT}{number}" for number, each in self._segments.items()}
         owners = {each.manifest.salt: self._identity_of(each).identity for each in self._segments.values()}
@@ -155,8 +166,9 @@ class _LogFiles:
         return min(candidates, default=None)
 
     def _journal_data(self, salt: int) -> bytes:
-        """The journal, cut or padded to its original size, from which the position of each record's second copy
-        follows.
+        """Return the journal's bytes, cut or padded to its original size.
+
+        Each record is stored twice, and the position of the second copy depends on that size.
         """
         sizes = (each.manifest.journal_bytes for each in self._segments.values() if each.manifest.salt == salt)
         size_bytes = next(sizes, JOURNAL_BYTES)

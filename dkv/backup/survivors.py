@@ -1,7 +1,8 @@
 """Puts together the newest state that the stopped nodes of one cluster have among them.
 
-``dkv restore`` and ``dkv recover`` use it. ``dkv.raft.salvage`` decides which checkpoint and entries each group's state
-is made of.
+``dkv restore`` and ``dkv recover`` use it. ``dkv.raft.salvage`` decides which checkpoint and entries each Raft group's
+state is made of. Keys are hashed into *slots*, which move between groups. The *home* group is on every node, and holds
+the *table* that maps slots to groups and groups to nodes.
 """
 
 from __future__ import annotations
@@ -30,15 +31,15 @@ from dkv.slots import HOME, SLOTS
 class Gaps(NamedTuple):
     """The slots that could not be fully recovered.
 
-    No node has a whole copy of the ``missing`` slots. Of the ``outdated`` ones there is only a copy that had stopped
-    following its group.
+    No node has a whole copy of the ``missing`` slots. The only copy of an ``outdated`` slot is in a replica that no
+    longer received that slot's writes.
     """
 
     missing: list[int]
     outdated: list[int]
 
     def __str__(self) -> str:
-        """A clause for a message, or "" if there are no gaps. Keys are spread evenly over the slots."""
+        """Describe the gaps for a message, or return "". Keys hash evenly, so a share of slots is a share of keys."""
         kinds = (("nobody has", self.missing), ("there is only an outdated copy of", self.outdated))
         return ", and ".join(
             f"{text} {100 * len(slots) / SLOTS:.1f} % of the keys ({len(slots)} of {SLOTS} slots)"
@@ -50,8 +51,8 @@ class Gaps(NamedTuple):
 class Loss(NamedTuple):
     """The entries of a group that were lost to damage.
 
-    Those from ``first_index`` to ``last_index``, which may be none, are surely lost. Unless ``is_end_proven``, any
-    number of later ones may be lost too.
+    The entries from ``first_index`` to ``last_index`` are certainly lost; that range may be empty. Unless
+    ``is_end_proven``, any number of later entries may be lost too.
     """
 
     group: GroupId
@@ -60,7 +61,7 @@ class Loss(NamedTuple):
     is_end_proven: bool
 
     def __str__(self) -> str:
-        """A clause for a message."""
+        """Describe the loss for a message."""
         if self.last_index < self.first_index:
             return f"entries of group {self.group} from {self.first_index} on may be missing"
         text = f"entries {self.first_index} to {self.last_index} of group {self.group} are missing"
@@ -122,8 +123,8 @@ class Survivors:
             )
             for each in self._replicas
         )
-        # A missing entry may have moved slots, which lifts the revisions of one group above those of another. So each
-        # missing entry of any group adds one to the greatest revision.
+        # A lost entry may have moved slots, which raises one group's revisions above another's. So the bound adds the
+        # number of lost entries of all groups.
         self.greatest = max(self.revision, self.home.locks.token) + sum(map(self._seen_beyond, groups))
         self.feature_level = features.unsharded(self.home.feature_level)
         self.endings = unshard.end_transactions(self._replicas)
@@ -133,8 +134,10 @@ class Survivors:
         self.members = list({each.identity: each for each in (*members_in(self.home.system), *hints)}.values())
 
     def voters(self, group: GroupId) -> tuple[NodeId, ...]:
-        """The group's voters. For home they come from its log. For other groups they come from the table, which is
-        newer than a replica that was closed.
+        """Return the group's voters.
+
+        The home group's come from its log. Those of other groups come from the table, which is more current than a
+        replica that has been closed.
         """
         if group == HOME or (placement := self.table.groups.get(group)) is None:
             return self.choices[group].voters
@@ -144,9 +147,9 @@ class Survivors:
         return sum(holder is not None and holder.group == group for holder in self._holders)
 
     def blocks(self, revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
-        """The merged state as the blocks of one group at ``revision``. This consumes the groups' states.
+        """Return the merged state as the checkpoint blocks of one group at ``revision``.
 
-        System rows with a prefix in ``without`` are left out.
+        This consumes the groups' states. System rows (dkv's own keys) with a prefix in ``without`` are left out.
         """
         size_bytes = sum(replica.machine.size_bytes for replica in self._replicas)
         if self.is_sharded:
@@ -156,9 +159,10 @@ class Survivors:
         return counted(blocks, "writing", size_bytes, self._progress)
 
     def _copies(self, group: GroupId) -> list[tuple[Stopped, Copy]]:
-        """The nodes' copies of a group.
+        """Return each node's copy of a group.
 
-        A node with a verdict may have a wrong state, so its checkpoints are used only if all copies are on such nodes.
+        A node that has recorded damage (a ``verdict``) may have a wrong state, so its checkpoints are used only if all
+        copies are on such nodes.
         """
         nodes = [node for node in self.nodes if group in node.copies]
         if all(node.verdict for node in nodes):
@@ -197,7 +201,7 @@ class Survivors:
         return group == HOME or group in node.copies or placement is None or not me or me in placement.hosts
 
     def _seen_beyond(self, group: GroupId) -> int:
-        """How many more indexes the files show than the group's recovered state has."""
+        """Return by how much the highest log index seen in any file exceeds that of the group's recovered state."""
         return max(0, max(node.seen.get(group, 0) for node in self.nodes) - self.choices[group].last.index)
 
     def _why_empty(self) -> str:
@@ -211,8 +215,10 @@ class Survivors:
         )
 
     def _add_older_replicas(self) -> None:
-        """Add lagging replicas that still have a missing slot, because the slot has since moved to a group that is
-        lost.
+        """Fill in missing slots from outdated replicas.
+
+        A slot is missing if it has moved to a group that is lost. A lagging replica of its former group may still have
+        it.
         """
         for group in self.newest:
             found = self._copies(group)
@@ -226,9 +232,9 @@ class Survivors:
                     self._replicas.append(older)
 
     def _holder(self, slot: int) -> Replica | None:
-        """The replica with the newest whole copy of the slot.
+        """Return the replica with the newest whole copy of the slot, or None.
 
-        An empty state of home does not count: it owns all slots, but only because home's data are lost.
+        An empty state of the home group does not count. It owns all slots, but only because that group's data are lost.
         """
         holder = unshard.holder(self._replicas, slot)
         return holder if holder is not None and holder.machine.applied_index else None

@@ -1,11 +1,12 @@
 """Takes a backup while the cluster runs, for ``GET /v1/backup``.
 
-A backup has an excerpt of each group (``parts``), from this node's replica if it has one. Each excerpt is pinned after
-a linearizable read, so it holds everything that was acknowledged before.
+A backup has an *excerpt* of each Raft group: a checkpoint and the log entries after it (module ``parts``). It comes
+from this node's replica if there is one. Each excerpt is *pinned* (captured) after a linearizable read, so it holds
+everything that was acknowledged before.
 
 Several groups are pinned under one read lock on all keys, and each group checks in its own state that the lock is still
-held. So no transaction is half done, and no clock is trusted. Home is pinned first, because the read lock does not
-cover its locks and tokens. The backup is the cluster's state at that moment.
+held. So no transaction is half done, and no clock is trusted. The home group is pinned first, because the read lock
+does not cover the clients' locks and tokens that it stores. The backup is the cluster's state at that moment.
 """
 
 from __future__ import annotations
@@ -41,14 +42,18 @@ from dkv.slots import HOME
 from dkv.store.contract import elsewhere
 
 POLL_INTERVAL_S: Final = 0.05
-"""The pause between two polls of a checkpoint that is being written, and between two attempts, to let writers in."""
+"""The pause between two polls of a checkpoint that is being written. It is also the pause between two attempts at a
+backup, in which blocked writes can proceed.
+"""
 ATTEMPTS_MAX: Final = 10
-"""An attempt fails if a move ends between two of its pins, or if its read lock is released as an orphan."""
+"""How many times pinning is tried. An attempt fails if slots finish moving between two of its pins, or if a group
+releases the read lock because it takes it for abandoned.
+"""
 PIN_TIMEOUT_S: Final = 1.5
-"""The timeout of a pin, which takes two round trips. It is short because writers wait meanwhile."""
+"""The timeout for pinning one group, which takes two round trips. It is short because writes are blocked meanwhile."""
 FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
-"""The timeouts of successive attempts to fetch a chunk from another node. A lost frame is asked for again soon, and a
-slow link still gets enough time.
+"""The timeouts of successive attempts to fetch a chunk from another node. They start short so that a lost message is
+soon requested again, and grow so that a slow link still gets enough time.
 """
 RENEW_S: Final = LEASE_S / 6
 
@@ -80,7 +85,7 @@ class Backups:
     async def begin(self, deadline: float) -> Backup:
         """Pin all groups and return the backup.
 
-        Each step gets as much time as now remains until ``deadline``. Writing a checkpoint may take longer.
+        Each step's timeout is the time that now remains until ``deadline``. Waiting for a checkpoint may take longer.
         """
         step_s = deadline - self._clock.now()
         for _ in range(ATTEMPTS_MAX):
@@ -95,7 +100,7 @@ class Backups:
         raise Timeout(text, outcome=Outcome.NOT_APPLIED)
 
     async def _attempt(self, step_s: float) -> Backup:
-        # All groups answer before any is locked, so that one without a leader does not stall the writers of the others.
+        # Wait for all groups before locking any, so that a group without a leader does not stall writes to the others.
         nodes = {group: await self._ready(group, step_s) for group in sorted(self._routing.table.groups)}
         backup, keepers = (self._rpc.life, next(self._numbers)), set(nodes.values())
         with ExitStack() as stack:
@@ -126,7 +131,7 @@ class Backups:
     async def _pin_all(
         self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float
     ) -> dict[GroupId, Pinned]:
-        """Pin all groups at one moment. Raises ``SlotMoved`` unless the pins are one state of all keys."""
+        """Pin all groups at one moment. Raises ``SlotMoved`` unless the pins form a consistent state of all keys."""
 
         async def pin(group: GroupId, hold: entries.TxnId | None) -> Pinned:
             with suppress(Timeout):
@@ -139,7 +144,8 @@ class Backups:
         async with self._coordinator.read_lock(dict.fromkeys(nodes, entries.Part(held_prefix="")), deadline) as hold:
             pins = {HOME: await pin(HOME, hold)}
             pins |= values(await outcomes({group: pin(group, hold) for group in nodes if group != HOME}))
-        await self._routing.confirm(deadline)  # A group that was founded meanwhile was not locked.
+        # Refresh the list of groups: one that was created meanwhile was not locked.
+        await self._routing.confirm(deadline)
         holdings = {group: each.ownership for group, each in pins.items()}
         if self._routing.table.groups.keys() != pins.keys() or not unshard.has_each_slot_once(holdings):
             raise elsewhere()
@@ -177,7 +183,7 @@ class Backups:
         for timeout_s in FETCH_TIMEOUTS_S[:-1]:
             with suppress(Timeout, LeadershipLost, NoLeader):
                 return await self._rpc.ask(node, request, bytes, self._clock.now() + timeout_s)
-            await asyncio.sleep(timeout_s / 4)  # A broken link is dialled again meanwhile.
+            await asyncio.sleep(timeout_s / 4)  # Leave time for a broken link to be dialled again.
         return await self._rpc.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
 
     async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:

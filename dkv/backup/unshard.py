@@ -1,8 +1,11 @@
-"""Merges the states of several groups into one unsharded state.
+"""Merges the states of several Raft groups into one unsharded state.
 
-``bootstrap`` calls this for a backup, and ``survivors`` for stopped nodes. The states in a backup are of one moment.
-The survivors' states are not: a group may be missing, and a slot may be in two groups or in the middle of a move. Each
-slot is taken from the group that owned it last, judged by the epochs of the moves.
+Keys are hashed into *slots*, which move between groups, and each move has a higher *epoch* than the one before. The
+*home* group also holds the locks and dkv's own keys (the system rows).
+
+``bootstrap`` calls this for a backup, and ``survivors`` for stopped nodes. The states in a backup are all from one
+moment. The survivors' states are not: a group may be missing, and a slot may be in two groups or in the middle of a
+move. Each slot is taken from the group that owned it last, judged by the epochs.
 """
 
 from __future__ import annotations
@@ -37,8 +40,8 @@ from dkv.kv.structs import Group, HorizonBlock
 from dkv.slots import HOME, SLOTS, slot_of
 
 FINISH_GAP: Final = 500_000_000
-"""Added to the index at which prepared transactions are finished here, so that they get no revision that the old
-cluster later gave to another value. It is half of ``restore.REVISION_GAP``.
+"""The offset added to the log index at which ``end_transactions`` finishes prepared transactions. It keeps their writes
+from getting a revision that the old cluster later gave to another value. It is half of ``restore.REVISION_GAP``.
 """
 
 _decode_ids: Final = msgspec.msgpack.Decoder(Group).decode
@@ -62,7 +65,7 @@ class Replica(NamedTuple):
 
 
 class Endings(NamedTuple):
-    """How many prepared transactions were committed and aborted. A ``doubtful`` one may show in only some groups."""
+    """How many prepared transactions were committed, aborted, or ``doubtful``: perhaps applied in only some groups."""
 
     committed: int = 0
     aborted: int = 0
@@ -70,9 +73,7 @@ class Endings(NamedTuple):
 
 
 def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
-    """A rank that is greater for a later owner of the slot, or None if the group does not have all of the slot's
-    keys.
-    """
+    """Return a sort key that is greater for a later owner of the slot, or None if the group lacks some of its keys."""
     if ownership.phase is Phase.DONE or slot not in ownership.slots:
         return (ownership.epoch, 2) if ownership.owned[slot] else None
     if ownership.phase is Phase.ARRIVING or ownership.is_dropping:
@@ -81,7 +82,10 @@ def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
 
 
 def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
-    """The replica with the newest whole copy of the slot. In ``replicas``, a group's newer replicas must come first."""
+    """Return the replica with the newest whole copy of the slot, or None.
+
+    If ``replicas`` has several of one group, the newer ones must come first.
+    """
     found: dict[int, tuple[tuple[int, int], Replica]] = {}
     for replica in replicas:
         if (rank := recency(replica.ownership, slot)) is not None:
@@ -90,7 +94,10 @@ def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
 
 
 def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
-    """Whether each slot has one owner among these groups, or is frozen and whole while its target still waits."""
+    """Return whether these groups together hold exactly one whole copy of each slot.
+
+    A slot in the middle of a move counts for its source, if it is frozen and whole there and the target still waits.
+    """
     counts = [sum(column) for column in zip(*(ownership.owned for ownership in holdings.values()), strict=True)]
     for source in holdings.values():
         target = holdings.get(source.partner, Ownership())
@@ -102,13 +109,13 @@ def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
 
 
 def _partial_holders(replicas: Sequence[Replica], slot: int) -> list[Replica]:
-    """The replicas that have some keys of a slot of which none has a whole copy, newest first."""
+    """Return the replicas that have some of a moving slot's keys, newest first. For slots without a whole copy."""
     moving = [each for each in replicas if each.ownership.phase is not Phase.DONE and slot in each.ownership.slots]
     return sorted(moving, key=lambda each: (-each.ownership.epoch, each.ownership.phase is Phase.ARRIVING))
 
 
 def end_transactions(replicas: Sequence[Replica]) -> Endings:
-    """Commit or abort the prepared transactions in these states. Read locks need no finish, and are skipped."""
+    """Commit or abort the prepared (undecided) transactions in these states. Mere read locks are skipped."""
     pending = {
         txn: record.groups
         for replica in replicas
@@ -135,9 +142,9 @@ def end_transactions(replicas: Sequence[Replica]) -> Endings:
 
 
 def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tuple[Verdict, bool]:
-    """Return the transaction's verdict, and whether it is certain to be the same in all groups.
+    """Return the transaction's verdict (commit or abort), and whether it is certainly the same in all groups.
 
-    A transaction that no group has finished is committed only if all votes are known.
+    A transaction that no group has finished is committed only if the votes of all its groups are known.
     """
     shards = {replica.group: replica.machine.shard for replica in reversed(replicas)}
     cast = [None if (shard := shards.get(group)) is None else shard.prepared.vote_on(txn) for group in groups]
@@ -145,7 +152,7 @@ def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tupl
     for replica in replicas:
         if txn in replica.records and (verdict := replica.records[txn].verdict) is not None:
             return verdict, verdict.branch is Branch.NONE or len(known) == len(groups)
-    # A group that has forgotten the transaction may have committed it. One that never voted has not.
+    # A group that has forgotten the transaction may have committed it, but a group that never voted cannot have.
     is_certain = shards.keys() >= set(groups) and all(vote.kind is not VoteKind.FORGOTTEN for vote in known)
     is_refused = any(vote.kind in (VoteKind.BLOCKED, VoteKind.ELSEWHERE) for vote in known)
     return votes.verdict_of(known) if len(known) == len(groups) else Verdict(Branch.NONE), is_certain or is_refused
@@ -154,7 +161,7 @@ def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tupl
 class Merge:
     """Merges replicas into one state.
 
-    The first of ``replicas`` must be home's newest. The merged state gets its clock, locks and system rows.
+    ``replicas[0]`` must be the home group's newest replica. The merged state gets its clock, locks and system rows.
     """
 
     def __init__(self, replicas: Sequence[Replica]) -> None:
@@ -166,7 +173,7 @@ class Merge:
         ]
 
     def count(self) -> int:
-        """The number of users' keys in the merged state, as ``KeyValue.count`` counts them."""
+        """Return the number of users' keys in the merged state, as ``KeyValue.count`` counts them."""
         return sum(map(self._count, self._replicas))
 
     def _count(self, replica: Replica) -> int:
@@ -177,8 +184,9 @@ class Merge:
         return sum(len(self._taken(replica, each.records)) for each in frozen if isinstance(each, blocks.RowsBlock))
 
     def blocks(self, index: int, system: Mapping[str, Row]) -> Iterator[bytes]:
-        """Yield the merged state at ``index``, with these system rows. To save memory, this consumes the replicas'
-        states.
+        """Yield the checkpoint blocks of the merged state at ``index``, with the system rows ``system``.
+
+        To save memory, this consumes the replicas' states.
         """
         home, ids = self._home, list[list[bytes]]()
         tables = [(each.machine.ids, each.machine.clock_ms) for each in self._replicas]
@@ -197,9 +205,7 @@ class Merge:
         yield blocks.encode(blocks.End(rows - len(system), len(system), ids_count, digest_hex(digest)))
 
     def _rows(self, system: Mapping[str, Row], ids: list[list[bytes]]) -> Iterator[dict[str, bytes]]:
-        """Yield the merged state's records. Each replica's groups of idempotency ids are appended to ``ids`` on the
-        way.
-        """
+        """Yield the merged state's encoded rows in batches, and append each replica's idempotency ids to ``ids``."""
         yield _records(system)
         shared = {each for sources in self._sources for each in sources[:-1]}
         for replica in self._replicas:
@@ -214,8 +220,9 @@ class Merge:
                     pass
 
     def _taken(self, replica: Replica, records: dict[str, bytes]) -> dict[str, bytes]:
-        """Those of ``records`` that the merged state takes from this replica, with expiries converted to home's
-        clock.
+        """Return those of ``records`` that the merged state takes from this replica.
+
+        Their expiry times are converted to the home group's clock.
         """
         machine, taken, expiring = replica.machine, {}, {}
         for key, record in records.items():
@@ -230,10 +237,11 @@ class Merge:
         return taken | _records(expiring) if expiring else taken
 
     def _newest_ids(self, ids: list[list[bytes]], horizon: HorizonBlock) -> tuple[list[bytes], int, HorizonBlock]:
-        """Merge the replicas' idempotency ids, keeping as many of the newest as one table holds.
+        """Merge the replicas' idempotency ids, keeping the newest up to the limit ``IDS_MAX``.
 
-        Returns the encoded groups, oldest first, the number of ids, and ``horizon`` extended to cover the ids that are
-        left out. The groups get made-up indexes, which only keep their order.
+        The ids come in batches (``Group``, which is not a Raft group). Returns the encoded batches, oldest first, the
+        number of ids, and ``horizon`` (the record of which ids are forgotten) extended to cover the ids left out. The
+        batches get made-up log indexes, which only preserve their order.
         """
         seen: set[Id] = set()
         seen_places: dict[Id, bytes] = {}
@@ -257,9 +265,10 @@ class Merge:
         return kept[::-1], len(seen) + sum(map(len, seen_places.values())), horizon
 
     def _ids_of(self, replica: Replica, groups: list[bytes]) -> Iterator[Group]:
-        """Yield the replica's ids that belong in the merged state, newest first, with times on home's clock.
+        """Yield the replica's idempotency ids that belong in the merged state, newest first, on the home group's clock.
 
-        All of home's ids are kept, because home also answers for locks and deleted prefixes, whatever their slots.
+        An id belongs there if its slot is taken from this replica. All ids of the home group are kept, because it also
+        serves locks and prefix deletions, whatever their slots.
         """
         is_home, shift_ms = replica.machine is self._home, self._home.clock_ms - replica.machine.clock_ms
         slots = {slot for slot, sources in enumerate(self._sources) if is_home or replica in sources}
