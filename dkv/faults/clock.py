@@ -19,10 +19,12 @@ from dkv.faults.bodies import understood
 from dkv.runtime.clock import Clock, MonotonicClock
 
 JUMP_S_MAX = 86_400.0
-"""The largest jump: a day, far beyond every timeout. A monotonic clock that is set back stands still that long."""
+"""The largest jump of the monotonic clock: a day, far beyond every timeout. After a backward jump, that clock stands
+still for as long as the jump was.
+"""
 
 WALL_JUMP_S_MAX = 1e9
-"""About thirty years, so that the wall clock's time stays positive."""
+"""The largest jump of the wall clock: about thirty years, so that its time stays positive."""
 
 Rate = Annotated[float, msgspec.Meta(ge=0.01, le=100.0)]
 
@@ -60,11 +62,11 @@ class FaultyClock:
 
     def __init__(self, true: Clock) -> None:
         self._true = true
-        # The function and its lower bound are replaced together, because other threads may read them meanwhile.
+        # The linear function and its lower bound share one tuple, so that other threads see them change together.
         self._course = _Line(start := true.now(), start, 1.0), float("-inf")
 
     def now(self) -> float:
-        """Return the time. It stands still after a backward jump, until that is made up."""
+        """Return the time. After a backward jump it stands still until the clock has caught up."""
         line, floor = self._course
         return max(floor, line.at(self._true.now()))
 
@@ -86,7 +88,7 @@ class FaultyClock:
 
     @property
     def offset_s(self) -> float:
-        """How far it is ahead of the true clock."""
+        """The seconds by which this clock is ahead of the true one."""
         line, floor = self._course
         true = self._true.now()
         return max(floor, line.at(true)) - true
@@ -96,10 +98,10 @@ class FaultyWall:
     """A wall clock that can jump and run at a wrong rate."""
 
     def __init__(self, true: Callable[[], float]) -> None:
-        """``true``: seconds since the epoch (``time.time``)."""
+        """``true`` returns the real seconds since the epoch, like ``time.time``."""
         self._true = true
         self._line = _Line(true(), 0.0, 0.0)
-        """The offset from the true time. Keeping an offset lets a healthy clock follow when the machine's is set."""
+        """The offset from the true time. Storing an offset lets this clock follow when the machine's clock is set."""
 
     def now(self) -> float:
         """Seconds since the epoch, as this node sees them."""
@@ -107,7 +109,7 @@ class FaultyWall:
         return true + self._line.at(true)
 
     def drift(self, jump_s: float, rate: float) -> None:
-        """As ``FaultyClock.drift``."""
+        """Jump once by ``jump_s``, and run at ``rate`` from now on."""
         true = self._true()
         self._line = _Line(true, self._line.at(true) + jump_s, rate - 1.0)
 
@@ -121,7 +123,7 @@ class FaultyWall:
 
     @property
     def offset_s(self) -> float:
-        """How far it is ahead of the true clock."""
+        """The seconds by which this clock is ahead of the true one."""
         return self._line.at(self._true())
 
 

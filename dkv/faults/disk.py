@@ -1,17 +1,19 @@
 """Injected disk faults: a disk that is full, failing or slow, or that loses unflushed data in a power cut.
 
-All of a node's writes pass through here: SQLite's through ``disk_sqlite``, and the others through ``FaultyFiles``.
+All of a node's writes pass through here: SQLite's through ``disk_sqlite``, and the others through ``FaultyFiles``. The
+faults are the fields of ``DiskState``:
 
-- ``volatile`` keeps writes in this process's memory until they are flushed, so that SIGKILL acts as a power cut. The
+- ``volatile`` keeps writes in this process's memory until they are fsynced, so that SIGKILL acts as a power cut. The
   next start finds no byte that was not fsynced, and no rename whose directory was not. An orderly stop (``flush``)
   writes the rest out, as an operating system would.
 - ``torn`` imitates a real disk, which may keep any part of unflushed data. A prefix of each unflushed write reaches the
-  disk at once, with a length that is no multiple of a sector. At random, the rest may follow at the next write. A
+  disk at once, with a length that is not a multiple of a sector. At random, the rest may follow at the next write. A
   power cut then leaves earlier writes whole or partial, and the newest partial. Flushed data stays, and bytes outside a
   write never change (SQLite's "powersafe overwrite").
 - ``full`` refuses every write, even over existing bytes, as copy-on-write file systems do.
 - ``io_error`` refuses new files, writes, renames and flushes, but not reads or deletions. A failed flush has flushed
   nothing.
+- ``fsync_delay_s`` delays every fsync.
 - ``free_bytes`` caps the reported free space, but refuses nothing.
 """
 
@@ -96,8 +98,8 @@ _TRUNCATED = None
 class Unflushed:
     """One file's unflushed writes and truncations, in order. Reads see them, as they would see the page cache.
 
-    A list suffices, because there are few at a time: a commit's frames, or a checkpoint's blocks. ``size_bytes`` begins
-    as the size on disk, and follows the size that the program sees.
+    A list suffices, because there are few at a time: the writes of one commit, or a checkpoint's blocks. ``size_bytes``
+    begins as the size on disk, and then tracks the size that the program sees.
     """
 
     def __init__(self, size_bytes: int) -> None:
@@ -198,9 +200,7 @@ class FaultyFile:
                 self._raw.truncate(size_bytes)
 
     def sync(self) -> None:
-        """Make all changes durable. This calls the real fsync too, so that injection keeps the real disk's
-        behaviour.
-        """
+        """Make all changes durable. The real fsync is called too, so that the real disk still behaves as usual."""
         self._disk.before_sync()
         self.flush()
         self._raw.sync()
@@ -218,7 +218,7 @@ class FaultyFile:
         self.discard()
 
     def discard(self) -> None:
-        """Drop the unflushed changes and stop tracking the file, once it is deleted, or closed and flushed."""
+        """Drop any unflushed changes and stop tracking the file. Call after it was deleted, or flushed and closed."""
         with self._disk.lock:
             self._drop()
             self._disk.open_files.discard(self)
@@ -259,7 +259,7 @@ Inode = tuple[int, int]
 
 
 class FaultyFiles:
-    """Implements ``dkv.runtime.files.Files`` on a faulty disk, for log files, checkpoints, snapshots and hints.
+    """Implements ``dkv.runtime.files.Files`` on a faulty disk, for all of a node's files except SQLite's.
 
     A file that is closed before it is flushed stays unflushed, as in a page cache. It is kept open here until it is
     flushed or deleted, or the process dies. Injected faults are raised as ``OSError``.
@@ -321,7 +321,7 @@ class FaultyFiles:
         return 0 if state.full else free_bytes if state.free_bytes is None else min(state.free_bytes, free_bytes)
 
     def flush(self) -> None:
-        """Carry out pending renames, and release closed files. The caller has flushed their bytes."""
+        """Carry out pending renames, and release closed files. The caller must have flushed the files' contents."""
         for directory in self._renames.directories():
             _rename_all(self._renames.take_into(directory))
         for file in list(self._written.values()):
@@ -342,7 +342,7 @@ class FaultyFiles:
             return os.pread(fd, size_bytes, offset) if written is None else written.file.read_at(offset, size_bytes)
 
     def is_named(self, path: Path, fd: int) -> bool:
-        """Whether a program finds the open file ``fd`` at ``path``."""
+        """Return whether ``path`` still names the open file ``fd``, taking pending renames into account."""
         with self._disk.lock:
             found = self._renames.on_disk(path)
             return found is not None and is_named(str(found), os.fstat(fd))
@@ -368,7 +368,7 @@ class FaultyFiles:
 
 
 class _WrittenFile:
-    """A ``dkv.runtime.files.Writable`` and ``Overwritable``."""
+    """A file that is open for writing on the faulty disk. It implements both ``Writable`` and ``Overwritable``."""
 
     def __init__(self, files: FaultyFiles, path: Path, inode: Inode, raw: OsRawFile, disk: DiskFaults) -> None:
         self.file, self._path = FaultyFile(raw, disk), path
@@ -408,7 +408,7 @@ class _WrittenFile:
 
 
 class _OpenFile:
-    """A file to read; ``dkv.runtime.files.Readable``."""
+    """A file that is open for reading on the faulty disk. It implements ``dkv.runtime.files.Readable``."""
 
     def __init__(self, files: FaultyFiles, path: Path) -> None:
         self._files = files
@@ -433,7 +433,9 @@ def _inode(stat: os.stat_result) -> Inode:
 
 
 FSYNC_DELAY_S_MAX = 60.0
-"""The longest delay. A slower disk amounts to a paused process, and the fault port itself waits behind the fsync."""
+"""The longest fsync delay that can be injected. A slower disk amounts to a paused process, and requests to the fault
+port itself have to wait for the fsync.
+"""
 
 SECTOR_BYTES = 512
 
@@ -525,7 +527,10 @@ class DiskFaults:
         self.check_io()
 
     def tear(self, raw: RawFile, offset: int, data: bytes) -> None:
-        """Let a part of a write that stays in memory reach the disk all the same."""
+        """Simulate a torn write: put a random prefix of ``data`` on the real disk, although it is not flushed.
+
+        Half of the time, the rest of the previous torn write is put there first.
+        """
         if self._torn is not None and self._rng.random() < 0.5:
             former, rest_at, rest = self._torn
             former.write_at(rest_at, rest)

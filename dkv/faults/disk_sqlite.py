@@ -1,8 +1,8 @@
 """SQLite's own files (database, WAL, rollback journal) on a faulty disk: a VFS over the platform's.
 
 Only used by a ``Storage`` that was given faults. Locks, sector size and deletion stay the platform's; reads, writes,
-sizes and flushes pass through ``FaultyFile``, and its ``OSError`` becomes the code that the platform's VFS would have
-returned.
+sizes and flushes pass through ``FaultyFile``. Its ``OSError`` from a write, a truncation or a sync becomes the error
+code that the platform's VFS would have returned.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Injected link faults: rules by peer and direction, and the lanes that apply them to traffic.
+"""Injected link faults: rules by peer and direction, and the *lanes* (delay queues) that apply them to traffic.
 
 A rule names a peer (``n2``, in any incarnation) and a direction, ``send`` or ``receive``. It applies to all traffic
 that goes that way: messages, keep-alives and handshakes. ``messages`` adds rules for single message types, as in
@@ -47,10 +47,11 @@ class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
 
 
 class Sorter(Generic[T]):
-    """A ``Pipe`` for all traffic, with another in front of it for each message type that ever had a rule.
+    """Applies one direction's faults to traffic, with separate faults for single message types. It does no I/O.
 
-    So an answer can be delayed, lost or duplicated while the heartbeats around it pass. Traffic without a rule of its
-    own keeps ``Pipe``'s invariants. This class does no I/O.
+    All traffic passes through one common ``Pipe``. Each message type that ever had a rule first passes through a pipe
+    of its own. So one type can be delayed, lost or duplicated while the heartbeats around it pass. Traffic without a
+    rule of its own keeps ``Pipe``'s invariants.
     """
 
     def __init__(self, rng: random.Random, course: Course) -> None:
@@ -84,18 +85,18 @@ class Sorter(Generic[T]):
             own.put((thing, size_bytes, kind), size_bytes, now, kind)
 
     def take_due(self, now: float) -> Iterator[T]:
-        """See ``Pipe.take_due``."""
+        """Yield the items that have arrived by ``now``, in order."""
         for pipe in self._own.values():
             for thing, size_bytes, kind in pipe.take_due(now):
                 self._common.put(thing, size_bytes, now, kind)
         yield from self._common.take_due(now)
 
     def next_due(self) -> float:
-        """See ``Pipe.next_due``."""
+        """Return when an item next leaves any of the pipes, or infinity if none will."""
         return min(self._common.next_due(), *(pipe.next_due() for pipe in self._own.values()), float("inf"))
 
     def reshape(self, course: Course, now: float) -> None:
-        """Like ``Pipe.reshape``. Items held by a rule that was removed move on at once."""
+        """Change the faults, also for items in transit. Items held by a rule that was removed move on at once."""
         self.course = course
         self._common.reshape(course.common, now)
         for name in {**self._own, **course.messages}:
@@ -110,12 +111,13 @@ class Sorter(Generic[T]):
 
 
 HELD_OPEN_MAX = 256
-"""The most connections held open behind a cut. A cut peer adds at most one every few seconds. Beyond this limit the
-oldest is really closed, to save file descriptors.
+"""The maximum number of closed connections whose sockets are kept open, so that a cut-off peer does not notice the
+close. Each such peer adds at most one every few seconds. Beyond this limit the oldest is really closed, to save file
+descriptors.
 """
 
 SLACK_S = 0.001
-"""uvloop's timers count in milliseconds, and may fire one early."""
+"""How early an item may be delivered. uvloop's timers count in milliseconds, and may fire a millisecond early."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -142,10 +144,10 @@ class Transport(Protocol):
 
 
 class Lane:
-    """One direction of one link: a pipe of callbacks, and the timer that calls each when it is due."""
+    """Applies the faults to one direction of one link. Its items are callbacks, which a timer calls when due."""
 
     def __init__(self, rng: random.Random, clock: Clock, course: Course) -> None:
-        """``clock`` must be a real clock, because the event loop does the waiting."""
+        """``clock`` must be the real clock, without injected faults, because the event loop does the waiting."""
         self._clock = clock
         self._pipe: Sorter[Callable[[], object]] = Sorter(rng, course)
         self._timer: asyncio.TimerHandle | None = None

@@ -1,11 +1,11 @@
 """Models one direction of a faulty link: when each item arrives, and how many times. It does no I/O.
 
 An item waits for bandwidth (``rate_bytes_s``), and then travels for ``delay_s`` plus up to ``jitter_s``. Items arrive
-in order, except for messages that were drawn for reordering. A cut pipe holds everything until it is healed, as TCP
-does.
+in order, except for messages that were randomly chosen for reordering. A cut pipe holds everything until it is healed,
+as TCP does.
 
-Invariants: with ``loss`` 0 nothing is lost, and without ``reorder`` the order is kept. After a change of shape, items
-in transit are treated as if they had been put in at that moment.
+Invariants: with ``loss`` 0 nothing is lost, and without ``reorder`` the order is kept. After a change of the faults
+(the pipe's ``Shape``), items in transit are treated as if they had been put in at that moment.
 """
 
 from __future__ import annotations

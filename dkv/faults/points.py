@@ -37,7 +37,10 @@ POINTS = {
     "apply.before": "An entry is committed; this node is about to apply it.",
     "apply.after": "An entry is applied in memory; nobody was told.",
 }
-"""What is true at each point. A turn is one round of the Raft host: it persists, sends, and then answers."""
+"""For each crash point, a description of the node's state there.
+
+A *turn* is one round of the Raft host: it persists, sends, and then answers.
+"""
 
 
 class Machine(Protocol):
@@ -75,7 +78,7 @@ class Points:
             self._armed = {name: (k, self._hits[name] + k) for name, k in checked.items()}
 
     def hit(self, name: str) -> None:
-        """Count a hit, and kill the process if this is the armed one."""
+        """Count a hit of the point ``name``, and kill the process if the point is armed for this hit."""
         assert name in POINTS, f"{name} is no point"
         with self._lock:
             self._hits[name] += 1

@@ -1,4 +1,7 @@
-"""The state behind the fault port. Each of its four parts is replaced as a whole, and all are healed together."""
+"""The faults that tests inject into a node through its fault port.
+
+There are four parts: links, clock, disk and crash points. Each is replaced as a whole, and all are healed together.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,10 @@ from dkv.runtime.files import OS_FILES, Files
 
 
 class Faults:
-    """The node's injected faults of links, clock and disk, and its crash points. Created before their users."""
+    """A node's injected link, clock and disk faults, and its crash points. It is created before the components."""
 
     def __init__(self, rng: random.Random, links: LinkFaults | None = None) -> None:
-        """Pass ``links`` to supply link faults that know the message types."""
+        """Pass ``links`` to allow faults for single message types; the default ``LinkFaults`` knows no types."""
         self.links = links if links is not None else LinkFaults(rng)
         self.clock = ClockFaults()
         self.points = Points()
