@@ -34,7 +34,7 @@ _FLAWS: Final = {
     48: _OUTSIDE_CONSTRAINTS,
     79: _NO_AUTHORITY,
 }
-"""All these numbers are OpenSSL's, ``X509_V_ERR_*``."""
+"""Explanations by OpenSSL's verification code. These and the numbers above are its ``X509_V_ERR_*`` values."""
 
 _NO_TLS: Final = "the other side speaks no TLS"
 _REASONS: Final = {
@@ -89,9 +89,9 @@ def trusting(file: str | os.PathLike[str] | None = None, *, pem: str | None = No
 
 
 def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Set the two verification flags whose defaults Python 3.13 changed.
+    """Set the two verification flags whose defaults Python 3.13 changed, so that all versions behave alike.
 
-    As in curl and Go, an intermediate is trusted without its root, and an authority needs no keyUsage or key
+    As in curl and Go, an intermediate authority is trusted without its root. An authority needs no keyUsage or key
     identifier, because ``openssl req -x509`` writes no keyUsage.
     """
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
@@ -99,7 +99,7 @@ def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 class Unfit(StartupError):
-    """The files can be read, but other nodes would refuse the certificate. ``why`` is a clause."""
+    """The files can be read, but other nodes would refuse the certificate. ``why`` is the reason alone."""
 
     def __init__(self, cert: Path, why: str) -> None:
         super().__init__(f"--tls-cert {cert}: {why}.")
@@ -107,7 +107,7 @@ class Unfit(StartupError):
 
 
 class Link(NamedTuple):
-    """One certificate of a chain. Its times are in seconds since 1970."""
+    """One certificate of a chain. Its times are in seconds since the epoch, and instances sort by expiry."""
 
     ends_s: float
     begins_s: float
@@ -142,7 +142,7 @@ class Certificates:
         self.load()
 
     def load(self) -> None:
-        """Use the files for all new connections. Raises ``StartupError``, and then changes nothing."""
+        """Reload the files, and use them for all new connections. On ``StartupError`` the old ones stay in use."""
         server, client = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
         contexts = Contexts(self._context(server, verifies_peer=False), self._context(server), self._context(client))
         try:
@@ -182,11 +182,11 @@ def _no_password() -> NoReturn:
 def _first_to_expire(contexts: Contexts, verified: Sequence[Link]) -> Link:
     """Return the certificate of the node's chain that expires first.
 
-    ``verified`` stops at the first trusted authority. Clients may trust only the root, so the certificates up to
-    the root count too, as far as --tls-ca has them.
+    ``verified`` is the chain up to the first trusted authority. Clients may trust only the root, so the certificates up
+    to the root count too, as far as --tls-ca has them.
 
-    An authority that is listed twice, renewed with the same name and key, lasts as long as its later certificate, which
-    OpenSSL uses once the earlier one has expired.
+    An authority may be listed twice, if it was renewed with the same name and key. It then lasts as long as its later
+    certificate, which OpenSSL uses once the earlier one has expired.
     """
     authorities = contexts.dialling.get_ca_certs(binary_form=True)
     to_root = _chain_under(authorities, contexts.serving, needs_root=True)
@@ -201,7 +201,7 @@ def _first_to_expire(contexts: Contexts, verified: Sequence[Link]) -> Link:
 
 
 def _chain_under(authorities: Sequence[bytes], serving: ssl.SSLContext, *, needs_root: bool) -> list[Link]:
-    """Return the chain that a client verifies if it trusts only these authorities, or [] if it refuses."""
+    """Return the chain that a client would verify if it trusted only ``authorities``, or [] if verification fails."""
     if not authorities:
         return []
     client = _with_our_rules(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))

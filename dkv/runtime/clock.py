@@ -1,5 +1,4 @@
-"""``Clock`` is the source of time for code that does input and output. Pure code takes ``now`` as an argument
-instead."""
+"""``Clock``, the source of time for code that does I/O. Pure code takes ``now`` as an argument instead."""
 
 import time
 from typing import Final, Protocol
@@ -23,7 +22,7 @@ class MonotonicClock:
     """The machine's monotonic clock, the one that asyncio's loops use as well."""
 
     now = staticmethod(time.monotonic)
-    """Seconds since boot. It has no wrapper, because the time is read about forty times per log entry."""
+    """Return the seconds since boot. No method wraps the call, because the time is read ~40 times per log entry."""
 
     def until(self, due: float) -> float:
         return max(0.0, due - time.monotonic())

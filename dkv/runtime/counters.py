@@ -8,7 +8,9 @@ from typing import Final
 
 _LEAST_S: Final = 0.0005
 BUCKETS_S: Final = tuple(_LEAST_S * 2**i for i in range(14))
-"""The buckets, from 0.5 ms to 4.1 s. prometheus_client's begin at 5 ms, far above the time of a local write."""
+"""The histogram buckets' upper bounds, from 0.5 ms to 4.1 s. The defaults of prometheus_client begin at 5 ms, far above
+the time of a local write.
+"""
 
 METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"})
 OTHER_METHOD: Final = "OTHER"
@@ -41,7 +43,10 @@ class Distribution:
 
 
 class RouteMeter:
-    """Counts one route's requests. ``template`` is its pattern (``/v1/kv/{key}``), since keys must not be labels."""
+    """Counts and times the requests of one HTTP route.
+
+    ``template`` is the route's pattern (``/v1/kv/{key}``). It labels the metrics, since keys must not become labels.
+    """
 
     __slots__ = ("counts", "durations", "template")
 

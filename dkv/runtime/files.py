@@ -1,9 +1,8 @@
-"""``Files`` is the protocol of the file operations that durability rests on. The log, the checkpoints and the small
-files of a node are written through it.
+"""Defines ``Files``, the interface through which a node writes its log, its checkpoints and its small files.
 
-``OS_FILES`` calls the operating system; ``dkv.faults.disk`` stands in its place where a disk is to lose power,
-fill up or fail. Invariant: bytes are durable after ``sync``, names (new, renamed) after ``fsync_directory``, and
-nothing else is.
+``OS_FILES`` implements it with the operating system's calls. Tests use ``dkv.faults.disk`` instead, to simulate a disk
+that loses power, fills up or fails. Invariant: bytes are durable after ``sync``, new and changed names are durable
+after ``fsync_directory``, and nothing else is durable.
 """
 
 from __future__ import annotations
@@ -18,18 +17,19 @@ from typing import Protocol
 from dkv.runtime.linux import release_pages, sync, sync_data
 
 WRITEBACK_BYTES = 1024 * 1024
-"""Writeback to the disk is started after each this many bytes."""
+"""How many bytes are appended to a new file before the kernel is asked to start writing them to the disk."""
 
 NAME_CHECK_INTERVAL_S = 0.02
-"""A stream of commits checks this often that its open files still have their names.
+"""How often log commits check that their open files have not been renamed, deleted or replaced.
 
-A check in each commit would cost a tenth of a lone client's sets a second. Commits write through descriptors, so they
-never reach the file that has taken the name. The outcome is the same as if the name had changed this much later.
+A check in every commit would cost a single client a tenth of its sets per second. A late check is safe: commits write
+through descriptors, so they never reach a file that has taken over the name. The outcome is the same as if the name had
+changed up to ``NAME_CHECK_INTERVAL_S`` later.
 """
 
 
 class Writable(Protocol):
-    """A new file that grows at its end. Every method but ``close`` raises ``OSError``."""
+    """A new file that is only appended to. Every method but ``close`` may raise ``OSError``."""
 
     def write(self, data: bytes) -> None: ...
 
@@ -41,16 +41,19 @@ class Writable(Protocol):
 
 
 class Overwritable(Protocol):
-    """A file whose bytes are replaced where they are. Every method but ``close`` raises ``OSError``."""
+    """An existing file that is overwritten in place. Every method but ``close`` may raise ``OSError``."""
 
     def write_at(self, offset: int, data: bytes) -> None: ...
 
     def holds(self, offset: int, data: bytes) -> bool:
-        """Whether the file has ``data`` at ``offset``, and had its name within ``NAME_CHECK_INTERVAL_S``."""
+        """Return whether the file has ``data`` at ``offset``, and can still be found under its path.
+
+        The path is checked at most every ``NAME_CHECK_INTERVAL_S``.
+        """
         ...
 
     def sync(self) -> None:
-        """Everything written is on disk on return."""
+        """Make the written bytes durable."""
         ...
 
     def close(self) -> None: ...
@@ -112,7 +115,8 @@ def replace_file(files: Files, path: Path, data: bytes) -> None:
 def make_directory(files: Files, directory: Path) -> None:
     """Create ``directory`` and its missing parents, durably. Raises ``OSError``.
 
-    The deepest directory that already exists is synced too, because its creator may have been killed before that.
+    The entry of the deepest directory that already exists is synced too, because the process that created it may have
+    been killed before syncing it.
     """
     path = [directory, *directory.parents]
     there = next((number for number, each in enumerate(path) if each.exists()), len(path) - 1)
@@ -144,7 +148,7 @@ def write_all_at(fd: int, offset: int, data: bytes) -> None:
 
 
 def is_named(path: str, status: os.stat_result, directory_fd: int | None = None) -> bool:
-    """Whether ``path`` leads to the file or directory of ``status``. Raises ``OSError`` if that cannot be told."""
+    """Return whether ``path`` leads to the inode that ``status`` describes. Raises ``OSError`` if ``stat`` fails."""
     try:
         found = os.stat(path, dir_fd=directory_fd)
     except (FileNotFoundError, NotADirectoryError):
@@ -153,7 +157,7 @@ def is_named(path: str, status: os.stat_result, directory_fd: int | None = None)
 
 
 class NameCheckTimer:
-    """Says when a stream of commits is to check a name again."""
+    """Limits the checks that an open file still has its name to one per ``NAME_CHECK_INTERVAL_S``."""
 
     def __init__(self) -> None:
         self._passed_at = float("-inf")
@@ -166,13 +170,13 @@ class NameCheckTimer:
 
 
 def drop_cache(path: Path) -> None:
-    """Let the next read of ``path`` come from the disk and not from memory, where the system offers that."""
+    """Drop the file from the page cache, where the system supports that, so that the next read comes from the disk."""
     with suppress(OSError), path.open("rb", buffering=0) as file:
         release_pages(file.fileno())
 
 
 class OsFiles:
-    """``Files`` as the operating system has them."""
+    """Implements ``Files`` with the operating system's calls."""
 
     def create(self, path: Path) -> Writable:
         return _NewFile(path)

@@ -81,7 +81,10 @@ sync_data: Callable[[int], None] = getattr(os, "fdatasync", sync) if _F_FULLFSYN
 
 
 def release_pages(descriptor: int, offset: int = 0, size_bytes: int = 0) -> None:
-    """Start writing these pages of a file out, and drop the clean ones. Does nothing without ``posix_fadvise``."""
+    """Start the writeback of this range of a file, and drop its clean pages from the page cache.
+
+    Does nothing without ``posix_fadvise``.
+    """
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, size_bytes, os.POSIX_FADV_DONTNEED)
 
@@ -193,9 +196,10 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def parent_death_signal() -> Callable[[], bool] | None:
-    """Return a function that has the kernel kill its caller when the thread that forked it ends; None if unsupported.
+    """Return a function by which a child process asks to be killed when the thread that forked it ends.
 
-    The function returns whether it worked. It imports nothing, so it may be called between fork and exec.
+    Returns None if the system cannot do that. The function returns whether it worked. It imports nothing, so it may be
+    called between fork and exec.
     """
     prctl, kill = _libc("prctl"), int(signal.SIGKILL)
     return None if prctl is None else lambda: bool(prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) == 0)
@@ -224,7 +228,10 @@ def has_ended(child_pid: int) -> bool:
 
 
 def process_began() -> float:
-    """Return this process's start time, in seconds since the epoch. On Linux psutil's answer may be a second off."""
+    """Return this process's start time, in seconds since the epoch.
+
+    On Linux it is read from ``/proc``, because psutil's answer may be a second off.
+    """
     if stat := _read(Path("/proc/self/stat")):
         ticks = int(stat.rpartition(")")[2].split()[19])  # proc(5): starttime
         return time.time() - (boot_time() - ticks / os.sysconf("SC_CLK_TCK"))
@@ -261,7 +268,7 @@ def _limit_files(root: Path) -> Iterator[Path]:
         own = PurePosixPath(path.lstrip("/"))
         for group in (own, *own.parents):
             if not controllers:
-                # Beyond memory.high the kernel slows a process down so much that its peers consider it dead.
+                # memory.high counts too: beyond it, the kernel slows a process down until its peers consider it dead.
                 yield from (top / group / "memory.max", top / group / "memory.high")
             elif "memory" in controllers.split(","):
                 yield top / "memory" / group / "memory.limit_in_bytes"
@@ -297,7 +304,7 @@ def move_heap() -> None:
     if not (setting := _read(path)) or "[never]" in setting:
         raise OSError(f"{path} says never" if setting else "this system has no transparent huge pages")
     for first, last in heap_ranges(Path("/proc/self/maps").read_text()):
-        with suppress(OSError):  # One range may fail (freed meanwhile, no large page left) and others work.
+        with suppress(OSError):  # Carry on if one range fails: it was freed meanwhile, or no large page is left.
             _call("madvise", ctypes.c_void_p(first), ctypes.c_size_t(last - first), _MADV_COLLAPSE)
 
 

@@ -21,17 +21,17 @@ from typing import Any, Final
 import msgspec
 
 QUEUE_LINES_MAX: Final = 10_000
-"""Some megabytes at most; a healthy writer never has more than a few lines waiting."""
+"""The capacity of the queue, which is some megabytes. Normally no more than a few lines are waiting."""
 
 STOP_S: Final = 2.0
-"""How long ``stop`` waits for what is queued; a blocked pipe must not keep the process from exiting."""
+"""How long ``stop`` waits for queued lines to be written. A blocked pipe must not keep the process from exiting."""
 
 REMIND_S: Final = 60.0
 REMIND_S_MAX: Final = 3600.0
-"""A lasting condition is logged at once, again after a minute, and then at doubling intervals of up to an hour."""
+"""The first and the longest interval between log lines about the same lasting condition. The interval doubles."""
 
 REMINDERS_MAX: Final = 256
-"""The most conditions remembered, since outside traffic can cause any number. The oldest is forgotten."""
+"""How many conditions ``Reminders`` tracks before it forgets the oldest. Outside traffic can cause any number."""
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "dropped", "taskName"}
 """The attributes of every log record. Any other came from ``extra``, and becomes a field."""
@@ -93,7 +93,10 @@ class _DroppingQueueHandler(QueueHandler):
         self._unreported = 0
 
     def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
-        """Copy the record without its arguments, which may change, and its traceback, which keeps objects alive."""
+        """Return a copy of the record with its message and traceback already formatted.
+
+        The arguments might change before the writer thread runs, and the traceback would keep objects alive.
+        """
         record = copy.copy(record)
         record.msg, record.args = record.getMessage(), None
         if record.exc_info:
@@ -122,7 +125,7 @@ class Log:
         self._lines: queue.Queue[logging.LogRecord | None] = queue.Queue(lines_max)
         self.entrance = _DroppingQueueHandler(self._lines)
         self._unwritten = 0
-        # A daemon: if its pipe is blocked for ever, the process can still end.
+        # A daemon thread, so that the process can exit even if the pipe stays blocked.
         self._writer = threading.Thread(target=self._write, name="log", daemon=True)
         self._writer.start()
 
@@ -132,7 +135,7 @@ class Log:
         return self.entrance.dropped + self._unwritten
 
     def stop(self) -> None:
-        """Write what is queued (bounded) and detach from the root logger."""
+        """Detach from the root logger, and wait a limited time for the queued lines to be written."""
         logging.getLogger().removeHandler(self.entrance)
         logging.captureWarnings(False)
         try:

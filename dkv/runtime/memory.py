@@ -1,6 +1,4 @@
-"""These functions tell how much memory this process may have, and parse and print sizes. The settings and the store's
-quota use them.
-"""
+"""Finds out how much memory this process may use, and parses and formats sizes in bytes."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ _SIZE: Final = re.compile(r"([0-9]{1,18})(?:\s*B|(\.[0-9]{1,9})?\s*([KMGT])(I?B?
 
 
 def memory_bytes(root: Path = Path("/")) -> int:
-    """The machine's memory, or the limit of a container or a systemd unit where that is less, used or not."""
+    """Return the machine's total memory, or the limit of this container or systemd unit if that is less."""
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return min([machine, *linux.memory_limits(root)])
 
@@ -28,15 +26,17 @@ def share_of_memory(share: float) -> int:
 
 
 def parse_size(text: str) -> int | None:
-    """Bytes, or None for what is no size. ``2GB`` counts in thousands. ``2GiB``, ``2Gi`` and, as for systemd and
-    Docker, ``2G`` count in 1,024s."""
+    """Parse a size such as ``2GB`` into bytes, or return None if the text is not a size.
+
+    ``2GB`` uses powers of 1,000. ``2GiB``, ``2Gi`` and (as in systemd and Docker) ``2G`` use powers of 1,024.
+    """
     match = _SIZE.fullmatch(text.strip().upper())
     if match is None:
         return None
     whole, fraction, prefix, suffix = match.groups("")
     unit = (1000 if suffix == "B" else 1024) ** (_PREFIXES.index(prefix) + 1) if prefix else 1
     size_bytes = int(Fraction(whole + fraction) * unit)
-    return size_bytes if size_bytes < 10**18 else None  # Gossip tells the others at most 18 digits.
+    return size_bytes if size_bytes < 10**18 else None  # The gossip tag for a memory limit holds at most 18 digits.
 
 
 def format_size(size_bytes: int) -> str:

@@ -1,11 +1,11 @@
 """Defines every metric of a node, with its name, help and labels. Only this module imports prometheus_client.
 
 Events are counted in plain numbers, at 0.5 µs per observation; the library's histogram and counter take locks, and cost
-3 µs per request. Current values, such as the term, are fetched as one ``Figures``. Both are converted to the library's
-metric families only during a scrape.
+3 µs per request. Current values, such as the term, are fetched together as one ``Figures`` object. Both are converted
+to the library's metric families only during a scrape.
 
-Invariant: only one thread observes each ``Distribution``. There are only about 20, since each adds 17 lines to a
-scrape.
+Invariant: each ``Distribution`` (histogram) is updated by only one thread. They are kept to about 20, since each adds
+17 lines to a scrape.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class GroupFigures:
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """A node's numbers at the moment of a scrape. Those of ``_COUNTERS`` count from the start of the process."""
+    """A node's metric values at the moment of a scrape. Those in ``_COUNTERS`` count from the process's start."""
 
     has_leader: bool = False
     is_leader: bool = False
@@ -82,9 +82,9 @@ class Figures:
     peer_match_index: Mapping[str, int] = field(default_factory=dict)
     """The match index by peer name. Only a leader has any."""
     gossip: GossipFigures | None = None
-    """None: the node does not gossip yet."""
+    """None until the node's gossip agent runs."""
     voters: int | None = None
-    """This and the following are None where the node does not know them, because a 0 would raise an alarm."""
+    """This and the other optional fields are None while the node does not know them, as a 0 would trigger alerts."""
     voters_reachable: int | None = None
     disk_free_bytes: int | None = None
     disk_reserve_bytes: int | None = None
@@ -94,7 +94,7 @@ class Figures:
     certificate_expires_at_s: float | None = None
     failed_handshakes: int | None = None
     troubles: Mapping[str, bool] = field(default_factory=dict)
-    """Whether each trouble is present, by its code."""
+    """Whether each trouble (health problem, see ``dkv.node.health``) is present, by its code."""
     slow: Mapping[str, bool] = field(default_factory=dict)
     """Whether the node is much slower than its peers, by cause."""
     slow_leader_transfers: int | None = None

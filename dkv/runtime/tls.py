@@ -1,15 +1,15 @@
-"""``TlsLayer`` puts TLS between a socket's transport and a protocol, on OpenSSL's memory buffers. The HTTP server and
-the links between nodes use it.
+"""``TlsLayer`` puts TLS between a socket's transport and a protocol, using OpenSSL's memory buffers.
 
-The event loop has such a layer too. A node needs four things that it lacks: one port for TLS and plain connections, a
-reason for each failed handshake at both ends, the newest certificate for each connection, and a bound on the handshakes
-in one pass of the loop.
+The HTTP server and the links between nodes use it instead of the event loop's own TLS, which lacks four things that a
+node needs: one port for TLS and plain connections, a reason for each failed handshake at both ends, the newest
+certificate for each connection, and a limit on the handshakes in one pass of the loop.
 
-The protocol is told of its connection before the handshake, so its own limits on number and time cover that too. What
-it writes meanwhile waits, and is never sent to a peer whose certificate was refused.
+The protocol's ``connection_made`` is called before the TLS handshake, so the protocol's limits on connections and its
+timeouts cover the handshake too. What it writes meanwhile is held back, and is never sent to a peer whose certificate
+was refused.
 
-A short record costs less for its cipher than for all that the processor has to fetch from memory. So the connections of
-a port share their buffers, and what they receive in one pass of the loop is decrypted in one go.
+For a short TLS record, CPU cache misses cost more than the cipher does. So the connections of a port share their
+buffers, and what they receive in one pass of the loop is decrypted in one batch.
 """
 
 from __future__ import annotations
@@ -26,19 +26,25 @@ from mypy_extensions import mypyc_attr
 from dkv.runtime.certificates import Certificates, explain
 
 HELLO: Final = b"\x16"
-"""The first byte of every TLS connection (RFC 8446 §5.1), and of none in HTTP or dkv's peer protocol."""
+"""The first byte of every TLS connection (RFC 8446 §5.1). Neither HTTP nor dkv's peer protocol begins with it."""
 
 RECORD_BYTES: Final = 16 * 1024
-"""The most that one record holds, so one read of this size leaves nothing of a record behind."""
+"""The maximum payload of one TLS record, so one read of this size always gets a whole record."""
 
 SHORT_BYTES: Final = 448
-"""Reads of this size allocate from Python's small-object pools; reading a whole record would call ``malloc``."""
+"""The read size for short input. Its buffer comes from Python's small-object pools, whereas a buffer of
+``RECORD_BYTES`` would need ``malloc``.
+"""
 
 SLICE_BYTES: Final = 4 * RECORD_BYTES
-"""The most bytes encrypted at a time. A memory buffer never shrinks, so a large write leaves this much allocated."""
+"""The maximum number of bytes encrypted at a time. OpenSSL's memory buffer never shrinks, so this limits what a large
+write leaves allocated.
+"""
 
 STEPS_PER_PASS: Final = 4
-"""The most handshake steps per pass of the loop. Each takes up to 1 ms, and hundreds would cause elections."""
+"""The maximum number of handshake steps per pass of the event loop. Each takes up to 1 ms, so hundreds at once would
+stall Raft long enough to cause elections.
+"""
 
 
 @mypyc_attr(native_class=False)
@@ -54,8 +60,8 @@ class NoTls(TlsRefused):
 class Buffers:
     """OpenSSL's input and output buffers.
 
-    Invariant: a connection empties both before it calls anything but OpenSSL. So all connections of a thread can share
-    them.
+    Invariant: a connection empties both before it calls any code other than OpenSSL. So all connections of a thread can
+    share them.
     """
 
     def __init__(self) -> None:
@@ -90,7 +96,7 @@ class Pacer:
         for place, layer in enumerate(readers):
             try:
                 layer.deliver()
-            except Exception:  # As under the loop itself, a protocol's error ends its own connection alone.
+            except Exception:  # As in the event loop itself, a protocol's error closes only its own connection.
                 layer.abort()
                 asyncio.get_running_loop().call_soon(self._deliver, readers[place + 1 :])
                 raise
@@ -108,11 +114,11 @@ class Pacer:
 
 
 class TlsLayer(asyncio.Protocol):
-    """The protocol of the socket's transport, and the transport of ``protocol``.
+    """Acts as the protocol of the socket's transport, and as the transport of the wrapped ``protocol``.
 
-    Like uvloop's transports it has the methods of ``asyncio.Transport`` and not its type.
-    With ``takes_plain`` the other side may begin without TLS, and its bytes then pass as they are.
-    ``on_refusal`` is told the other side's host and why the handshake failed.
+    Like uvloop's transports, it has the methods of ``asyncio.Transport`` without being a subclass. If ``takes_plain``
+    is true, the other side may begin without TLS, and bytes then pass through unchanged. ``on_refusal(host, reason)``
+    is called when a handshake fails.
     """
 
     def __init__(
@@ -127,7 +133,7 @@ class TlsLayer(asyncio.Protocol):
         self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
         self._buffers = buffers = Buffers() if pacer is None else pacer.buffers
         self._tls = context.wrap_bio(buffers.incoming, buffers.outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
-        # SSLObject's read and write are Python functions that only pass the call on.
+        # Call the C object directly, to skip the Python wrappers ``SSLObject.read`` and ``SSLObject.write``.
         inner = getattr(self._tls, "_sslobj", self._tls)
         self._decrypt: Callable[[int], bytes] = inner.read
         self._encrypt: Callable[[bytes | bytearray | memoryview], int] = inner.write
@@ -137,7 +143,7 @@ class TlsLayer(asyncio.Protocol):
         """Bytes that are not yet decrypted, and bytes that are not yet delivered."""
         self._error: Exception | None = None
 
-    # What the socket's transport calls
+    # Methods that the socket's transport calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._raw = cast(asyncio.Transport, transport)
@@ -241,9 +247,9 @@ class TlsLayer(asyncio.Protocol):
                 buffers.take_back()
         except ssl.SSLWantReadError:
             pass
-        except ssl.SSLError as error:  # In TLS 1.3 a dialler hears only here that its certificate was refused.
+        except ssl.SSLError as error:  # In TLS 1.3 a client learns only here that its certificate was refused.
             self._refuse(TlsRefused(explain(error)))
-        self._flush()  # A record may call for an answer of TLS's own.
+        self._flush()  # A received record may have made OpenSSL produce a reply of its own.
 
     def deliver(self) -> None:
         """Pass the decrypted bytes to the protocol, unless the connection was closed meanwhile."""
@@ -266,11 +272,11 @@ class TlsLayer(asyncio.Protocol):
     def _refuse(self, error: TlsRefused) -> None:
         self._error = error
         self._buffers.take_back()
-        self._flush()  # This is the alert that tells the other side why.
+        self._flush()  # Send the TLS alert that tells the other side why.
         self._on_refusal(self._host, str(error))
         self._raw.close()
 
-    # What the protocol calls
+    # Methods that the wrapped protocol calls
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._raw.is_closing():
@@ -295,11 +301,14 @@ class TlsLayer(asyncio.Protocol):
             return
         self._is_given_up = True
         if self._is_secure:
-            with suppress(ssl.SSLError):  # It asks for the other side's close_notify, which nobody needs to wait for.
+            # ``unwrap`` raises to wait for the other side's close_notify, which is not needed.
+            with suppress(ssl.SSLError):
                 self._tls.unwrap()
             self._flush()
         elif self._takes_plain and not self._has_heard:
-            self._raw.write(self._early)  # A plain client learns why it is turned away; any other has sent nothing.
+            # The client has sent nothing yet and may not speak TLS, so send what the protocol wrote (the reason for
+            # turning it away) unencrypted.
+            self._raw.write(self._early)
         self._raw.close()
 
     def abort(self) -> None:

@@ -1,4 +1,4 @@
-"""Paths and files as people write and save them: a leading ``~``, and UTF-16. Nodes and clients share these rules."""
+"""Handles two habits of user-supplied paths and files: a leading ``~``, and UTF-16. Used by nodes and clients."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from pathlib import Path
 
 
 def expand_home(text: str) -> Path:
-    """The path with ``~`` or ``~user`` at its start replaced by that home directory, as a shell would.
+    """Return the path with a leading ``~`` or ``~user`` replaced by that home directory.
 
-    A shell does not in quotes, in ``--flag=~/x``, in a file or in a unit's variables. Earlier versions took ``~`` as
-    a folder's name, so a file that exists only there is still found. Invariant: the result does not begin with ``~``,
-    so a message never prints a path that a shell would read as another one.
+    A shell leaves ``~`` unexpanded in quotes and in ``--flag=~/x``, and never sees paths in a configuration file or a
+    systemd unit. Earlier versions took ``~`` as a folder's name, so if the file exists only under such a folder, that
+    path is returned. Invariant: the result does not begin with ``~``, so a message never prints a path that a shell
+    would expand differently.
     """
     path = Path(os.path.expanduser(text))
     if not os.path.lexists(path) and os.path.lexists(text):
@@ -22,9 +23,9 @@ def expand_home(text: str) -> Path:
 
 
 def pem_encoding_hint(*paths: str | os.PathLike[str]) -> str:
-    """A clause that names the first of these PEM files that is in UTF-16 or UTF-32; empty if none is.
+    """Return advice, for an error message, about the first of these PEM files that is in UTF-16 or UTF-32, or "".
 
-    OpenSSL reads such files itself, and says only that it has found nothing in them.
+    OpenSSL cannot parse such a file, and reports only that it found nothing in it.
     """
     for path in filter(os.path.isfile, paths):
         with suppress(OSError), open(path, "rb") as file:
