@@ -1,8 +1,11 @@
 """A complete member of a Serf cluster without I/O: the SWIM layer, the Serf layer above it, and the glue between them.
 
-The I/O layer (``dkv.gossip.agent``, the *shell*) supplies bytes and time, and collects events with ``next_event``. What
-the layers ask of each other is handled here. ``Rekey`` is also passed out: the new keyring is already in use, but the
-shell must save it.
+SWIM tracks the members and detects failures. Serf adds graceful leaves, user events and queries. A *push/pull* is an
+exchange of two members' whole states over TCP.
+
+The I/O layer (``dkv.gossip.agent``, the *shell*) supplies bytes and time, and collects events with ``next_event``.
+Requests from one layer to the other are handled here and not passed out, except for ``Rekey``: the new keyring is
+already in use, but the shell must save it.
 """
 
 from __future__ import annotations
@@ -79,7 +82,8 @@ class Kernel:
         """Create the member. Raises ``limits.TooLarge`` if the tags do not fit.
 
         ``address`` is the advertised address. ``new_nonce`` returns 12 fresh random bytes. ``recovered`` holds the
-        snapshot's Lamport times. ``identity_tag`` names the tag by which a member is recognized at a new address.
+        Lamport times saved by the previous run. ``identity_tag`` names the tag by which a member is recognized at a new
+        address.
         """
         self.serf = Serf(name, address, rng=rng, now=now, profile=profile, keyring=keyring, recovered=recovered)
         self.swim = Swim(
@@ -102,7 +106,7 @@ class Kernel:
         self._joins_begun = 0
         self._settle(now)
 
-    # --- the machine --------------------------------------------------------------------------------------------------
+    # --- packets, streams, timers and events --------------------------------------------------------------------------
 
     def receive_packet(self, data: bytes, source: Address, now: float) -> None:
         """Handle a datagram."""
@@ -120,7 +124,10 @@ class Kernel:
         return answer
 
     def streams_to_open(self, now: float) -> list[StreamRequest]:
-        """Take the TCP requests to make, concurrently. Report each once, to ``stream_done`` or ``stream_failed``."""
+        """Take the TCP requests that the shell must make, which may run concurrently.
+
+        The shell reports each result once, to ``stream_done`` or ``stream_failed``.
+        """
         return self.swim.streams_to_open(now)
 
     def stream_done(self, stream: int, answer: StreamMessage, now: float) -> None:
@@ -149,10 +156,10 @@ class Kernel:
         self._settle(now)
         return self._events.popleft() if self._events else None
 
-    # --- what users want ----------------------------------------------------------------------------------------------
+    # --- commands -----------------------------------------------------------------------------------------------------
 
     def join(self, addresses: Iterable[Address], now: float, *, replay: bool = False) -> int:
-        """Start a push/pull with each address, and return a number. ``JoinSettled`` reports the result under it.
+        """Start a push/pull with each address, and return the number under which ``JoinSettled`` reports the result.
 
         With ``replay``, user events from before the join are delivered too. Raises ``serf.Leaving``.
         """
@@ -169,7 +176,7 @@ class Kernel:
         """Start an extra push/pull with a random alive member."""
         self.swim.exchange(now)
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- passing events between the layers ----------------------------------------------------------------------------
 
     def _settle(self, now: float) -> None:
         """Pass events between the two layers until neither has any left."""

@@ -1,1 +1,1 @@
-"""The asyncio shell around the gossip kernel: sockets, files and timers."""
+"""The asyncio I/O layer (the *shell*) that runs the gossip state machine (the *kernel*): sockets, files and timers."""

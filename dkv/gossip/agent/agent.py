@@ -1,7 +1,8 @@
-"""A running member of a Serf cluster: the kernel with its sockets, its files, and the RPC port for operators.
+"""A running member of a Serf cluster: the gossip state machine with its sockets, its files, and its RPC port.
 
-``Kernel`` decides what to send and ``Driver`` sends it. ``Memory`` saves what a restart needs, ``Contacts`` chooses the
-addresses to join, and ``Journal`` writes the log. Invariant: no input from the network stops the agent.
+``Kernel`` (the state machine) decides what to send, and ``Driver`` sends it. ``Memory`` saves what a restart needs,
+``Contacts`` chooses the addresses to join, and ``Journal`` writes log lines. ``RpcPort`` serves the ``serf`` command.
+Invariant: no input from the network stops the agent.
 """
 
 from __future__ import annotations
@@ -57,9 +58,7 @@ Spawn = Callable[[Coroutine[Any, Any, None]], object]
 
 
 class Tasks:
-    """The agent's background tasks. The node starts each one (``spawn``), and they are cancelled when the agent
-    stops.
-    """
+    """The agent's background tasks. They are started through the node's ``spawn``, and cancelled by ``end``."""
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn = spawn
@@ -132,7 +131,7 @@ class Agent:
         self._clock, self._rng, self._new_nonce, self._version = clock, rng, new_nonce, version
         self._on_change, self._on_departed, self._on_name_lost = on_change, on_departed, on_name_lost
         self._tasks, self._tally, self._views = Tasks(spawn), Tally(), Views()
-        # The journal uses the real clock, so that an injected clock fault cannot stall its rate limit.
+        # The log's rate limit uses the real clock, so that an injected clock fault cannot stall it.
         self._journal = Journal(time.monotonic, wall_s, self._show)
         self._links = None if faults is None else FaultyLinks(faults, rng)
         self._memory = Memory(options.directory, files, self._clocks, self._log_error)
@@ -144,7 +143,7 @@ class Agent:
         self._rpc: RpcPort | None = None
         self._address = options.address
 
-    # --- for the node -------------------------------------------------------------------------------------------------
+    # --- the node's interface -----------------------------------------------------------------------------------------
 
     @property
     def address(self) -> Address:
@@ -196,7 +195,7 @@ class Agent:
             self._running.wake()
 
     def call(self, address: Address) -> None:
-        """Join the member at ``address`` now, because it may not know this one."""
+        """Exchange member lists with the member at ``address`` now, because it may not know this one."""
         if self._kernel is not None:
             self._calls.call(address)
 
@@ -300,7 +299,7 @@ class Agent:
             wake=driver.wake,
         )
 
-    # --- what happens -------------------------------------------------------------------------------------------------
+    # --- handling the kernel's events ---------------------------------------------------------------------------------
 
     def _deliver(self, event: KernelEvent, now: float) -> None:
         match event:
@@ -361,7 +360,7 @@ class Agent:
     def _log_error(self, text: str) -> None:
         self._journal.write(Level.ERR, text)
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- helpers ------------------------------------------------------------------------------------------------------
 
     @property
     def _serving(self) -> Kernel:

@@ -1,4 +1,6 @@
-"""Joins the cluster through the configured seeds and the members that the snapshot remembers.
+"""Joins the gossip cluster through *contacts*: the configured seeds, and the members saved in the snapshot file.
+
+To *join* an address is to do a *push/pull* with it: an exchange of whole member lists over TCP.
 
 While this member is alone, it retries all contacts. Afterwards it retries those that are not alive members, with
 growing pauses. Otherwise a member that lost its only contact early would stay isolated: neither gossip nor Serf's
@@ -36,19 +38,23 @@ if TYPE_CHECKING:
 PAUSE_S_MIN: Final = 0.2
 ALONE_PAUSE_S_MAX: Final = 5.0
 PAUSE_S_MAX: Final = 30.0
-"""Serf's ReconnectInterval. The pause between rounds doubles up to this, or up to ``ALONE_PAUSE_S_MAX`` while alone."""
+"""The longest pause between two rounds of joins (Serf's ReconnectInterval). The pause doubles from ``PAUSE_S_MIN`` up
+to this, or only up to ``ALONE_PAUSE_S_MAX`` while this member is alone.
+"""
 
 EARLY_ROUNDS: Final = 8
 EARLY_MEMBERS_MAX: Final = 64
-"""A newcomer makes ``EARLY_ROUNDS`` extra push/pulls, within half a minute, in clusters of up to this size. Larger
-clusters repeat their broadcasts often enough.
+"""A newcomer makes ``EARLY_ROUNDS`` extra push/pulls, within half a minute, in clusters of up to ``EARLY_MEMBERS_MAX``
+members. Larger clusters repeat their broadcasts often enough.
 """
 
 CALLED_MAX: Final = 16
-"""The most remembered members tried in one round, besides all seeds. One answer is enough to learn all members."""
+"""How many members from the snapshot are tried in one round, besides all seeds. One answer reveals all members."""
 
 KNOWN_FOR_S: Final = 24 * 3600.0
-"""Serf's ReconnectTimeout: a member that was not seen for this long is not expected back at its old address."""
+"""How long after the start the snapshot's members are still tried (Serf's ReconnectTimeout). After that they are not
+expected back at their old addresses.
+"""
 
 LINES_S: Final = 5.0
 LINES_S_MAX: Final = 60.0

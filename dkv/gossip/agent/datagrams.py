@@ -12,12 +12,12 @@ from dkv.gossip.wire.limits import DATAGRAM_BYTES_MAX
 from dkv.gossip.wire.particulars import Address
 
 TURN_PACKETS_MAX: Final = 64
-"""The most datagrams read in one turn of the event loop: a few milliseconds, so that a flood cannot starve other
-work.
+"""The maximum number of datagrams read in one pass of the event loop. That takes a few milliseconds, so a flood cannot
+starve other work.
 """
 
 DRAINED_PACKETS_MAX: Final = 1024
-"""The most datagrams read before a timer fires. A full receive buffer of the usual size holds a few hundred."""
+"""The maximum number of datagrams read just before a timer fires. A full receive buffer typically has a few hundred."""
 
 _MAPPED: Final = "::ffff:"
 """The prefix that a dual-stack socket puts before an IPv4 address."""
@@ -29,11 +29,11 @@ def source_address(host: str, port: int) -> Address:
 
 
 class Datagrams:
-    """Reads and writes the UDP socket, without an asyncio transport.
+    """Reads and writes the UDP socket directly, without an asyncio transport.
 
-    A transport delivers one or a few datagrams and then lets timers run, so a member that was delayed would suspect
-    others whose acks are waiting in its socket. ``take`` receives each datagram, and ``after`` is called after each
-    batch.
+    A transport delivers only one or a few datagrams and then lets timers run. After a delay, this member would then
+    suspect others of having failed while their acks are waiting in its socket. ``take`` receives each datagram, and
+    ``after`` is called after each batch.
     """
 
     def __init__(
@@ -66,9 +66,7 @@ class Datagrams:
             self._take(data, source_address(*source[:2]))
 
     def send(self, data: bytes, address: Address) -> None:
-        """Send a datagram. An error only counts as a lost packet: the address came from the network and may be
-        invalid.
-        """
+        """Send a datagram. Errors are only counted, because the address came from the network and may be invalid."""
         if ":" not in address.host and self._socket.family == socket.AF_INET6:
             address = Address(_MAPPED + address.host, address.port)
         try:

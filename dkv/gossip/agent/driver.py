@@ -1,6 +1,6 @@
-"""Connects the gossip kernel to its UDP socket, its TCP connections and the event loop's timer.
+"""Connects the gossip state machine (``Kernel``) to its UDP socket, its TCP connections and the event loop's timer.
 
-``Driver.pump`` delivers the kernel's events, sends its packets, opens its streams, and sets the timer again. All
+``Driver.pump`` delivers the kernel's events, sends its packets, opens its TCP streams, and sets the timer again. All
 waiting datagrams are read before a timer fires, because they may hold the acks that the timer waits for.
 """
 
@@ -26,8 +26,8 @@ from dkv.gossip.wire.streams import StreamMessage
 from dkv.runtime.clock import Clock
 
 TIMER_SLACK_S: Final = 0.0015
-"""Added to each timer, because uvloop rounds to milliseconds and may fire this much too early. Without it, a third of
-all timers would find nothing due.
+"""The time added to each timer, because uvloop rounds to milliseconds and may fire up to 1.5 ms early. Without it, a
+third of all timers would find nothing due.
 """
 
 SLEEP_S_MAX: Final = 1.0
@@ -109,7 +109,7 @@ class Driver:
             self._wake = None
         try:
             self._empty(self._clock.now())
-        finally:  # Even if an event's handler raised: a member that stops responding is declared dead.
+        finally:  # Even if a handler raised: without its timer, this member would be declared dead.
             self._set_timer()
 
     def _empty(self, now: float) -> None:

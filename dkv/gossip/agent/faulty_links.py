@@ -1,8 +1,8 @@
 """Applies injected link faults (``LinkFaults``) to gossip traffic.
 
-Faults name their peers, so traffic must be mapped to a member's name. A datagram is mapped by its address. A connection
-comes from an arbitrary port, so if several members share a host, its first message decides: a ping names its sender,
-and dkv's nodes list themselves first in a push/pull.
+Faults are set by peer name, so traffic must be mapped to a member's name. A datagram is mapped by its address. A TCP
+connection comes from an arbitrary port, so if several members share a host, its first message decides: a ping names its
+sender, and dkv's nodes list themselves first in a push/pull (an exchange of member lists).
 
 Invariant: a cut link causes silence, never an error. Datagrams are dropped, and streams wait until the link heals or
 their deadline passes.
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import random
 
 NAMES_MAX: Final = 4096
-"""The most addresses whose names are remembered, including those of members that have moved or were reaped."""
+"""How many addresses are mapped to names at most, including those of members that have moved or were forgotten."""
 
 HELD_BYTES_MAX: Final = 4 * 1024 * 1024
 """The most bytes queued for one peer and direction. Further datagrams are dropped, as by a router's queue."""

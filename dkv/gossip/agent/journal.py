@@ -16,7 +16,9 @@ from dkv.gossip.wire.particulars import Address
 
 BURST_LINES: Final = 200
 LINES_PER_S: Final = 20.0
-"""The rate limit. The burst lets 200 members join at once; anything that lasts longer is better read from metrics."""
+"""The rate limit: bursts of ``BURST_LINES``, and ``LINES_PER_S`` on average. The burst is enough for 200 members that
+join at once; anything that lasts longer is better read from metrics.
+"""
 
 REFUSALS_S: Final = 5.0
 """The shortest interval between two lines about rejected packets and streams."""

@@ -1,11 +1,11 @@
-"""Gossip's files: ``serf.snapshot`` (known members and Lamport times) and ``keyring.json``.
+"""Reads and writes gossip's files: ``serf.snapshot`` (known members and Lamport times) and ``keyring.json``.
 
 A dedicated thread appends lines to the snapshot without fsync. Written lines survive a killed process. Members
 forgotten in a power cut are learned again from other members, or from Raft (``dkv.cluster.gossip_repair``). A compacted
-snapshot, the keyring and our own leave are fsynced.
+snapshot, the keyring and the record of our own leave are fsynced.
 
-Invariant: a failing disk can lose these files, but never the membership. Only a file that cannot be read, or an invalid
-keyring, stops the start.
+Invariant: failing writes may lose these files' contents, but the member keeps running. Only a file that cannot be read,
+or an invalid keyring, keeps it from starting.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SNAPSHOT: Final = "serf.snapshot"
 KEYRING: Final = "keyring.json"
 
 FLUSH_S: Final = 0.5
-"""Serf's flushInterval. Changes within this time are written together."""
+"""The minimum time between two writes (Serf's flushInterval). Changes within it are written together."""
 
 RETRY_S: Final = 30.0
 """The pause after a failed write. The whole snapshot is then rewritten."""
@@ -58,7 +58,7 @@ class Memory:
         self._file: Writable | None = None
         self._size_bytes = 0
 
-    # --- the past -----------------------------------------------------------------------------------------------------
+    # --- reading at the start -----------------------------------------------------------------------------------------
 
     async def recall(self) -> tuple[SnapshotFile, Keyring | None]:
         """Read the snapshot and the keyring (None if there is no such file). Raises ``StartupError``."""
@@ -88,7 +88,7 @@ class Memory:
         finally:
             file.close()
 
-    # --- the present --------------------------------------------------------------------------------------------------
+    # --- recording changes --------------------------------------------------------------------------------------------
 
     def note(self, event: MemberEvent) -> None:
         """Record a member's change. Ignored after our own leave, since a restart must then not rejoin anyone."""
@@ -112,7 +112,7 @@ class Memory:
         self._keyring = keyring
         self._news.set()
 
-    # --- the disk -----------------------------------------------------------------------------------------------------
+    # --- writing ------------------------------------------------------------------------------------------------------
 
     async def keep(self) -> None:
         """Write recorded changes until cancelled."""

@@ -15,7 +15,7 @@ LOOK_UP_S: Final = 12.0
 """The timeout of a look-up. The C library gives each name server 5 s, so this lets the third one answer."""
 
 ADDRESSES_MAX: Final = 16
-"""The most addresses used of one name. One member that answers is enough to learn all others."""
+"""The maximum number of addresses used for one name. One member that answers is enough to learn all others."""
 
 
 class NotFound(Exception):
@@ -71,11 +71,11 @@ def is_local(ip: str) -> bool:
 
 
 def choose_own(ips: Sequence[str], bound: str, current: str = "", is_ours: Callable[[str], bool] = is_local) -> str:
-    """Choose the IP address to advertise, among those to which the member's own host name resolves.
+    """Choose the IP address to advertise, among the ``ips`` to which the member's own host name resolves.
 
-    Gossip carries only one. ``bound`` is the listening address, and ``current`` the one advertised so far. Loopback
-    comes last, since many systems map their own name to it. An address that this machine lacks may be stale, but is
-    still usable, because NAT may translate it to ours. Raises ``NotFound``.
+    Gossip carries only one address. ``bound`` is the listening address, which is preferred. Loopback comes last, since
+    many systems map their own name to it. An address that this machine lacks may be stale, but is not ruled out,
+    because NAT may translate it to ours. ``current``, the address advertised so far, wins a tie. Raises ``NotFound``.
     """
     usable = [ip for ip in ips if bound == "::" or (":" in ip) == (":" in bound)]
     if not usable:

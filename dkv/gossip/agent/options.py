@@ -36,6 +36,6 @@ class Options:
     hosts: Mapping[str, str] = field(default_factory=dict)
     """Host names by member name. They are used to find a member that is no longer at its address in the snapshot."""
     identity_tag: str = ""
-    """The tag that identifies a member: the same name and the same value mean the same member, even at a new
-    address.
+    """The name of the tag that holds a member's identity. A member with the same name and identity is recognized as the
+    same member, even at a new address.
     """

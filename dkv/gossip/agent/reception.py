@@ -14,11 +14,13 @@ from dkv.gossip.wire.streams import StreamMessage, StreamReader
 CHUNK_BYTES: Final = 64 * 1024
 
 INLINE_BYTES_MAX: Final = 8 * 1024
-"""Larger messages are decoded in a thread. Decompressing this much can already block the loop for 20 ms."""
+"""The largest message that is decoded on the event loop; larger ones are decoded in a thread. Decompressing even 8 KiB
+can block the loop for 20 ms.
+"""
 
 LARGE_BYTES: Final = 64 * 1024
 LARGE_MAX: Final = 4
-"""The most messages above ``LARGE_BYTES`` that are read at a time; the others wait in their sockets. Each may take 2
+"""How many messages larger than ``LARGE_BYTES`` are read at a time; the others wait in their sockets. Each may take 2
 MB, which is too much to allow for every incoming connection.
 """
 

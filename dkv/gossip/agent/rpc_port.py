@@ -36,7 +36,7 @@ Stats = Callable[[], Mapping[str, Mapping[str, str]]]
 
 
 class RpcPort:
-    """The RPC server. It calls ``wake`` after it may have given the kernel a command."""
+    """The RPC server. It calls ``wake`` whenever a request may have given the gossip ``kernel`` something to send."""
 
     def __init__(
         self,

@@ -15,7 +15,9 @@ ATTEMPTS_MAX: Final = 32
 """Attempts to find a port that is free for both UDP and TCP, if port 0 was given. A second attempt is rarely needed."""
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""memberlist's UDP receive buffer. The size is halved until the system accepts it; Linux's default limit is 208 KiB."""
+"""The size requested for the UDP receive buffer, as in memberlist. It is halved until the system accepts it; Linux's
+default limit is 208 KiB.
+"""
 
 
 class Sockets(NamedTuple):
@@ -72,7 +74,7 @@ def _bind_both(family: int, host: str, port: int) -> Sockets:
 
 
 def _enlarge(udp: socket.socket) -> None:
-    """Enlarge the receive buffer. An ack that is dropped while this process is busy would make its sender a suspect."""
+    """Enlarge the receive buffer. If an ack were dropped while this process is busy, its sender would seem dead."""
     size_bytes = RECEIVE_BUFFER_BYTES
     while size_bytes > udp.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF):
         with suppress(OSError):

@@ -22,8 +22,8 @@ from dkv.protocol.addresses import is_wildcard
 from dkv.runtime import transports
 
 DIALS_MAX: Final = 64
-"""The most outgoing connections at a time; others wait within their deadlines. An operator may name this many addresses
-in one join.
+"""The maximum number of outgoing connections at a time; others wait within their deadlines. It equals the number of
+addresses that an operator may give in one ``serf join``.
 """
 
 
@@ -32,10 +32,10 @@ class NoAnswer(Exception):
 
 
 class Dialling:
-    """Makes the kernel's TCP requests: connects, writes the request, and reads one answer.
+    """Makes gossip's outgoing TCP requests: connects, writes the request, and reads one answer.
 
-    ``host`` is the listening address, from which connections are made. ``get_envelope`` is a function because keys can
-    be rotated. ``new_nonce`` returns 12 fresh random bytes.
+    ``host`` is the listening address, from which connections are made. ``get_envelope`` returns the current label and
+    keyring; it is a function because keys can be rotated. ``new_nonce`` returns 12 fresh random bytes.
     """
 
     def __init__(

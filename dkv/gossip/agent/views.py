@@ -53,7 +53,7 @@ class GossipFigures:
     """Gossip's metrics, for ``/metrics`` and ``/status``. The first five are gauges; the others count from the start.
 
     - ``members``: the number of members that are ``alive``, ``leaving``, ``left`` and ``failed``. All four keys exist.
-    - ``health_score``: Lifeguard's local health; 0 is healthy.
+    - ``health_score``: this member's estimate of its own slowness (Lifeguard's local health); 0 is healthy.
     - ``suspected``: members under suspicion. ``broadcasts_queued``: broadcasts that are still to be sent.
     - ``refused``: rejected packets, parts of packets, streams and RPC connections, by one of a few fixed reasons.
     - ``packets_*`` and ``bytes_*`` count datagrams and their payloads. ``stream*`` counts TCP traffic, without RPC.
@@ -101,7 +101,7 @@ class Tally:
 
 
 def figures_of(kernel: Kernel, tally: Tally, rpc_sessions: int) -> GossipFigures:
-    """Combine the kernel's and the sockets' counters."""
+    """Combine the counters of the gossip state machine (``kernel``) with those of the sockets (``tally``)."""
     swim, stats = kernel.swim, kernel.serf.stats()
     statuses = [member.status for member in kernel.serf.members()]
     return GossipFigures(

@@ -1,7 +1,8 @@
-"""Lifeguard's local health: a member's estimate of whether it is itself slow.
+"""A member's estimate of whether it is itself slow: the "local health" of Lifeguard, an extension of SWIM.
 
-The score worsens when the member's probes fail without nacks, and when it has to refute a claim about itself. A member
-with a bad score waits longer before it suspects others.
+The score worsens when the member has to refute a claim that it is dead, and when a probe fails without even a *nack* (a
+helper's report that it could not reach the target either). A member with a bad score waits longer before it suspects
+others.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Applies claims, which are SWIM's alive, suspect and dead messages, to the member table.
+"""Applies *claims*, which are SWIM's alive, suspect and dead messages, to the member table.
 
-``rules.py`` decides whether a claim is accepted. Each accepted claim is broadcast again, so that it reaches all
-members. Each suspicion has a timer, and its member is declared dead unless it refutes with a higher incarnation in
-time.
+``members.py`` has the rules for whether a claim is accepted. Each accepted claim is broadcast again, so that it reaches
+all members. Each suspicion has a timer, and the suspect is declared dead unless it *refutes* in time, by announcing
+itself alive with a higher *incarnation* (a counter that only the member itself raises).
 """
 
 from __future__ import annotations
@@ -42,9 +42,7 @@ def suspicion_min_s(profile: Profile, members: int) -> float:
 
 
 def confirmations_wanted(profile: Profile, members: int) -> int:
-    """Return how many further accusers shorten a suspicion to its minimum, or 0 if the cluster is too small for
-    that.
-    """
+    """Return how many further accusers shorten a suspicion to its minimum, or 0 if the cluster has too few members."""
     wanted = profile.suspicion_mult - 2
     return wanted if members - 2 >= wanted else 0
 
@@ -68,7 +66,7 @@ class Suspicion:
         self.due = now + self._total_s()
 
     def confirm(self, accuser: str) -> bool:
-        """Count a further accuser. Returns True if it is new and still counts, and so is worth broadcasting."""
+        """Count a further accuser. Return True if that shortened the timeout, and so is worth broadcasting."""
         if self._confirmations >= self._wanted or accuser in self._accusers:
             return False
         self._accusers.add(accuser)
@@ -87,8 +85,8 @@ class Suspicion:
 class Moves(NamedTuple):
     """Functions that distinguish a member that has moved from another member with its name, or from a copy of it.
 
-    ``identity_in(meta)`` returns a member's identity, or "". ``ping(address, now, then)`` pings our own name at that
-    address, and later calls ``then(answered, now)``.
+    ``identity_in(meta)`` returns the identity in a member's metadata, or "". ``ping(address, now, then)`` sends a ping
+    for our own name to that address, and later calls ``then(answered, now)``.
     """
 
     identity_in: Callable[[bytes], str]
@@ -122,7 +120,7 @@ class Claims:
         self.refutations = 0
         """The number of claims about this member that it has refuted since the start."""
         self.turned_away = 0
-        """The number of claims ignored because the table had no room."""
+        """The number of claims ignored because the member table was full."""
         self._believe_alive(ourselves, now)
 
     @property
@@ -226,10 +224,11 @@ class Claims:
         return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
 
     def _inquire(self, former: NodeState, now: float) -> None:
-        """Ping our own name at our former address, and move the name to this address if there is no answer.
+        """Handle a claim that places this member at another address: ping that address, and if it is silent, take over.
 
-        Two running copies would otherwise raise their incarnations against each other forever. One ping at a time is
-        enough, because a claim that still stands arrives again.
+        An answer means that a copy of this member runs there, which is reported as a name conflict. Without the ping,
+        two running copies would raise their incarnations against each other forever. One ping at a time is enough,
+        because a claim that still stands arrives again.
         """
 
         def conclude(answered: bool, now: float) -> None:
@@ -244,9 +243,7 @@ class Claims:
             self._moves.ping(former.address, now, conclude)
 
     def _refute(self, accused_incarnation: int, now: float) -> None:
-        """Refute a claim about this member. The refutation is queued like any broadcast, as no peer may be known
-        yet.
-        """
+        """Refute a claim about this member. The refutation is queued as a broadcast, as no peer may be known yet."""
         self._awareness.change(+1)
         self.refutations += 1
         self._announce_above(max(self.ourselves.incarnation, accused_incarnation), self.ourselves.meta, now)
@@ -255,7 +252,8 @@ class Claims:
     def _announce_above(self, incarnation: int, meta: bytes, now: float) -> None:
         """Announce that this member is alive, with the next incarnation after ``incarnation``.
 
-        Only a forged claim reaches the largest incarnation. It cannot be outbid, and lasts until the others forget it.
+        The incarnation is capped at ``U32_MAX``, which only a forged claim reaches. Such a claim cannot be refuted, and
+        stands until the others forget it.
         """
         incarnation = min(incarnation + 1, U32_MAX)
         self._believe_alive(msgspec.structs.replace(self.ourselves, meta=meta, incarnation=incarnation), now)

@@ -1,7 +1,7 @@
-"""The events that ``Swim`` passes up to Serf, and the TCP requests that it asks the shell to make.
+"""The events that ``Swim`` passes up to Serf, and the TCP requests that it asks the I/O layer (the *shell*) to make.
 
 memberlist has a single event for a member that is gone. Here there are two, ``MemberFailed`` and ``MemberLeft``. Serf
-tracks leave intents of its own, so it may treat both alike.
+has its own announcements of a leave, so it may treat both alike.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class MemberLeft(msgspec.Struct, frozen=True):
 
 
 class Refuted(msgspec.Struct, frozen=True):
-    """This member refuted a claim about itself, with this new ``incarnation``."""
+    """This member refuted a claim about itself (such as that it is dead), by announcing this new ``incarnation``."""
 
     incarnation: int
 
@@ -67,7 +67,7 @@ class UserMessage(msgspec.Struct, frozen=True):
 
 
 class StateReceived(msgspec.Struct, frozen=True):
-    """The peer's Serf state, from an accepted push/pull. ``join`` is set if either side was joining."""
+    """The peer's Serf state, from a push/pull (exchange of states). ``join`` is set if either side was joining."""
 
     user_state: bytes
     join: bool

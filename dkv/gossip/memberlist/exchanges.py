@@ -1,6 +1,7 @@
-"""Push/pull: two members exchange their whole tables over TCP, and each handles the other's entries as claims.
+"""Push/pull: two members exchange their whole member tables over TCP.
 
-This introduces a newcomer to the cluster, and repairs what gossip missed.
+Each handles the other's entries as *claims*, that is, like gossiped alive, suspect or dead messages. This introduces a
+newcomer to the cluster, and repairs what gossip missed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ Finish = Callable[[StreamMessage | None, str, float], object]
 
 
 class Requests:
-    """The TCP requests in progress. Each is kept until the shell reports its result or its deadline passes."""
+    """The TCP requests in progress, each kept until the I/O layer (the shell) reports its result or it times out."""
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
@@ -49,7 +50,7 @@ class Requests:
         self.open(address, ping, deadline, finish)
 
     def finish(self, stream: int, answer: StreamMessage | None, reason: str, now: float) -> None:
-        """Complete a request. It may be complete already, because the shell's report can arrive after the deadline."""
+        """Complete a request. Does nothing if it has timed out already, since the shell's report can come later."""
         finish = self._finishes.pop(stream, None)
         if finish is not None:
             self._timers.cancel(Timer.STREAM, stream)

@@ -1,10 +1,11 @@
-"""The member table, and memberlist's rules for accepting or ignoring a claim about a member.
+"""The member table, and memberlist's rules for accepting a *claim* (an alive, suspect or dead message) about a member.
 
-Only a member itself may raise its incarnation, and the higher incarnation wins. At equal incarnations, dead beats
-suspect and suspect beats alive. The other rules handle a name that returns: from another address, after a leave, or
-after a long death.
+Each claim carries the member's *incarnation*, a counter that only the member itself may raise. The higher incarnation
+wins. At equal incarnations, dead beats suspect and suspect beats alive. The other rules handle a name that returns:
+from another address, after a leave, or after a long death.
 
-Entries are immutable and have the form of a push/pull's entries, so the table can be sent as it is.
+Entries are immutable and have the form used in a push/pull (an exchange of whole tables), so the table can be sent as
+it is.
 """
 
 from __future__ import annotations
@@ -34,11 +35,13 @@ class Verdict(Enum):
     REFUTE = auto()
     """The claim is about this member and is untrue: refute it with a higher incarnation."""
     CONFIRM = auto()
-    """It is about a member that is suspected already."""
+    """The claim suspects a member that is already suspected: count it as a confirmation."""
     CONFLICT = auto()
     """A known name is claimed from another address."""
     INQUIRE = auto()
-    """The claim has our name and identity but another address: our former one, unless a copy of us answers there."""
+    """The claim has our name and identity but another address. Ping that address to find out whether it is just our
+    former one, or a copy of this member runs there.
+    """
 
 
 def judge_alive(
@@ -51,7 +54,7 @@ def judge_alive(
     """
     if (about_us and leaving) or _impossible(claim.versions):
         return Verdict.IGNORE
-    if known is None:  # as if known dead, under incarnation 0
+    if known is None:  # Treat an unknown member like one that is dead at incarnation 0.
         return Verdict.ACCEPT if claim.incarnation > 0 else Verdict.IGNORE
     if claim.address != known.address:
         if known.state is State.LEFT or reclaimable:
@@ -87,8 +90,8 @@ def judge_dead(known: NodeState | None, claim: Dead, *, about_us: bool, leaving:
 def incompatibility(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str:
     """Return why two groups of members have incompatible protocol versions, or "" if they can merge.
 
-    Each member must speak a version that all alive members understand. Members that sent no versions are ignored here;
-    Serf's agents fail every exchange once there is such a member.
+    Each member must speak a version that all alive members understand. Members that sent no versions are ignored here,
+    whereas Serf's agents fail every exchange once there is such a member.
     """
     nodes = [node for node in (*ours, *theirs) if node.versions is not None]
     living = {node.versions for node in nodes if node.state is State.ALIVE}
@@ -111,13 +114,15 @@ def _impossible(versions: Versions | None) -> bool:
 
 
 TABLE_BYTES_MAX = STREAM_BYTES_MAX - USER_STATE_BYTES_MAX - 1024
-"""The largest table. It must fit a push/pull together with Serf's state and a header."""
+"""The size limit of the member table. It must fit into a push/pull together with Serf's state and a header."""
 
 ENTRY_BYTES = 96
 """The bytes of a member in a push/pull, besides its name and metadata: field names, numbers, an IPv6 address."""
 
 _ALL_TRIED_MAX = 32
-"""Up to this many members, ``pick`` tries all. Above, it makes three draws per member, as memberlist does."""
+"""The largest table in which ``pick`` considers every member. In a larger one it makes at most three random draws per
+member, as memberlist does.
+"""
 
 
 def described(node: NodeState) -> Member:
@@ -159,7 +164,7 @@ class Members:
         return self._nodes.get(name)
 
     def has_room(self, node: NodeState) -> bool:
-        """Whether the table may hold this entry (instead of that member's old one)."""
+        """Return whether the table stays within its limits if this entry is added, or replaces the member's old one."""
         old = self._nodes.get(node.node)
         count = len(self._nodes) + (old is None)
         size_bytes = self._size_bytes + _size_bytes(node) - (_size_bytes(old) if old else 0)
@@ -180,7 +185,7 @@ class Members:
             self._gone_since[node.node] = now
 
     def gone_for_s(self, name: str, now: float) -> float:
-        """Seconds since that member died or left; 0 for the living."""
+        """Return the seconds since the member died or left, or 0 if it has done neither."""
         return now - self._gone_since.get(name, now)
 
     def pick(self, count: int, fits: Callable[[NodeState], bool]) -> list[NodeState]:
@@ -213,7 +218,7 @@ class Members:
         long_gone = [name for name, since in self._gone_since.items() if now - since > forget_after_s]
         for name in long_gone:
             if name == ourselves:
-                continue  # we left, and go on answering until the process ends
+                continue  # Keep our own entry after a leave: we still answer until the process ends.
             del self._gone_since[name]
             self._size_bytes -= _size_bytes(self._nodes.pop(name))
         self._order = list(self._nodes)
@@ -221,7 +226,7 @@ class Members:
         self._next = 0
 
     def _insert(self, name: str) -> None:
-        """Insert a new member at a random place in the probe order. At the end, it would wait for a whole round."""
+        """Insert a new member at a random place in the probe order. If appended, it would wait for a whole round."""
         self._order.append(name)
         place = int(self._rng.random() * len(self._order))
         self._order[place], self._order[-1] = self._order[-1], self._order[place]

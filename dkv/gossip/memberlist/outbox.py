@@ -28,8 +28,8 @@ class Broadcasts:
     """A queue of broadcasts, each of which is sent a limited number of times.
 
     The queue is always sorted: fewest transmits first, so that news is never held up; then the largest, so that small
-    ones fill the rest of a packet; then the newest. Beyond ``broadcasts_max`` the last is dropped. memberlist's own
-    queue needs no limit, since it holds at most one message per member.
+    ones fill the rest of a packet; then the newest. Beyond ``broadcasts_max`` entries, the last in that order is
+    dropped. The SWIM layer's queue needs no limit, since it holds at most one message per member.
     """
 
     def __init__(self, broadcasts_max: int | None = None) -> None:
@@ -43,7 +43,7 @@ class Broadcasts:
         return len(self._queue)
 
     def __contains__(self, name: str) -> bool:
-        """Is one of this name still to be sent?"""
+        """Return whether a broadcast with this name is still queued."""
         return name in self._named
 
     def queue(self, data: bytes, name: str | None = None) -> None:
@@ -63,8 +63,8 @@ class Broadcasts:
     def take(self, overhead_bytes: int, limit_bytes: int, transmits_max: int) -> list[bytes]:
         """Take the messages for one packet, and count a transmit for each.
 
-        Each uses its size plus ``overhead_bytes`` of ``limit_bytes``. A message leaves the queue after
-        ``transmits_max``.
+        Each uses its size plus ``overhead_bytes`` of ``limit_bytes``. A message leaves the queue once it has been taken
+        ``transmits_max`` times.
         """
         taken: list[int] = []
         room = limit_bytes
@@ -95,7 +95,9 @@ class Broadcasts:
 
 
 GetBroadcasts = Callable[[int, int], list[bytes]]
-"""``(overhead_bytes, limit_bytes)`` → payloads; each costs its size and the overhead (memberlist's GetBroadcasts)."""
+"""Takes ``(overhead_bytes, limit_bytes)``, and returns Serf's broadcasts for one packet (memberlist's GetBroadcasts).
+Their sizes, plus ``overhead_bytes`` for each, add up to at most ``limit_bytes``.
+"""
 
 _USER_TYPE_BYTES: Final = 1
 _CHECKSUMS_SINCE: Final = 5
@@ -103,7 +105,10 @@ _CHECKSUMS_SINCE: Final = 5
 
 
 class Outbox:
-    """Builds packets and holds them until the shell takes them. Key rotation may replace ``envelope`` at any time."""
+    """Builds packets and holds them until the I/O layer takes them.
+
+    ``envelope`` holds the label and the keyring. Key rotation may replace it at any time.
+    """
 
     def __init__(
         self,
@@ -124,8 +129,9 @@ class Outbox:
         self._pack([encode(message) for message in messages], address)
 
     def send_alone(self, message: Message, address: Address) -> None:
-        """Send without broadcasts (memberlist's SendBestEffort), so that answers do not use up a query's few
-        transmits.
+        """Send a message without piggybacked broadcasts (memberlist's SendBestEffort).
+
+        Otherwise the answers to a query would use up the few transmits that the query's own broadcast has.
         """
         self._enclose([encode(message)], address, checksum=False)
 

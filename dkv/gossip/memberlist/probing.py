@@ -1,10 +1,16 @@
-"""Failure detection: one member after another is pinged; if it does not answer, others are asked to ping it, and it is
-pinged over TCP; if nothing of it helps until the deadline, it is suspected.
+"""SWIM's failure detection, which probes one member after another.
 
-    tick ── ping ──(probe timeout)── indirect pings, TCP ping ──(deadline: probe interval * awareness)── suspect
-             └── ack ──────────────────── ack ──── (our awareness score falls)     (it rises, but for nacks)
+1. The target is pinged over UDP.
+2. If no ack arrives within the probe timeout, other members (*helpers*) are asked to ping the target, and it is also
+   pinged over TCP. A helper that gets no ack either answers with a *nack*.
+3. If no ack has arrived by the deadline, the target is suspected of having failed. The deadline is the probe interval,
+   stretched by this member's ``Awareness`` score (its estimate of its own slowness).
 
-A suspect is told so together with the ping, so that it can object at once (Lifeguard's "buddy system").
+An ack lowers that score. A failed probe raises it, unless all helpers sent nacks, which show that this member is not at
+fault.
+
+A target that is already suspected gets the suspicion together with the ping, so that it can refute it at once
+(Lifeguard's "buddy system").
 """
 
 from __future__ import annotations
@@ -61,7 +67,7 @@ class Prober:
         self._probe: _Probe | None = None
         self._overdue = False
         self.failures = 0
-        """Probes that ended in a suspicion, since the start."""
+        """The number of probes that ended in a suspicion, since the start."""
 
     def tick(self, now: float) -> None:
         """Probe the next member. If the last probe is still running, the next starts when it ends."""
@@ -98,7 +104,7 @@ class Prober:
         """Handle the probe's deadline: suspect the target, unless it answered over TCP."""
         probe = self._running()
         self._end(now)
-        if probe.reached_over_tcp:  # somebody's UDP is wrong, but nobody is dead
+        if probe.reached_over_tcp:  # The target is alive, and only UDP is not getting through.
             self._awareness.change(-1)
             return
         self._awareness.change(probe.nacks_wanted - probe.nacks if probe.nacks_wanted else 1)
@@ -166,9 +172,10 @@ class _Relay:
 
 
 class Relays:
-    """Indirect pings that this member makes for others, by the sequence number that it gave them.
+    """The pings that this member makes on behalf of others, keyed by the sequence number that it gave each.
 
-    The target's ack is passed back. Otherwise a nack tells the asker that its link to this member works.
+    The target's ack is passed back to the asker. Without an ack, a nack tells the asker that at least its link to this
+    member works.
     """
 
     def __init__(self, profile: Profile, timers: Timers, outbox: Outbox, our_ping: Callable[[str], Ping]) -> None:
@@ -179,7 +186,7 @@ class Relays:
         return len(self._relays)
 
     def begin(self, request: IndirectPing, target: Address, source: Address, now: float) -> None:
-        """Ping ``target``. ``source``: whom to answer if the request does not say."""
+        """Ping ``target`` for the sender of ``request``. Replies go to ``source`` if the request names no address."""
         if len(self._relays) >= RELAYS_MAX:
             return
         ping = self._our_ping(request.node)

@@ -12,20 +12,22 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """SWIM's timing. memberlist's name is given where it differs from ours.
+    """SWIM's timing. memberlist's name is given where it differs from ours, and n is the number of members.
 
     - ``stream_timeout_s`` (TCPTimeout): the limit for one exchange over TCP.
     - ``probe_interval_s``: one member is probed per interval.
     - ``probe_timeout_s``: without an ack in this time, ``indirect_checks`` other members are asked to ping.
     - ``suspicion_mult``: a suspicion lasts at least this * log10(n) * ``probe_interval_s``, and up to
       ``suspicion_max_timeout_mult`` times as long while it is unconfirmed.
-    - ``awareness_max_multiplier``: an unhealthy member waits up to this many probe intervals for an ack.
+    - ``awareness_max_multiplier``: a member that finds itself slow waits up to this many probe intervals for an ack.
     - ``gossip_interval_s``: in each interval, broadcasts are sent to ``gossip_nodes`` members.
     - ``retransmit_mult``: each member sends a broadcast this * ceil(log10(n + 1)) times.
-    - ``gossip_to_the_dead_s`` (GossipToTheDeadTime): dead members get gossip for this long, so that they can refute.
-      Then they are forgotten.
-    - ``push_pull_interval_s``: the interval for up to 32 members; see ``scaled_push_pull_s``.
-    - ``dead_node_reclaim_s`` (DeadNodeReclaimTime): when a dead member's name may move to a new address; 0 is never.
+    - ``gossip_to_the_dead_s`` (GossipToTheDeadTime): how long members declared dead still get gossip, so that they can
+      refute their death. Then they are forgotten.
+    - ``push_pull_interval_s``: the time between two exchanges of whole states, for up to 32 members; see
+      ``scaled_push_pull_s``.
+    - ``dead_node_reclaim_s`` (DeadNodeReclaimTime): how long after a member's death its name may move to a new address;
+      0 is never.
     """
 
     stream_timeout_s: float
@@ -43,7 +45,7 @@ class Profile:
     dead_node_reclaim_s: float = 0.0
 
     def retransmit_limit(self, members: int) -> int:
-        """How often one member sends one broadcast, to all its peers together."""
+        """Return how many times one member sends one broadcast, in total over all its peers."""
         return self.retransmit_mult * math.ceil(math.log10(members + 1))
 
     def scaled_push_pull_s(self, members: int) -> float:
@@ -65,7 +67,7 @@ LAN: Final = Profile(
     gossip_to_the_dead_s=30.0,
     push_pull_interval_s=30.0,
 )
-"""The default of agents."""
+"""The default profile of Serf's agents."""
 
 WAN: Final = Profile(
     stream_timeout_s=30.0,

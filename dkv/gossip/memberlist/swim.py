@@ -1,7 +1,10 @@
 """The SWIM state machine of one member, without I/O: bytes and time go in, bytes and events come out.
 
+SWIM detects failures by probing members, and spreads news by gossip. A suspected member *refutes* the suspicion by
+announcing that it is alive. A *push/pull* exchanges two members' whole states over TCP.
+
 The interface follows aioquic: ``receive_packet``, ``packets_to_send``, ``next_timer``, ``fire_timer``, ``next_event``,
-and their counterparts for TCP. After each call, the shell takes all packets, streams and events, and sets its timer
+and their counterparts for TCP. After each call, the I/O layer takes all packets, streams and events, and sets its timer
 again. After a pause it should read its sockets before it fires timers, because the awaited acks may be there.
 """
 
@@ -36,7 +39,8 @@ if TYPE_CHECKING:
 class Counters:
     """Counts received packets since the start.
 
-    ``refused`` counts by the kind of ``BadPacket``, or "part". ``last_refusal`` is the latest reason in words.
+    ``refused`` counts rejected packets by ``BadPacket.kind``, and rejected parts of a packet under "part".
+    ``last_refusal`` is the latest reason in words.
     """
 
     packets_received: int = 0
@@ -116,7 +120,7 @@ class Swim:
             self._receive(message, source, now)
 
     def packets_to_send(self, now: float) -> list[tuple[bytes, Address]]:
-        """Datagrams, in this order, each with its destination."""
+        """Take the datagrams to send, in order, each with its destination."""
         self._resume_gossip(now)
         return self._outbox.drain()
 
@@ -129,7 +133,7 @@ class Swim:
     def receive_stream(self, request: StreamMessage, source: Address, now: float) -> StreamMessage | None:
         """Handle a TCP request. Returns the answer, or None to close the connection without one."""
         if isinstance(request, PushPull):
-            answer = self.push_pull_state(request.join, now)  # before the merge: as agents do
+            answer = self.push_pull_state(request.join, now)  # Taken before the merge, as Serf's agents do.
             self.merge(request, source, now)
             return answer
         if isinstance(request, Ping):
@@ -149,11 +153,14 @@ class Swim:
         return self._exchanges.merge(theirs, now)
 
     def streams_to_open(self, now: float) -> list[StreamRequest]:
-        """Take the TCP requests to make, concurrently. Report each once, to ``stream_done`` or ``stream_failed``."""
+        """Take the TCP requests that the I/O layer must make, which may run concurrently.
+
+        It reports each result once, to ``stream_done`` or ``stream_failed``.
+        """
         return self._requests.drain()
 
     def stream_done(self, stream: int, answer: StreamMessage, now: float) -> None:
-        """The answer to one of ``streams_to_open``."""
+        """Handle the answer to a TCP request from ``streams_to_open``."""
         self._requests.finish(stream, answer, "it did not answer with its state", now)
 
     def stream_failed(self, stream: int, reason: str, now: float) -> None:
@@ -163,7 +170,7 @@ class Swim:
     # --- time and events ------------------------------------------------------------------------------------------
 
     def next_timer(self) -> float:
-        """When ``fire_timer`` is due, at the latest after the next probe interval."""
+        """Return when ``fire_timer`` must be called next. Periodic probes ensure that there always is such a time."""
         return self._timers.next_due()
 
     def fire_timer(self, now: float) -> None:
@@ -175,18 +182,18 @@ class Swim:
         """Take the oldest event, if there is one."""
         return self._events.popleft() if self._events else None
 
-    # --- what we do of ourselves ----------------------------------------------------------------------------------
+    # --- commands -------------------------------------------------------------------------------------------------
 
     def join(self, address: Address, now: float) -> None:
-        """Exchange states with whoever is there; ``JoinFinished`` tells the outcome."""
+        """Start a push/pull with the member at ``address``. ``JoinFinished`` reports the result."""
         self._exchanges.join(address, now)
 
     def exchange(self, now: float) -> None:
-        """A push/pull with a random living member out of turn, if there is one; the next regular one counts from it."""
+        """Start an extra push/pull with a random alive member, if there is one, and restart the regular interval."""
         self._exchanges.tick(now)
 
     def update_meta(self, meta: bytes, now: float) -> None:
-        """Tell everybody our new tags, encoded."""
+        """Announce this member's new metadata (its encoded tags) to all members."""
         _check_meta(meta)
         assert not self._claims.leaving, "who leaves has nothing more to say of itself"
         self._claims.restate(meta, now)
@@ -202,16 +209,16 @@ class Swim:
         nobody = not any(node.state not in GONE for node in self._members)
         return self._claims.leaving and (nobody or self._name not in self._broadcasts)
 
-    # --- what we know ---------------------------------------------------------------------------------------------
+    # --- state and counters ---------------------------------------------------------------------------------------
 
     @property
     def ourselves(self) -> Member:
-        """What we say of ourselves now."""
+        """This member's own entry, as it currently announces it."""
         return described(self._claims.ourselves)
 
     @property
     def members(self) -> Members:
-        """The table, for reading."""
+        """The member table. Callers must not change it."""
         return self._members
 
     @property
@@ -226,12 +233,12 @@ class Swim:
 
     @property
     def refutations(self) -> int:
-        """How often we had to object to what was said of us."""
+        """The number of claims about this member, such as suspicions, that it has refuted."""
         return self._claims.refutations
 
     @property
     def probe_failures(self) -> int:
-        """How many of our probes nobody answered."""
+        """The number of this member's probes that ended in a suspicion."""
         return self._prober.failures
 
     @property
@@ -241,12 +248,12 @@ class Swim:
 
     @property
     def relays(self) -> int:
-        """How many pings we made for others are not answered yet."""
+        """The number of pings made on behalf of other members that are still unanswered."""
         return len(self._relays)
 
     @property
     def turned_away(self) -> int:
-        """Claims about members for whom the table has no room."""
+        """The number of alive messages that were ignored because the member table was full."""
         return self._claims.turned_away
 
     @property
@@ -258,7 +265,7 @@ class Swim:
     def envelope(self, envelope: Envelope) -> None:
         self._outbox.envelope = envelope
 
-    # --- inside ---------------------------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------------------------
 
     def _compose(self, ourselves: NodeState, local_state: Callable[[bool], bytes], now: float) -> None:
         profile, members, timers, emit = self._profile, self._members, self._timers, self._events.append
@@ -332,7 +339,7 @@ class Swim:
     def _gossip(self, now: float) -> None:
         """Send broadcasts to a few random members, including recently dead ones, which may be alive and refute."""
         if not self._has_gossip():
-            self._silent_since = now  # An idle node would wake for each empty round.
+            self._silent_since = now  # Pause the gossip timer, or an idle node would wake for each empty round.
             return
         self._timers.set(Timer.GOSSIP, now + self._profile.gossip_interval_s)
 
@@ -360,7 +367,10 @@ class Swim:
         return Ping(sequence=self._sequence, node=target, source=self._address, source_node=self._name)
 
     def _ping_namesake(self, address: Address, now: float, then: Callable[[bool, float], None]) -> None:
-        """Ping our own name at ``address`` over TCP, which loses nothing and fails at once if the port is closed."""
+        """Send a ping for our own name to ``address``, to find out whether a copy of this member runs there.
+
+        It uses TCP, which loses nothing and fails at once if the port is closed.
+        """
         ping, deadline = self._our_ping(self._name), now + self._profile.probe_interval_s
         self._requests.open(address, ping, deadline, lambda answer, _, now: then(isinstance(answer, Ack), now))
 

@@ -1,4 +1,4 @@
-"""Named alarms over virtual or real time: set, moved, cancelled, and handed out in the order in which they are due."""
+"""Named timers for the SWIM state machine. The caller supplies the time, and takes the timers that are due in order."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from itertools import count
 
 
 class Timer(IntEnum):
-    """What an alarm is for. The last three have one for each subject."""
+    """The kinds of timer.
+
+    There is one ``SUSPICION`` timer for each suspect, one ``RELAY`` timer for each ping made for another member, and
+    one ``STREAM`` timer for each TCP request. The other kinds have one timer each.
+    """
 
     GOSSIP = 0
     PROBE = 1
@@ -22,11 +26,11 @@ class Timer(IntEnum):
 
 
 Key = tuple[Timer, str | int]
-"""A timer and its subject: a member's name, a sequence number, or nothing ("")."""
+"""A timer's kind and its subject: a member's name, the number of a ping or a request, or "" if it has none."""
 
 
 class Timers:
-    """A heap of timers. A moved or cancelled entry is dropped only when it reaches the top, since few are moved."""
+    """A heap of timers. Few are rescheduled or cancelled, so a stale entry is dropped only when it reaches the top."""
 
     def __init__(self) -> None:
         self._due: dict[Key, float] = {}
@@ -34,7 +38,7 @@ class Timers:
         self._ties = count()
 
     def set(self, timer: Timer, due: float, subject: str | int = "") -> None:
-        """Set a timer, or move it if it is set already."""
+        """Set a timer, or reschedule it if it is set already."""
         self._due[timer, subject] = due
         heapq.heappush(self._heap, (due, next(self._ties), (timer, subject)))
 
@@ -43,14 +47,14 @@ class Timers:
         self._due.pop((timer, subject), None)
 
     def next_due(self) -> float:
-        """The time of the next alarm; infinity if there is none."""
+        """Return when the next timer is due, or infinity if none is set."""
         heap = self._heap
         while heap and self._due.get(heap[0][2]) != heap[0][0]:
             heapq.heappop(heap)
         return heap[0][0] if heap else math.inf
 
     def pop(self, now: float) -> Key | None:
-        """The next alarm that is due, which is thereby over."""
+        """Remove and return the earliest timer that is due at ``now``, or return None."""
         if self.next_due() > now:
             return None
         _, _, key = heapq.heappop(self._heap)

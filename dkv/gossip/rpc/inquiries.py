@@ -1,4 +1,7 @@
-"""Runs the queries of an RPC client, including those about keys, and routes their answers back to it."""
+"""Runs the Serf queries of an RPC client, including those about encryption keys, and returns their answers to it.
+
+A *query* is a question that is gossiped to all members, each of which answers the asker directly.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ from dkv.gossip.wire.serf_messages import Filter, NodeFilter, TagFilter
 
 
 class KeyTally:
-    """Adds up the members' answers to a key query. ``nodes`` answers are expected; ``lists`` marks list-keys."""
+    """Adds up the members' answers to a query about encryption keys.
+
+    ``nodes`` is the number of answers expected. ``lists`` is true for list-keys, whose report includes the keys.
+    """
 
     def __init__(self, nodes: int, *, lists: bool) -> None:
         self._nodes, self._lists = nodes, lists
@@ -78,7 +84,8 @@ _KEY_QUERIES: Final = {
 class RpcInquiries:
     """Runs one RPC connection's queries.
 
-    ``answer(sequence, error, body)`` sends a response, and ``record(data)`` sends a record that may be dropped.
+    ``answer(sequence, error, body)`` sends the response to a request. ``record(data)`` sends one item of a query's
+    results, which is dropped if the client does not keep up.
     """
 
     def __init__(self, serf: Serf, answer: Callable[[int, str, bytes], None], record: Callable[[bytes], None]) -> None:

@@ -128,7 +128,7 @@ class ChangeKeys(msgspec.Struct, frozen=True):
 
 
 class Unsupported(msgspec.Struct, frozen=True):
-    """An unknown command. The end of its body cannot be found, so the connection is answered and closed."""
+    """An unknown command. The end of its body cannot be found, so the server sends an error and disconnects."""
 
     command: str
 

@@ -1,7 +1,7 @@
 """Encodes the responses of an agent's RPC port: a header (Error, Seq), and a body if the command has one.
 
-A stream continues with records, each behind a header with the sequence number of the request that opened the stream.
-Text and bytes have the separate types of current msgpack.
+A subscription or a query continues with *records*, one for each event, log line or answer. Each record follows a header
+with the sequence number of the original request. Text and bytes have the separate types of current msgpack.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from dkv.gossip.wire.msgpack import NIL, array, boolean, integer, new_binary, ne
 
 
 class KeyReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a key command. ``messages`` is by node; for list-keys, ``keys`` counts each key's holders."""
+    """The result of a command about encryption keys.
+
+    ``messages`` maps node names to their messages. For list-keys, ``keys`` maps each key to how many nodes have it.
+    """
 
     nodes: int
     responses: int
@@ -32,7 +35,7 @@ def header(sequence: int, error: str = "") -> bytes:
 
 
 def joined_body(count: int) -> bytes:
-    """Encode the number of members joined. It also follows an error."""
+    """Encode the body of a join's response: the number of members joined. It is sent even with an error."""
     return msgpack.fields({"Num": integer(count)})
 
 
@@ -47,7 +50,7 @@ def stats_body(stats: Mapping[str, Mapping[str, str]]) -> bytes:
 
 
 def keys_body(report: KeyReport) -> bytes:
-    """Encode the response to any of the four key commands. It also follows an error."""
+    """Encode the body of the response to any of the four key commands. It is sent even with an error."""
     holders = report.keys.items() if report.keys is not None else ()
     keys = msgpack.mapping((new_text(key), integer(count)) for key, count in holders)
     return msgpack.fields(

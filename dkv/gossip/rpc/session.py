@@ -1,8 +1,8 @@
 """The state of one RPC connection (``serf members`` and the like), without I/O.
 
-``receive`` takes bytes, ``deliver`` and ``log`` take events, and ``data_to_send`` returns bytes. The shell resolves
-host names for joins (``pending_joins``). The session behaves like Serf's agent, down to the wording of errors, which
-scripts read.
+``receive`` takes bytes, ``deliver`` and ``log`` take events, and ``data_to_send`` returns bytes. The I/O layer (the
+*shell*) resolves host names for joins (``pending_joins``). The session behaves like Serf's agent, down to the wording
+of errors, which scripts read.
 """
 
 from __future__ import annotations
@@ -78,12 +78,12 @@ def _anchored(pattern: str) -> Expression:
 VERSION: Final = 1
 
 RECORDS_BYTES_MAX: Final = 1024 * 1024
-"""The unsent bytes beyond which records are dropped, as by Serf's agents. It bounds the memory for a client that does
-not read.
+"""The amount of unsent output beyond which *records* (streamed events, log lines and query answers) are dropped, as
+Serf's agents do. It bounds the memory for a client that does not read.
 """
 
 OUTPUT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The unsent bytes beyond which the connection is closed. It holds several responses about the largest cluster."""
+"""The amount of unsent output beyond which the connection is closed. Several of the largest responses fit."""
 
 NO_COORDINATES: Final = "this member keeps no network coordinates"
 

@@ -12,7 +12,7 @@ from dkv.gossip.serf.events import MemberChange, MemberEvent, QueryKey, QueryRec
 from dkv.gossip.serf.queries import PENDING_MAX
 
 LINES_MAX: Final = 512
-"""The number of log lines kept, as in Serf's log buffer."""
+"""The number of recent log lines that ``LogTail`` keeps, as in Serf's log buffer."""
 
 LEVELS: Final = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 """Serf's log levels, from the least to the most important."""

@@ -38,11 +38,11 @@ class QueryKey(msgspec.Struct, frozen=True):
     id: int
 
 
-# --- what happened ----------------------------------------------------------------------------------------------------
+# --- events for the user ----------------------------------------------------------------------------------------------
 
 
 class MemberEvent(msgspec.Struct, frozen=True):
-    """A member's status or tags changed. ``member`` has the new state, or the last one if the member was reaped."""
+    """A member's status or tags changed. ``member`` has the new state, or the last one if it was reaped (forgotten)."""
 
     change: MemberChange
     member: Member
@@ -94,8 +94,8 @@ class QueryFinished(msgspec.Struct, frozen=True):
 class NameConflictSettled(msgspec.Struct, frozen=True):
     """The result of a vote on our name, which another member also uses.
 
-    ``matching`` of the ``responses`` gave our address for the name. If the vote is ``lost``, this member should shut
-    down as Serf's agents do, because the cluster can see only one member per name.
+    ``responses`` members answered, and ``matching`` of them gave our address for the name. If the vote is ``lost``,
+    this member should shut down as Serf's agents do, because the cluster can see only one member per name.
     """
 
     lost: bool
@@ -122,7 +122,7 @@ class JoinSettled(msgspec.Struct, frozen=True):
     refusals: Mapping[Address, str]
 
 
-# --- what to do -------------------------------------------------------------------------------------------------------
+# --- actions for the layers below -------------------------------------------------------------------------------------
 
 
 class SendUserMessage(msgspec.Struct, frozen=True):
@@ -133,13 +133,13 @@ class SendUserMessage(msgspec.Struct, frozen=True):
 
 
 class Reconnect(msgspec.Struct, frozen=True):
-    """Try a push/pull with a failed member (``Swim.join``). Its result is not reported."""
+    """Try to exchange states with a failed member (``Swim.join``). The result is not reported."""
 
     address: Address
 
 
 class Advertise(msgspec.Struct, frozen=True):
-    """Our tags have changed: announce them with a new incarnation (``Swim.update_meta``)."""
+    """Our tags have changed: announce ``meta``, the encoded tags, to all members (``Swim.update_meta``)."""
 
     meta: bytes
 
@@ -151,7 +151,7 @@ class Rekey(msgspec.Struct, frozen=True):
 
 
 class LeaveSwim(msgspec.Struct, frozen=True):
-    """Our leave intent has been broadcast, so announce our death in SWIM (``Swim.leave``)."""
+    """Serf has broadcast that we intend to leave, so now announce our death in SWIM (``Swim.leave``)."""
 
 
 SerfEvent = (

@@ -25,13 +25,13 @@ class BadExpression(ValueError):
 
 
 class Expression:
-    """A compiled expression. ``states_max`` is what is left of a budget that several expressions share.
+    """A compiled expression. The constructor raises ``BadExpression``.
 
-    Raises ``BadExpression``.
+    ``states_max`` limits its compiled size (``states``), so that several expressions can share one budget.
     """
 
     def __init__(self, pattern: str, *, states_max: int = STATES_MAX) -> None:
-        import re2  # Most nodes never see a filter, and start sooner without the library.
+        import re2  # Imported here, because most nodes never see a filter, and start sooner without the library.
 
         if len(pattern) > EXPRESSION_CHARACTERS_MAX:
             raise BadExpression("it is too long")

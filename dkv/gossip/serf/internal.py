@@ -1,7 +1,7 @@
-"""Answers Serf's internal queries, about name conflicts and keys. Users never see these.
+"""Answers Serf's internal queries, about name conflicts and encryption keys. Users never see these.
 
-Every member must answer. Silence in a name conflict can cost a peer its name, and silence about keys makes ``serf
-keys`` fail for the whole cluster.
+Every member must answer them. A missing answer in a name conflict can make a peer lose the vote on its name, and a
+missing answer about keys makes ``serf keys`` fail for the whole cluster.
 """
 
 from __future__ import annotations

@@ -11,8 +11,10 @@ from typing import Final
 from dkv.gossip.wire.particulars import U64_MAX
 
 LTIME_MAX: Final = 2**63
-"""Received times from here on are refused. A forged 2^64 - 1 wraps Serf's clocks to 0, and would leave ours without a
-time that can be encoded. Real clocks count messages and never come near. Our own messages may exceed this limit.
+"""The bound at or above which received Lamport times are refused.
+
+A forged 2^64 - 1 wraps the clocks of Serf's agents to 0, and would push ours beyond what can be encoded. Real clocks
+count messages and never come near the bound. Our own messages may exceed it.
 """
 
 

@@ -1,4 +1,4 @@
-"""Serf's three broadcast queues. They are served in Serf's order of priority: intents, queries, user events."""
+"""Serf's three broadcast queues, in order of priority: intents (join and leave announcements), queries, user events."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ _FRAME_BYTES: Final = 2 + 2 + 1 + SEALED_OVERHEAD_BYTES
 """The overhead of a packet with one message: compound header, part length, type byte and encryption."""
 
 GOSSIPED_BYTES_MAX: Final = PACKET_BYTES_MAX - _FRAME_BYTES
-"""The largest broadcast. A larger one fits no packet and would stay queued forever, so only push/pull carries it."""
+"""The size limit of a broadcast. A larger message would fit no packet and stay queued forever, so it is not queued, and
+spreads only by the periodic exchange of states over TCP (push/pull).
+"""
 
 _LEAVE: Final = "leave"
 

@@ -1,6 +1,8 @@
-"""One member's part in Serf's membership: it applies and broadcasts intents, reconnects, reaps, and leaves gracefully.
+"""One member's part in Serf's membership protocol.
 
-An intent is a member's announcement that it joins or leaves. ``roster`` keeps the list that they change.
+It applies and broadcasts *intents*, which are a member's announcements that it joins or leaves. It also tries to
+reconnect to failed members, *reaps* (forgets) members that are long gone, and leaves gracefully. The module ``roster``
+keeps the member list.
 """
 
 from __future__ import annotations
@@ -31,10 +33,14 @@ if TYPE_CHECKING:
     import random
 
 BROADCAST_TIMEOUT_S: Final = 5.0
-"""The longest wait for our leave intent to be broadcast, and again for our death (Serf's BroadcastTimeout)."""
+"""The longest wait for our leave intent to be broadcast, and again for SWIM's announcement of our death (Serf's
+BroadcastTimeout).
+"""
 
 PROPAGATE_DELAY_S: Final = 1.0
-"""How long pings are still answered after that, so that all learn of the leave (Serf's LeavePropagateDelay)."""
+"""How long a leaving member still answers pings after both broadcasts, so that the news can reach all members (Serf's
+LeavePropagateDelay).
+"""
 
 
 class Stage(Enum):
@@ -91,12 +97,14 @@ RECONNECT_INTERVAL_S: Final = 30.0
 RECONNECT_TIMEOUT_S: Final = 24 * 3600.0
 """How long a failed member is remembered, and may be reconnected."""
 TOMBSTONE_TIMEOUT_S: Final = 24 * 3600.0
-"""How long a left member is remembered, so that old gossip cannot revive it. All four are Serf's defaults."""
+"""How long a member that has left is remembered, so that old gossip cannot revive it. This and the three constants
+above are Serf's defaults.
+"""
 
 DIRECT_LEAVES_MAX: Final = 64
-"""Up to this cluster size, our leave intent is also sent to each member directly, which Serf does not do. Small
-clusters repeat broadcasts so rarely (twice per member in the local profile) that one member in eight would miss the
-intent, and take the leave for a failure.
+"""The maximum number of other members for which our leave intent is also sent to each one directly. Serf does not do
+that. Small clusters repeat broadcasts so rarely (twice per member in the local profile) that one member in eight would
+miss the intent, and take the leave for a failure.
 """
 
 SwimMemberEvent = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
@@ -135,7 +143,7 @@ class Presence:
     def hear(self, intent: Intent, payload: bytes | None, now: float) -> None:
         """Handle an intent, and broadcast its encoded ``payload`` if it is new.
 
-        ``payload`` is None for an intent from a push/pull, which is not broadcast.
+        ``payload`` is None for an intent learned from a peer's whole state (a push/pull), which is not broadcast.
         """
         self.clock.witness(intent.ltime)
         verdict, happened = self.roster.hear(intent, now, staying=self._departure.staying)
@@ -147,10 +155,11 @@ class Presence:
             self._outflow.intent(payload)
 
     def merge_left(self, name: str, ltime: int, now: float) -> None:
-        """Merge a peer's report that ``name`` has left, with an intent of ``ltime``.
+        """Merge a peer's report that ``name`` has left, and that its last intent had the Lamport time ``ltime``.
 
-        Serf treats this as an intent at ``ltime + 1``, so that it also counts where the intent came before the failure.
-        Serf does so even for members that it knows have left, whose times then grow with every exchange. Ours do not.
+        Like Serf, this treats the report as a leave intent at ``ltime + 1``, so that it also takes effect where the
+        intent at ``ltime`` was seen before the member failed. Serf does so even for members that it knows have left,
+        whose times then grow with every exchange. Here such a member's time is only raised to ``ltime``.
         """
         entry = self.roster.get(name)
         if entry is not None and entry.status is Status.LEFT:
@@ -212,7 +221,10 @@ class Presence:
             self._maybe_reconnect()
 
     def _maybe_reconnect(self) -> None:
-        """Perhaps try a failed member. The chance is such that the cluster tries each about once per interval."""
+        """Try to reconnect to a random failed member, with a probability that depends on the numbers of members.
+
+        The probability makes the whole cluster try each failed member about once per ``RECONNECT_INTERVAL_S``.
+        """
         failed = self.roster.with_status(Status.FAILED)
         present = len(self.roster.with_status(Status.ALIVE, Status.LEAVING))
         if failed and self._departure.staying and self._rng.random() <= len(failed) / max(1, present):

@@ -53,13 +53,13 @@ if TYPE_CHECKING:
 
 
 SLOTS: Final = 512
-"""The number of Lamport times for which queries are remembered (Serf's QueryBuffer)."""
+"""How many of the latest Lamport times have their queries remembered, to detect duplicates (Serf's QueryBuffer)."""
 
 QUERIES_PER_TIME_MAX: Final = 256
 """The most queries accepted with one Lamport time. To reach it, that many members would have to ask at once."""
 
 PENDING_MAX: Final = 1024
-"""The most received queries kept for users to answer. They expire at their deadlines, or else the oldest goes."""
+"""The maximum number of received queries that wait for a user's answer. Beyond it, the oldest is dropped."""
 
 TIMEOUT_MAX_S: Final = 600.0
 """The longest timeout of a query, whatever the asker requests."""
@@ -87,12 +87,12 @@ class QueryRing:
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, key: QueryKey) -> bool:
-        """Record a query, and return whether it is new. The clock witnesses its time in any case."""
+        """Record a query, and return whether it is new. The clock advances beyond its time in any case."""
         self._clock.witness(key.ltime)
         if key.ltime < max(self._ltime_min, self._clock.time - SLOTS):
             return False
         ltime, seen = self._slots.get(key.ltime % SLOTS, (key.ltime, set[int]()))
-        if ltime != key.ltime:  # The slot's time has left the window, in which no two times share a slot.
+        if ltime != key.ltime:  # The slot holds a time that is too old to matter, so reuse it.
             seen = set()
         if key.id in seen or len(seen) >= QUERIES_PER_TIME_MAX:
             return False
@@ -194,7 +194,9 @@ def response(query: Pending, name: str, payload: bytes | None, flags: int = 0) -
 
 
 QUERY_TIMEOUT_MULT: Final = 16
-"""Serf's QueryTimeoutMult: a query reaches all members in a few gossip rounds, and answers return directly."""
+"""The default query timeout in gossip intervals, per power of ten of members (Serf's QueryTimeoutMult). A query reaches
+all members in a few gossip rounds, and answers return directly.
+"""
 
 OPEN_MAX: Final = 1024
 """The most open queries of our own. Further ones are refused until some have ended."""
@@ -306,7 +308,7 @@ class Vote:
             member = decode_member(payload)
         except BadPacket:
             return
-        # An agent decodes nil into an empty member, which counts as a response that does not match.
+        # A nil answer ("name unknown") counts as a response that does not match, as it does in Serf's agents.
         self._responses += 1
         self._matching += member is not None and member.address == self._address
 
@@ -415,7 +417,7 @@ class Inquiries:
         return math.inf if deadline is None else deadline
 
     def fire_timer(self, now: float) -> None:
-        """Close the received and the own queries whose deadline has passed."""
+        """Close the queries, both received ones and our own, whose deadline has passed."""
         self._pending.expire(now)
         for key in self._open.close_due(now):
             if self._vote is not None and key == self._vote.key:
@@ -424,7 +426,7 @@ class Inquiries:
             else:
                 self._emit(QueryFinished(key))
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------------
 
     def _answer_internally(self, query: Query, asked: Pending) -> None:
         reply = internal.reply(query.name, query.payload, us=self._name, member_of=self._member, ring=self.keyring)

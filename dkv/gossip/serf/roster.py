@@ -1,6 +1,7 @@
-"""Serf's member list. A member's status follows from what SWIM reports and from the member's intents.
+"""Serf's member list. A member's status follows from what SWIM (the failure detector) reports and from its intents.
 
-The table gives the next status. "stamp" means that only the intent's Lamport time is recorded.
+An *intent* is a member's announcement that it joins or leaves. The table gives the next status. "stamp" means that only
+the intent's Lamport time is recorded.
 
 ========  ===============  =================  ================  =================
 status    SWIM: joined     SWIM: gone         join intent       leave intent
@@ -11,7 +12,8 @@ left      alive            -                  stamp             stamp
 failed    alive            -                  stamp             left (member-leave)
 ========  ===============  =================  ================  =================
 
-An intent that is not newer than the last one does nothing at all. Failed and left members are remembered for a day.
+An intent that is not newer than the last one does nothing at all. Failed and left members are *reaped* (dropped from
+the list) after a day, or *pruned* earlier if a leave intent asks for that.
 """
 
 from __future__ import annotations
@@ -32,8 +34,7 @@ from dkv.gossip.wire.limits import NODES_MAX, BadPacket
 from dkv.gossip.wire.particulars import Versions, decode_tags
 from dkv.gossip.wire.serf_messages import JoinIntent, LeaveIntent
 
-# An intent is a member's announcement that it joins or leaves. Invariant: of a member's intents, the one with the
-# greatest Lamport time counts, in whatever order they arrive.
+# Invariant: of a member's intents, the one with the greatest Lamport time counts, in whatever order they arrive.
 
 
 RECENT_INTENT_TIMEOUT_S: Final = 300.0
@@ -99,7 +100,7 @@ class RecentIntents:
         return True
 
     def newest(self, name: str) -> Intent | None:
-        """Return the newest intent about a name. It is kept, because the member may be reaped and join again."""
+        """Return the newest intent about a name, without removing it: the member may be reaped and join again."""
         known = self._by_name.get(name)
         return known.intent if known else None
 
@@ -163,7 +164,7 @@ class Roster:
     def with_status(self, *statuses: Status) -> list[Member]:
         return [entry.member for entry in self if entry.status in statuses]
 
-    # --- what SWIM says -----------------------------------------------------------------------------------------------
+    # --- reports from SWIM --------------------------------------------------------------------------------------------
 
     def joined(self, told: events.Member) -> list[MemberEvent]:
         """Handle SWIM's report that a member has joined or is back. Its intent may have arrived earlier."""
@@ -200,12 +201,13 @@ class Roster:
         self.version += 1
         return [MemberEvent(MemberChange.LEAVE if left else MemberChange.FAILED, entry.member)]
 
-    # --- what intents say ---------------------------------------------------------------------------------------------
+    # --- intents ------------------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, now: float, *, staying: bool = True) -> tuple[Verdict | None, list[MemberEvent]]:
-        """Apply an intent, and return the verdict and the events. The verdict is None for news of an unknown member.
+        """Apply an intent, and return the verdict and the resulting events.
 
-        ``staying`` says whether this member intends to stay, which matters for intents about itself.
+        The verdict is None for a new intent about an unknown member. ``staying`` says whether this member intends to
+        stay, which matters for intents about itself.
         """
         entry = self._entries.get(intent.node)
         if entry is None:
@@ -286,7 +288,7 @@ def _begin_leaving(entry: Entry) -> list[MemberEvent]:
 
 
 def _take_as_left(entry: Entry) -> list[MemberEvent]:
-    """Mark a failed member as left. It is still reaped by the time of its failure."""
+    """Mark a failed member as left. The delay until it is reaped still counts from its failure."""
     entry.become(Status.LEFT)
     return [MemberEvent(MemberChange.LEAVE, entry.member)]
 

@@ -1,8 +1,10 @@
 """The Serf state machine of one member: it takes SWIM's events and users' commands, and returns events.
 
-It knows nothing of packets and streams. SWIM asks it for broadcasts (``get_broadcasts``) and for its part of a
-push/pull (``local_state``), and passes it what arrives (``receive``). Each new message is delivered once, and broadcast
-again unchanged. ``Kernel`` connects the two layers.
+SWIM, the layer below, tracks the members and carries all messages. Serf adds *intents* (announcements of a join or a
+leave), user events and queries. It knows nothing of packets and streams. SWIM asks it for broadcasts
+(``get_broadcasts``) and for its part of a *push/pull*, an exchange of whole states (``local_state``), and passes it
+what arrives (``receive``). Each new message is delivered once, and broadcast again unchanged. ``Kernel`` connects the
+two layers.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ class Leaving(Exception):
 
 
 class Serf:
-    """One member's Serf layer. Events older than the snapshot's ``recovered`` clocks are not delivered again."""
+    """One member's Serf layer. ``recovered`` has the previous run's clocks; older events are not delivered again."""
 
     def __init__(
         self,
@@ -88,7 +90,7 @@ class Serf:
         if recovered is not None:
             self._recover(recovered)
 
-    # --- the machine --------------------------------------------------------------------------------------------------
+    # --- events and timers --------------------------------------------------------------------------------------------
 
     def next_event(self) -> SerfEvent | None:
         """Take the oldest pending event, if there is one."""
@@ -143,7 +145,7 @@ class Serf:
             SerfState(ltime=state.ltime, event_ltime=state.event_ltime, query_ltime=state.query_ltime, status_ltimes={})
         )
 
-    # --- what users want ----------------------------------------------------------------------------------------------
+    # --- commands -----------------------------------------------------------------------------------------------------
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool) -> None:
         """Broadcast a user event, and deliver it here too. Raises ``limits.TooLarge``."""
@@ -187,13 +189,13 @@ class Serf:
         self._presence.leave(now)
 
     def advance_departure(self, now: float, *, death_is_broadcast: bool) -> None:
-        """Move a graceful leave on. Call this after each send, and at ``next_timer``.
+        """Advance a graceful leave to its next stage, if that is due. Call this after each send, and at ``next_timer``.
 
         Pass ``Swim.leave_is_broadcast`` as ``death_is_broadcast``.
         """
         self._presence.advance_departure(now, death_is_broadcast=death_is_broadcast)
 
-    # --- what we know -------------------------------------------------------------------------------------------------
+    # --- state --------------------------------------------------------------------------------------------------------
 
     @property
     def name(self) -> str:
@@ -279,10 +281,13 @@ class Serf:
         if payload is not None:
             self._outflow.event(payload)
 
-    # --- the state of others ------------------------------------------------------------------------------------------
+    # --- merging a peer's state ---------------------------------------------------------------------------------------
 
     def _merge(self, user_state: bytes, join: bool, now: float) -> None:
-        """Merge a peer's Serf state. Left members come first, or their times would be taken for join intents."""
+        """Merge a peer's Serf state.
+
+        Members that have left are merged first. Otherwise their Lamport times would be taken for join intents.
+        """
         if not user_state:
             return  # The peer runs memberlist without Serf.
         try:
@@ -294,7 +299,8 @@ class Serf:
         left = ((name, state.status_ltimes.get(name, 0)) for name in state.left_members)
         for name, ltime in filter(_plausible, left):
             self._presence.merge_left(name, ltime, now)
-        for name, ltime in filter(_plausible, state.status_ltimes.items()):  # Those of left members are known by now.
+        # Left members are already up to date, so their times are ignored here.
+        for name, ltime in filter(_plausible, state.status_ltimes.items()):
             self._presence.hear(JoinIntent(ltime=ltime, node=name), None, now)
         if join and self._joins_without_history and is_plausible(state.event_ltime):
             self._ring.skip_before(state.event_ltime)
@@ -304,13 +310,13 @@ class Serf:
                     self._receive_event(UserEvent(ltime=past.ltime, name=each.name, payload=each.payload), None)
 
     def _witness(self, state: SerfState) -> None:
-        """Witness a peer's clocks, less one: they show the times of its next messages."""
+        """Advance our Lamport clocks to a peer's. ``witness`` adds one, so it is given the peer's time minus one."""
         told = (state.ltime, self._presence.clock), (state.event_ltime, self._event_clock)
         for ltime, clock in (*told, (state.query_ltime, self._inquiries.clock)):
             if ltime > 0 and is_plausible(ltime):
                 clock.witness(ltime - 1)
 
-    # --- inside -------------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------------
 
     def _require_not_leaving(self, to: str) -> None:
         if self.stage is not Stage.STAYING:

@@ -138,7 +138,7 @@ def _read_address(place: str) -> Address | None:
     port = _read_number(digits, U16_MAX)
     host = host.removeprefix("[").removesuffix("]")
     try:
-        ip_address(host)  # A damaged one would be taken for a name, and looked up.
+        ip_address(host)  # Accept only IP addresses: a damaged one would be looked up as a host name.
     except ValueError:
         return None
     return Address(host, port) if colon and port else None

@@ -1,4 +1,4 @@
-"""The ring of recent user events, which detects duplicates and is sent in each push/pull.
+"""A ring buffer of recent user events. It detects duplicates, and is sent in each push/pull (exchange of states).
 
 As in Serf it has 512 slots, indexed by Lamport time. Events more than 512 behind the clock are refused, because their
 slots may have been reused.
@@ -20,7 +20,9 @@ EVENT_ACCEPTED_BYTES_MAX: Final = 9 * 1024
 """The limit for the name and payload of a received event. No configuration of Serf allows more."""
 
 RING_BYTES_MAX: Final = 512 * 1024
-"""The most bytes of events kept: half of a push/pull's user state. Events of the normal size take half of this."""
+"""The maximum total size of the events kept: half of the limit for Serf's state in a push/pull. A full ring of events
+of the normal maximum size (512 bytes) takes half of that again.
+"""
 
 _EVENT_OVERHEAD_BYTES: Final = 16
 """The approximate bytes that an event takes in a push/pull, besides its name and payload."""
@@ -61,7 +63,7 @@ class EventRing:
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, event: UserEvent) -> bool:
-        """Store an event, and return whether it is new. The clock witnesses it in any case."""
+        """Store an event, and return whether it is new. The clock advances beyond its time in any case."""
         self._clock.witness(event.ltime)
         size, past = _size(event), PastEvent(event.name, event.payload)
         if event.ltime < self._oldest() or size > EVENT_ACCEPTED_BYTES_MAX:
@@ -73,7 +75,7 @@ class EventRing:
         self._size_bytes += size + _EVENT_OVERHEAD_BYTES
         while self._size_bytes > RING_BYTES_MAX:
             dropped = self._drop(min(self._slots, key=lambda index: self._slots[index].ltime))
-            self.skip_before(dropped.ltime + 1)  # otherwise its events would come back as new
+            self.skip_before(dropped.ltime + 1)  # Otherwise the dropped events could be delivered again as new.
         return True
 
     def told(self) -> tuple[PastEvents, ...]:

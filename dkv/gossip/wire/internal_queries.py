@@ -50,7 +50,7 @@ class Status(IntEnum):
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A member as Serf describes it, in the roster and in the answer to a name conflict."""
+    """A member as Serf describes it, in its member list and in the answer to a name conflict query."""
 
     node: str
     address: Address

@@ -2,6 +2,9 @@
 
 Anyone who reaches the port can send anything. So work and memory are bounded by these numbers and by the actual size of
 the input, never by a size that the input claims.
+
+An *agent* is HashiCorp's own Serf program. A *compound* is several messages in one datagram. A *push/pull* is an
+exchange of two members' whole states over TCP.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ class TooMuch(BadPacket):
 
 
 class TooLarge(ValueError):
-    """An outgoing message exceeds what members accept. This is no bug: its size depends on what others sent."""
+    """An outgoing message exceeds what members accept. That need not be a bug: its size may depend on others' input."""
 
 
 # --- what is received -------------------------------------------------------------------------------------------------
@@ -47,8 +50,8 @@ DATAGRAM_BYTES_MAX = 65_535
 """The largest UDP payload. Serf's agents also accept any size, although they send at most 1,405 bytes."""
 
 UNWRAPPED_BYTES_MAX = 64 * 1024
-"""The most that one datagram may decompress to, which is what it could hold uncompressed. Members fill packets to 1,400
-bytes before compressing, but LZW can expand 1,400 bytes to 400 KB.
+"""The size limit of one datagram after decompression, which is what it could hold uncompressed. Members fill packets to
+1,400 bytes before compressing, but LZW can expand 1,400 bytes to 400 KB.
 """
 
 WRAPS_MAX = 4
@@ -69,8 +72,8 @@ USER_STATE_BYTES_MAX = 1024 * 1024
 """The limit for Serf's part of a push/pull, which has 20 bytes per member and 512 events of at most 512 bytes."""
 
 COMPRESSED_BYTES_MAX = 256 * 1024
-"""The largest compressed TCP message. Decompressing it takes half a second. Member entries compress at least four to
-one, so it holds ten thousand.
+"""The size limit of a compressed TCP message, which takes half a second to decompress. Member entries compress at least
+four to one, so ten thousand members fit.
 """
 
 STRUCT_BYTES_MAX = 64 * 1024
@@ -83,7 +86,9 @@ NAME_BYTES_MAX = 255
 """The longest member name. Agents use the host name (at most 253 bytes); newer ones refuse more than 128."""
 
 META_ACCEPTED_BYTES_MAX = 1400
-"""The largest metadata accepted. Agents accept any size, but what exceeds a packet could never be gossiped on."""
+"""The size limit of a member's received metadata. Agents accept any size, but metadata larger than a packet could never
+be passed on by gossip.
+"""
 
 TAGS_MAX = META_ACCEPTED_BYTES_MAX // 2
 """The most tags of a member. More would not fit into its metadata."""

@@ -1,8 +1,10 @@
 """memberlist's messages and their encoding: a type byte followed by a msgpack struct.
 
 Fields have memberlist's names, except that ``sequence`` is its SeqNo, ``Address`` its pair of address and port, and
-``Versions`` its Vsn. Decoding refuses what no member sends, such as a name that is not text, or a short Vsn, which
-crashes old agents. So every decoded message is safe to store, compare, log and gossip on.
+``Versions`` its Vsn. ``incarnation`` is a counter that a member raises to override older messages about itself.
+
+Decoding refuses what no well-behaved member sends, such as a name that is not text, or a short Vsn, which crashes old
+Serf agents. So every decoded message is safe to store, compare, log and pass on.
 """
 
 from __future__ import annotations
@@ -124,7 +126,7 @@ class ErrorReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Message = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | User | ErrorReply
-"""All self-contained messages. A push/pull exists only over TCP; see ``push_pull``."""
+"""Every message except a push/pull (an exchange of whole states over TCP), which the module ``push_pull`` handles."""
 
 
 def encode(message: Message) -> bytes:

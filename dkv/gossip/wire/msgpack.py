@@ -1,11 +1,12 @@
 """Reads untrusted msgpack lazily, and writes msgpack as memberlist's Go codec does.
 
-A map is only indexed. A value is decoded on request, as the type that its field must have, and all others are skipped
-without recursion. So nothing is allocated for a claimed size, and the cost is linear in the bytes. As in Go, nil and a
-missing field give the zero value.
+Reading a map only records the offsets of its values. A value is decoded on request, as the type that its field must
+have, and all others are skipped without recursion. So nothing is allocated for a claimed size, and the cost is linear
+in the bytes. As in Go, nil and a missing field give the zero value.
 
-The msgpack library decodes everything first, which takes 60 bytes per byte of empty lists, and cannot tell text from
-``bin``. It is six times as fast, which does not matter at a few hundred messages a second.
+The msgpack library is not used because it decodes everything first, which for a list of empty lists takes 60 bytes of
+memory per input byte, and because it cannot tell text from ``bin``. It is six times as fast, which does not matter at a
+few hundred messages per second.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ def skim(data: bytes | bytearray, offset: int, pending: int) -> tuple[int, int]:
 
 
 def _extent(data: bytes | bytearray, offset: int) -> tuple[int, int]:
-    """Return the size of a value (of a container: of its header) and its number of children.
+    """Return the size of the value at ``offset`` and its number of children. For a container, the size is its header's.
 
     Returns 0, 0 if the header is incomplete.
     """
@@ -268,7 +269,7 @@ class Value:
 
 
 class Fields:
-    """A struct whose fields can be looked up by name. ``end`` is the offset just behind the struct."""
+    """A struct whose fields can be looked up by name. ``end`` is the offset just after the struct."""
 
     __slots__ = ("_data", "_index", "end")
 
@@ -281,9 +282,9 @@ class Fields:
         return Value(_NIL, 0, name) if offset is None else Value(self._data, offset, name)
 
 
-# Each of the writers below returns the bytes of one value. Gossip uses the old raw family for both text and bytes
-# (never ``d9`` or ``c4..c6``), because Serf's agents refuse text sent as ``bin``; msgspec lacks that family. RPC uses
-# the new types. A struct is a map of its field names in byte order.
+# Each of the writers below returns the bytes of one value. Gossip uses old msgpack's "raw" types for both text and
+# bytes (never ``d9`` or ``c4..c6``), because Serf's agents refuse text sent as ``bin``; msgspec cannot write those
+# types. RPC uses the new types. A struct is a map whose keys are its field names, sorted by their bytes.
 
 
 NIL = b"\xc0"

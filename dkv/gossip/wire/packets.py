@@ -2,9 +2,10 @@
 
     datagram = [label] [encryption] [checksum] [compression] [compound] message+
 
-The label is outermost, and a checksum may only stand directly inside the encryption. Compounds and compressions may
-contain each other, within a budget of bytes, messages and depth for the whole datagram. A part that is not understood,
-such as a newer member's, is skipped and the others are kept, since an ack may be among them.
+The *label* names the cluster, and a *compound* holds several messages (its *parts*). The label is outermost, and a
+checksum may only stand directly inside the encryption. Compounds and compressions may contain each other, within a
+budget of bytes, messages and depth for the whole datagram. A part that is not understood, such as one from a newer
+version, is skipped and the others are kept, since an ack may be among them.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ def decode_packet(data: bytes, envelope: Envelope = PLAIN) -> Packet:
 
 
 def compound(parts: Sequence[bytes]) -> bytes:
-    """Combine messages into a compound. An empty part crashes old Serf agents, and they misread too many parts."""
+    """Combine messages into a compound. Old Serf agents crash on an empty part, and misread more than ``PARTS_MAX``."""
     assert 1 <= len(parts) <= PARTS_MAX, f"a compound of {len(parts)} parts"
     assert all(0 < len(part) <= U16_MAX for part in parts), "an empty part in a compound, or one larger than a packet"
     head = bytes((MessageType.COMPOUND, len(parts)))

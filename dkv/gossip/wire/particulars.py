@@ -40,7 +40,9 @@ class Versions(NamedTuple):
 
 
 OUR_VERSIONS: Final = Versions(1, 5, 2, 2, 5, 5)
-"""The versions that Serf's agents announce. Any others sooner or later make push/pull fail for the whole cluster."""
+"""The protocol versions that we announce, the same as Serf's agents. With any others, exchanges of state (push/pull)
+would sooner or later fail for the whole cluster.
+"""
 
 
 def read_name(value: Value) -> str:
@@ -83,7 +85,10 @@ def read_meta(value: Value) -> bytes:
 
 
 def read_versions(value: Value) -> Versions | None:
-    """Read six bytes or a list of six numbers, or None if empty. Other lengths crash old agents and are refused."""
+    """Read a member's versions, sent as six bytes or a list of six numbers. Returns None if the value is empty.
+
+    Other lengths are refused, because they crash old Serf agents.
+    """
     data = bytes(octet.integer(U8_MAX) for octet in value.array(6)) if value.is_array() else value.raw()
     if data and len(data) != 6:
         raise BadPacket(f"versions of {len(data)} bytes instead of 6")
@@ -95,7 +100,7 @@ def pack_versions(versions: Versions | None) -> bytes:
     return msgpack.raw_or_nil(bytes(versions) if versions else None)
 
 
-# Tags are encoded in the Meta field of alive messages as this byte and a msgpack map.
+# The first byte of a member's metadata (the Meta field of alive messages) if a msgpack map of tags follows.
 
 
 _MAGIC = 0xFF
@@ -110,10 +115,10 @@ def encode_tags(tags: Mapping[str, str]) -> bytes:
 
 
 def decode_tags(meta: bytes) -> dict[str, str]:
-    """Decode a member's metadata into tags. In Serf's protocol 2 it is only a role. Raises ``BadPacket``.
+    """Decode a member's metadata into tags. Raises ``BadPacket``.
 
-    Invalid or unprintable text is replaced, which is safe because decoded tags are shown and compared, but never sent
-    on.
+    Metadata without the magic byte come from Serf's protocol 2, and are just the value of the tag ``role``. Invalid or
+    unprintable text is replaced, which is safe because decoded tags are shown and compared, but never sent on.
     """
     if not meta or meta[0] != _MAGIC:
         return {"role": shown(meta)}

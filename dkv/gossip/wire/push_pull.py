@@ -1,8 +1,10 @@
-"""Encodes and decodes a push/pull: the sender's whole member table, followed by Serf's state.
+"""Encodes and decodes a *push/pull* message, by which two members exchange their whole states over TCP.
 
-The format is ``06 | struct(Join, Nodes, UserStateLen) | Nodes structs | UserStateLen bytes``, without a total length.
-Invalid entries, in either part, are skipped and counted. Otherwise one bad entry, which old agents pass on forever,
-would break all exchanges.
+It holds the sender's member table, followed by Serf's state (the *user state*). The format is ``06 | struct(Join,
+Nodes, UserStateLen) | Nodes structs | UserStateLen bytes``, without a total length.
+
+Invalid entries, in either part, are skipped and counted. Otherwise one bad entry, which old Serf agents pass on
+forever, would break all exchanges.
 """
 
 from __future__ import annotations
@@ -140,10 +142,10 @@ class PastEvents(msgspec.Struct, frozen=True):
 
 
 class SerfState(msgspec.Struct, frozen=True, kw_only=True):
-    """Serf's part of a push/pull: its three clocks, the members' intents, and recent user events.
+    """Serf's part of a push/pull: its three Lamport clocks, the members' intents, and recent user events.
 
-    ``status_ltimes`` has the time of each member's last intent (0 if none), also for ``left_members``. ``left_out``
-    counts invalid entries, and is not sent.
+    An *intent* is a member's announcement that it joins or leaves. ``status_ltimes`` has the Lamport time of each
+    member's last intent (0 if none), also for ``left_members``. ``left_out`` counts invalid entries, and is not sent.
     """
 
     ltime: int

@@ -1,11 +1,12 @@
 """The framing of memberlist's TCP connections, each of which carries one request and at most one answer.
 
-    plain       type u8 | body                                  no length anywhere
-    compressed  09 | struct(Algo, Buf)                          of the plain form
-    encrypted   0a | length u32 | sealed                        of one of the two above
+    plain       type u8 | body                                  has no overall length
+    compressed  09 | struct(Algo, Buf)                          Buf holds the plain form
+    encrypted   0a | length u32 | sealed                        holds one of the two forms above
 
-A request begins with the label; an answer has none. Senders do not close the connection after a message, so the reader
-must find its end by parsing. It scans each byte once as it arrives, and decodes a struct when the struct is complete.
+A request begins with the cluster's label, if it has one; an answer never does. Senders do not close the connection
+after a message, so the reader must find its end by parsing. It scans each byte once as it arrives, and decodes a struct
+when the struct is complete.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ from dkv.gossip.wire.packets import PLAIN, Envelope, compress, decompress, label
 from dkv.gossip.wire.push_pull import NodeState, PushPull
 
 StreamMessage = Ping | Ack | PushPull | User | ErrorReply
-"""The messages of a TCP connection. ``ErrorReply`` is always an answer. ``User`` is a request, which no agent sends."""
+"""The messages of a TCP connection. ``ErrorReply`` is always an answer. ``User`` is a request that Serf's agents never
+send.
+"""
 
 NOT_ENCRYPTED: Final = "Encryption is configured but remote state is not encrypted"
 NOT_DECRYPTABLE: Final = "Remote state is encrypted and encryption is not configured"
