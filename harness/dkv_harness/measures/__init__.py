@@ -1,1 +1,1 @@
-"""What `bench` and the load test share: samples and figures, their files, statistics, names and plots."""
+"""Code that ``bench`` and the load test share: measurement records, their files, statistics, labels and plots."""

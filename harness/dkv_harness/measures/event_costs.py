@@ -1,7 +1,10 @@
-"""Computes what each event of a test cost the requests in its window, and formats the table of that. Pure.
+"""Measures how each event of a test affected the requests, and formats the results as a table. Pure.
 
-A request belongs to the window in which it was meant to start. Times are of the wall clock, the only clock that
-several processes share.
+An event is a command given to a cluster under load, such as ``kill leader``. Each event has a window, the period in
+which its effect is measured. The first window of a test has no event: this quiet window is the baseline.
+
+A request belongs to the window in which it was scheduled to start. Times are wall-clock times, because several
+processes share no other clock.
 """
 
 from __future__ import annotations
@@ -20,16 +23,18 @@ from dkv_harness.measures.measurements import EventList, EventRow
 from dkv_harness.terminal import table
 
 SLOW_S = 0.05
-"""A request that takes longer is slow: ten times a usual one, and less than any election timeout."""
+"""A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
 SLICE_S, DISTURBED_SHARE, USUAL_FACTOR = 0.25, 0.1, 2.0
-"""A slice of a window is disturbed if over this share of its requests, and more than one, fail or take over so many
-times the quiet window's p99. By chance under 1 % do."""
+"""To find when latency recovers, a window is cut into slices of SLICE_S. A request is late if it fails or takes more
+than USUAL_FACTOR times the quiet window's p99; without an event, under 1 % are. A slice is disturbed if at least two,
+and more than DISTURBED_SHARE, of its requests are late.
+"""
 END_S = 1.0
-"""If so much of a window's end is disturbed as a whole, latency has not recovered."""
+"""Latency never recovered if a window's last slice is disturbed, and so are its last END_S seconds as a whole."""
 
 
 class Request(NamedTuple):
-    """One read or write. ``began_s`` is its intended start; ``code`` is that of its failure, "" if it succeeded."""
+    """One read or write. ``began_s`` is its scheduled start; ``code`` is its error code, or "" if it succeeded."""
 
     began_s: float
     took_s: float
@@ -38,14 +43,14 @@ class Request(NamedTuple):
 
 
 class RequestLog:
-    """Every read and write of a test, in the order in which they were noted.
+    """Every read and write of a test, in the order in which they were added.
 
-    They lie in an array, since the garbage collector's passes over so many objects would stall the load generator.
+    The numbers are stored in an array. With one object per request, garbage collection would stall the load generator.
     """
 
     def __init__(self) -> None:
         self._numbers = array("d")
-        """Start, duration and whether it is a write, of each request in turn."""
+        """Three numbers per request: its start, its duration, and 1 if it is a write."""
         self._codes: list[str] = []
 
     def __len__(self) -> int:
@@ -57,18 +62,22 @@ class RequestLog:
         self._codes.append(code)
 
     def take(self) -> Sequence[Any]:
-        """Remove the requests, and return them as plain values for another log's ``add``."""
+        """Empty the log, and return its requests as plain values that another log's ``add`` accepts."""
         taken = list(self._numbers), self._codes
         self._numbers, self._codes = array("d"), []
         return taken
 
     def add(self, taken: Sequence[Any]) -> None:
-        """Append the requests of another process."""
+        """Append the requests that ``take`` returned in another process."""
         self._numbers.extend(taken[0])
         self._codes += taken[1]
 
     def ended_between(self, from_s: float, to_s: float) -> list[Request]:
-        """Found by bisection, so the bounds blur by as much as another process's requests come late."""
+        """Return the requests that ended between ``from_s`` and ``to_s``.
+
+        The binary search assumes that the log is ordered by end time. Other processes' requests are appended with a
+        delay, so the bounds may be off by that delay.
+        """
         numbers, indexes = self._numbers, range(len(self))
         first, end = (
             bisect_left(indexes, s, key=lambda i: numbers[3 * i] + numbers[3 * i + 1]) for s in (from_s, to_s)
@@ -76,58 +85,61 @@ class RequestLog:
         return self.requests(first, end)
 
     def requests(self, first: int = 0, end: int | None = None) -> list[Request]:
-        """All requests, or those from the index ``first`` to before ``end``."""
+        """Return the requests in the slice ``[first:end]`` of the log; by default all of them."""
         numbers = self._numbers[3 * first : None if end is None else 3 * end]
         return [*map(Request, numbers[::3], numbers[1::3], map(bool, numbers[2::3]), self._codes[first:end])]
 
 
 @dataclass(slots=True)
 class EventWindow:
-    """The time that belongs to one event: from shortly before its command until the next window."""
+    """One event and the period in which its effect is measured: from shortly before its command to the next window."""
 
     command: str
     from_s: float = 0
     at_s: float = 0
-    """When the event began; 0 if it has not. That is when its command was given, or was over if it ends a fault."""
+    """When the event began, or 0 if it has not: ``given_s``, or ``done_s`` for a command that ends a fault."""
     to_s: float | None = None
     """None while the window is open."""
     error: str = ""
-    """Why the command was not carried out."""
+    """Why the command was not carried out; "" if it was."""
     left_out: str = ""
-    """Why the system cannot have this event. Unlike an error, that does not fail a test."""
+    """Why the system under test does not support this event, if so. Unlike ``error``, this does not fail a test."""
     nodes: tuple[str, ...] = ()
     """The nodes that the command acted upon."""
     given_s: float = 0
     done_s: float = 0
-    """When the command was given, and when it was over."""
+    """``given_s`` is when the command was issued, and ``done_s`` is when it finished."""
 
     @property
     def title(self) -> str:
-        """The command, and the nodes that its roles stood for."""
+        """The command, followed by the affected nodes unless it names them all (it may name a role, such as leader)."""
         is_named = set(self.nodes) <= set(self.command.replace(",", " ").replace("/", " ").split())
         return self.command if is_named else f"{self.command} ({', '.join(self.nodes)})"
 
 
 @dataclass(frozen=True, slots=True)
 class KindCost:
-    """The figures of one window's writes, or of its reads. Percentiles are of the requests that succeeded."""
+    """The results for one kind of request (writes or reads) in one window. Percentiles cover only successes."""
 
     requests: int
     failed: int
     stall_ms: float
-    """The longest wait for a result; see ``_stalls_s``."""
+    """The longest time that a user went without a successful result; see ``_stalls_s``."""
     slow_per_cent: float
     p50_ms: float | None
     p99_ms: float | None
     end_p50_ms: float | None
-    """The median of the window's last third, which shows whether the cluster got over a fault that lasts."""
+    """The median latency of the last third of the requests. It shows whether the cluster adapted to a lasting fault."""
     median_recovery_ms: float | None
-    """From the command until the median stays within twice the quiet window's."""
+    """The time from the event until the median latency stays within USUAL_FACTOR times that of the quiet window."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """One row of the table. A figure is None if there was nothing to measure, and infinite for "never"."""
+    """One row of the table: the results of one window.
+
+    A value is None if there was nothing to measure. An infinite time means "never".
+    """
 
     window: EventWindow
     writes: KindCost | None = None
@@ -137,7 +149,7 @@ class Cost:
     rate_per_s: float | None = None
     recovery_ms: float | None = None
     disturbed_from_s: float | None = None
-    """The intended start of the first request that the event delayed, if it disturbed any slice."""
+    """The scheduled start of the first request that the event delayed; None if no slice was disturbed."""
     failures: Counter[str] = field(default_factory=Counter)
     error: str = ""
 
@@ -159,12 +171,12 @@ class Cost:
 
     @property
     def stall_ms(self) -> float | None:
-        """The longer of the two."""
+        """The longer of ``write_stall_ms`` and ``read_stall_ms``."""
         return max((kind.stall_ms for kind in (self.writes, self.reads) if kind), default=None)
 
 
 def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Cost | None = None) -> list[Cost]:
-    """A row for each window. Unless the ``quiet`` row is given, the first window is the quiet one."""
+    """Compute a table row for each window. The baseline is the row ``quiet``, or by default the first window's row."""
     ordered = sorted(requests)
     stalls_s, rows = _stalls_s(ordered), list[Cost]()
     ended_s = sorted(each.began_s + each.took_s for each in ordered if not each.code)
@@ -227,8 +239,12 @@ def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None
 
 
 def _stalls_s(ordered: Sequence[Request]) -> list[float]:
-    """How long each request's user went without a result. After a failure that is until a request of the same kind has
-    succeeded that began no earlier, so a cluster that refuses quickly does not look better than one that waits."""
+    """Return, for each request, how many seconds its user went without a successful result.
+
+    For a success that is its latency. For a failure it lasts until a request of the same kind (read or write) succeeds
+    that began no earlier. So a cluster that refuses requests quickly does not look better than one that makes them
+    wait.
+    """
     served_s, stalls_s = {True: math.inf, False: math.inf}, []
     for began_s, took_s, is_write, code in reversed(ordered):
         if not code:
@@ -238,15 +254,21 @@ def _stalls_s(ordered: Sequence[Request]) -> list[float]:
 
 
 def _beyond(requests: Sequence[Request], limit_s: float) -> int:
-    """How many requests failed or took longer than ``limit_s``."""
+    """Count the requests that failed or took longer than ``limit_s``."""
     return sum(bool(each.code) or each.took_s > limit_s for each in requests)
 
 
 def _disturbance(
     own: Sequence[Request], window: EventWindow, limit_s: float, share: float
 ) -> tuple[float | None, float]:
-    """When the first request beyond the limit began, of the first disturbed slice; and the milliseconds from the
-    command to the last such request of the last disturbed slice. Slices are counted back from the window's end."""
+    """Return when the disturbance began, and the recovery time in ms, given the window's requests ``own``.
+
+    A request is late if it failed or took longer than ``limit_s``. A slice is disturbed if at least two, and more than
+    ``share``, of its requests are late; slices are counted back from the last request. The disturbance begins with the
+    first late request of a disturbed slice, and the recovery time runs from the event to the start of the last one.
+
+    Return (None, 0) if no slice is disturbed. The recovery time is infinite if the window ends disturbed (see END_S).
+    """
 
     def is_disturbed(requests: Sequence[Request]) -> bool:
         return _beyond(requests, limit_s) > max(1, share * len(requests))
@@ -270,17 +292,17 @@ TITLES = (
     *("", "event", "write stall ms", "read stall ms", "slow writes %", "slow reads %"),
     *HEAD[1][-4:],
 )
-"""The same columns with one line each, for a page."""
+"""The columns of HEAD with one-line titles, for the HTML table."""
 
 
 def lines(rows: Sequence[Cost]) -> Iterator[str]:
-    """The table, and below it why an event has no figures."""
+    """Yield the lines of the table, followed by the ``remarks``."""
     yield from table([*HEAD, *(cells(number, row) for number, row in enumerate(rows))])
     yield from remarks(rows)
 
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """A sentence for each event that has no figures."""
+    """Yield a sentence for each event that was skipped or failed, with the reason."""
     for number, row in enumerate(rows):
         if row.window.left_out:
             yield f"event {number}, {row.command}, is left out: {row.window.left_out}"
@@ -289,7 +311,7 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def cells(number: int, row: Cost) -> tuple[str, ...]:
-    """The texts of a row, in the order of ``HEAD``."""
+    """Format a row as one string per column of HEAD."""
     slow = (kind.slow_per_cent if kind else None for kind in (row.writes, row.reads))
     figures = (row.write_stall_ms, row.read_stall_ms, *slow, row.p99_ms, row.rate_per_s)
     recovery = "" if row.recovery_ms is None else f"{row.recovery_ms / 1e3:.2f} s"
@@ -303,12 +325,12 @@ def cells(number: int, row: Cost) -> tuple[str, ...]:
 
 
 def kept_rows(listed: EventList, system: str, round_: int, rows: Sequence[Cost], zero_s: float) -> list[EventRow]:
-    """The table of one round of ``bench``, or of a load test, as a run keeps it."""
+    """Convert the table of a load test, or of one round of ``bench``, to the records that a run's directory stores."""
     return [EventRow(listed, system, round_, _document(number, row, zero_s)) for number, row in enumerate(rows)]
 
 
 def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
-    """A row for programs, with times since ``zero_s``. JSON has no infinity, so such a figure is "never"."""
+    """Convert a row to a dict for JSON, with times in seconds since ``zero_s``. Infinity is written as "never"."""
 
     def plain(figures: dict[str, Any]) -> dict[str, Any]:
         floats = {name: value for name, value in figures.items() if isinstance(value, float)}

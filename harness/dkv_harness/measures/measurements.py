@@ -1,7 +1,11 @@
-"""A run records a ``Sample`` for each block of load, and a ``Figure`` for each single measurement.
+"""The raw results of a benchmark run: ``Sample``, ``Figure`` and ``EventRow``.
 
-Everything that is shown (medians, spreads, ratios, plots) is computed from these, and they are kept, so that it can be
-computed again. Samples of one cell and one round were taken in turn, system by system: ratios are taken pair by pair.
+A cell is one workload configuration, and a block is one uninterrupted period of load on one system. Each block gives a
+``Sample``. In each round of a cell, every system gets one block, back to back, so systems are compared by their ratio
+within a round. A ``Figure`` is a measurement that is a single number, such as one failover time.
+
+Everything that is shown (medians, ranges, ratios, plots) is computed from these records. They are stored, so that it
+can be computed again.
 """
 
 from __future__ import annotations
@@ -12,27 +16,39 @@ from typing import Any
 import msgspec
 
 HIGHEST_RATE = "highest-rate"
-"""The figure of a load test's search for the limit. With a ``note`` the search did not come to its end."""
+"""The name of the figure that ``--dkv-find-limit`` records. It has a ``note`` if the search was cut short."""
 LIMIT_GAP = 1.15
-"""A search ends when the rate that failed is at most so many times the one that held: runs differ by as much."""
+"""The search for the highest rate ends when the lowest failing rate is at most LIMIT_GAP times the highest passing one.
+Repeated runs differ by that much anyway.
+"""
 
 
 class Loop(StrEnum):
-    """Closed: each answer is followed by the next request. Open: at intended times, whatever became of the last."""
+    """How load is paced.
+
+    In a closed loop, each reply triggers the next request. In an open loop, requests are sent on a fixed schedule,
+    whether or not earlier ones were answered.
+    """
 
     CLOSED = "closed"
     OPEN = "open"
 
 
 class Cell(msgspec.Struct, frozen=True, kw_only=True):
-    """One place of the matrix. ``operation``: set, get, batch-100, ycsb-a … ``level``: of its reads, "" without any.
-    ``target``: leader, follower or spread (over all nodes). ``offered_per_s``: of an open loop, 0 of a closed one."""
+    """One workload configuration of a benchmark.
+
+    - ``operation``: set, get, batch-100, ycsb-a and so on.
+    - ``target``: the nodes that get the requests: leader, follower or spread (all nodes).
+    - ``level``: the consistency level of the reads; "" if there are none.
+    - ``offered_per_s``: the request rate of an open loop; 0 for a closed loop.
+    """
 
     operation: str
     target: str
     connections: int
-    """Of a closed loop, the requests in flight: each system takes them on as many connections as suit it, up to so
-    many (``Sample.connections``). Of an open loop, the connections."""
+    """For an open loop, the number of connections. For a closed loop, the number of requests in flight; a system may
+    carry them on fewer connections if that suits it (see ``Sample.connections``).
+    """
     level: str = ""
     value_bytes: int = 16
     nodes: int = 3
@@ -42,9 +58,14 @@ class Cell(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
-    """One system under one cell's load for ``duration_s``, ``started_s`` after its part of the run began. Latencies in
-    ms, of what succeeded (open loop: from the intended start); CPU in cores. ``completed`` counts operations: a batch
-    of 100 is 100. ``histogram``: HDR V2 encoded, microseconds, "" where the generator gives none."""
+    """The result of one block: one system under one cell's load for ``duration_s``.
+
+    - ``started_s``: seconds since this part of the run began.
+    - ``completed``: successful operations. A batch of 100 counts as 100.
+    - ``*_ms``: latencies of the successful requests. In an open loop they count from the scheduled start.
+    - ``*_cores``: CPU use in cores, of the load generator, of all nodes, and of the busiest node.
+    - ``histogram``: the latencies in microseconds, in HdrHistogram's V2 encoding; "" if the load generator gives none.
+    """
 
     system: str
     cell: Cell
@@ -65,20 +86,22 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     load_average: float
     histogram: str = ""
     part: int = 1
-    """The part of the run that took the sample (``bench --into``)."""
+    """The part of the run that took the sample. Each ``bench --into`` adds a part to an existing run."""
     connections: int = 0
-    """The connections that carried the load; 0 if as many as the cell names."""
+    """The number of connections that carried the load; 0 means ``cell.connections``."""
     served: int | None = None
-    """Replies by the servers' own counter, which agreed with the generator's; None for a system without one."""
+    """The number of replies according to the servers' own counter, or None if the system has no such counter. It was
+    checked against the load generator's count.
+    """
 
     @property
     def rate_per_s(self) -> float:
-        """Operations that succeeded, a second."""
+        """Successful operations per second."""
         return self.completed / self.duration_s
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
-    """One measurement of one thing: ``name`` (failover, first-write, restart, memory-per-key, …) in ``unit``."""
+    """A measurement that is a single number. ``name`` says what was measured: failover, restart, memory-per-key, …"""
 
     system: str
     name: str
@@ -92,7 +115,10 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EventList(msgspec.Struct, frozen=True):
-    """A list of events and the conditions under which it ran. Only rounds that agree in all of it share a table."""
+    """A list of events (commands such as ``kill leader``) and the conditions under which they ran.
+
+    Rounds are shown in one table only if all these fields are equal.
+    """
 
     title: str
     """The list as it was typed, such as ``churn``."""
@@ -103,12 +129,12 @@ class EventList(msgspec.Struct, frozen=True):
 
     @property
     def conditions(self) -> tuple[float, bool, bool]:
-        """What must agree for an event's figures to be compared."""
+        """The fields that must be equal for two measurements of an event to be comparable."""
         return self.window_s, self.has_kernel_network, self.has_fuse
 
 
 class EventRow(msgspec.Struct, frozen=True):
-    """What one event cost one system in one round. ``cost`` is made by ``event_costs.kept_rows``."""
+    """The effect of one event on one system in one round. ``event_costs.kept_rows`` builds the dict ``cost``."""
 
     events: EventList
     system: str

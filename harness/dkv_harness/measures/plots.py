@@ -1,8 +1,9 @@
-"""This module draws a chart as SVG, for ``summary``. It alone imports matplotlib, and only when it draws.
+"""Draws charts as SVG. This is the only module that imports matplotlib, and it does so only when it draws.
 
-Text stays text (sharp, searchable, in the reader's own font) but is measured in DejaVu Sans, which is wider than what
-replaces it. An image brings its own background, and both colours for everything: dark where the page is dark, legible
-where a viewer does not know. The same chart gives the same bytes: fixed salt, no date.
+Text is kept as text, so it is sharp, searchable and shown in the viewer's own font. The layout is computed with DejaVu
+Sans, which is wider than those fonts. Each image has its own background and both a light and a dark colour scheme, so
+it is legible even in a viewer that does not report the page's scheme. The output is reproducible: the hash salt is
+fixed, and there is no date.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-# Charts are values: ``charts`` makes them of a run, and ``svg`` draws them. In each, ``stem`` is the file's name
-# without its suffix, ``title`` names what is shown, and ``finding`` is the line below the title.
+# The chart classes are plain data: ``bench.charts`` builds them from a run, and ``svg`` draws them. In each, ``stem``
+# is the file name without its suffix, ``title`` names what is shown, and ``finding`` is the subtitle.
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A place on the x axis, and the rounds' values there."""
+    """An x value, and the y values that the rounds of a benchmark measured for it."""
 
     x: float
     y: Spread
@@ -46,7 +47,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Curves:
-    """Lines over an axis whose places have names."""
+    """A line chart with one line per system. ``ticks`` has the position and the label of each tick on the x axis."""
 
     stem: str
     title: str
@@ -61,7 +62,7 @@ class Curves:
 
 @dataclass(frozen=True, slots=True)
 class RatioRow:
-    """A cell's ratio."""
+    """One row of a ``Forest``: the ratio of two systems under one workload, with its confidence interval."""
 
     label: str
     ratio: Spread
@@ -70,7 +71,7 @@ class RatioRow:
 
 @dataclass(frozen=True, slots=True)
 class Forest:
-    """Ratios beside one peer, a row a cell."""
+    """A forest plot of dkv's ratios to one other system, with one row per workload."""
 
     stem: str
     title: str
@@ -81,7 +82,7 @@ class Forest:
 
 @dataclass(frozen=True, slots=True)
 class Strip:
-    """How the measurements of something are distributed, a row a system."""
+    """A box plot of one kind of measurement, with one row per system."""
 
     stem: str
     title: str
@@ -92,7 +93,7 @@ class Strip:
 
 @dataclass(frozen=True, slots=True)
 class Dots:
-    """A row for each label, with a mark for each system. A system has a value or None for each label."""
+    """A dot plot with one row per label and a marker per system. Each system has a value, or None, for each label."""
 
     stem: str
     title: str
@@ -108,7 +109,7 @@ Chart = Curves | Forest | Strip | Dots
 
 WIDTH_IN = 8.6
 HEAD_IN = 0.95
-"""Title, finding, legend."""
+"""The height of the title, subtitle and legend, in inches."""
 FOOT_IN = 0.62
 LEGEND_COLUMNS = 5
 FONT_STACK = "system-ui, -apple-system, 'Segoe UI', Helvetica, Arial, sans-serif"
@@ -127,7 +128,7 @@ SETTINGS: Any = {
 
 
 def svg(chart: Chart) -> str:
-    """The image, as it is written to a file. ImportError without matplotlib."""
+    """Render a chart as an SVG document. Raises ImportError if matplotlib is not installed."""
     import matplotlib
     from matplotlib.backends.backend_svg import FigureCanvasSVG
 
@@ -140,7 +141,7 @@ def svg(chart: Chart) -> str:
 
 
 def themed(image: str) -> str:
-    """Return the image with the reader's fonts, and with colours for dark pages."""
+    """Return the SVG with the viewer's system fonts in place of DejaVu Sans, and with CSS rules for dark mode."""
     image = re.sub(r"'DejaVu Sans'(, [^;\"]*)?", FONT_STACK, image)
     colours = DARK | {style.light: style.dark for style in (*wording.SYSTEMS.values(), *wording.OTHER_STYLES)}
     rules = "".join(
@@ -166,7 +167,7 @@ def _draw(chart: Chart) -> Figure:
 
 
 def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN) -> tuple[Figure, Axes]:
-    """A figure with its head, and one field of this height to draw in."""
+    """Create a figure with the chart's title and subtitle, and one set of axes that is ``body_in`` inches high."""
     from matplotlib.figure import Figure
 
     height_in = head_in + body_in + FOOT_IN
@@ -234,7 +235,7 @@ def _legend(figure: Figure, axes: Axes) -> None:
 
 
 def _forest(chart: Forest) -> Figure:
-    """Draw a forest plot, with the first cell at the top."""
+    """Draw a forest plot, with the first row at the top."""
     figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
     style, rows = wording.style(wording.OURS), chart.rows
     for place, row in enumerate(rows):
@@ -260,7 +261,7 @@ RATIO_TICKS = (0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 7, 10
 
 
 TICKS_WIDE = 20
-"""An axis whose ends differ by this factor or more has room only for the labels 1, 2, 5, 10 and so on."""
+"""If an axis's maximum is more than TICKS_WIDE times its minimum, it has room only for the labels 1, 2, 5, 10, …"""
 
 
 def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
@@ -277,7 +278,7 @@ def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
 
 
 def _strip(chart: Strip) -> Figure:
-    """A box from quartile to quartile, whiskers from least to greatest, a bar at the median."""
+    """Draw a box plot: boxes span the quartiles, whiskers the whole range, and a bar marks the median."""
     figure, axes = _page(chart, 0.62 * len(chart.rows) + 0.3, 1.9)
     finite = [[value for value in values.values if 0 < value < math.inf] for _, values in chart.rows]
     everything = [value for values in finite for value in values]
@@ -300,7 +301,10 @@ def _strip(chart: Strip) -> Figure:
 
 
 def _dots(chart: Dots) -> Figure:
-    """Each system has its own height within a row, so that equal values hide nothing. Infinity is an arrow."""
+    """Draw a dot plot. Infinite values are drawn as arrows.
+
+    Within a row each system has its own vertical offset, so that equal values do not hide each other.
+    """
     legend_rows = math.ceil(len(chart.systems) / LEGEND_COLUMNS)
     figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, HEAD_IN + (legend_rows - 1) * 0.24)
     for place, (system, values) in enumerate(chart.systems):
@@ -329,7 +333,7 @@ def _dots(chart: Dots) -> Figure:
 
 
 def _numbers(axis: Any, log: bool) -> None:
-    """12k rather than 12000, 0.05 rather than 5·10⁻²; on log axes 1, 2, 5."""
+    """Set an axis's ticks (1, 2, 5, 10, … if ``log``) and label them compactly: 12k for 12000, 0.05 for 5·10⁻²."""
     from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
 
     axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)) if log else MaxNLocator(6, steps=[1, 2, 5, 10]))

@@ -1,6 +1,7 @@
-"""A run is kept as a manifest, samples and figures. ``RunFiles`` writes them, and ``read`` loads them again.
+"""The files of a benchmark run: a manifest, samples, figures and event rows.
 
-A run that broke off is read as far as it came.
+``RunFiles`` writes them, and ``read`` loads them, even if the run was interrupted. A run has one or more parts: each
+``bench --into`` adds a part to an existing run.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from dkv_harness.errors import Refused
 from dkv_harness.measures.measurements import EventRow, Figure, Sample
 
 CONTINUED = "continued"
-"""Field of a manifest: what each part after the first says of itself."""
+"""The key in a manifest that lists the manifests of all parts after the first."""
 
 
 def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
-    """Refused unless ``later`` was made where the run was begun, of the same commit."""
+    """Raise Refused unless the manifests ``first`` and ``later`` name the same commit and the same machine."""
     for what, one, other in (
         ("of another commit", first.get("git"), later["git"]),
         ("of another machine", _machine(first), _machine(later)),
@@ -69,7 +70,7 @@ class Recording:
 
     @property
     def seed(self) -> int:
-        """The seed of the summary's random draws; 0 if the manifest has none."""
+        """The random seed for the summary's bootstrap intervals; 0 if the manifest has none."""
         told = self.manifest.get("seed")
         return told if isinstance(told, int) else 0
 
@@ -82,7 +83,8 @@ def read(run_directory: Path) -> Recording:
         raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
     path = run_directory / MANIFEST
     try:
-        # The standard library's reader knows what editors make of a file that somebody gave a title or a question.
+        # Users edit the manifest to add a title or a question. Unlike msgspec, ``json`` accepts what editors may write,
+        # such as a byte order mark.
         manifest = msgspec.convert(json.loads(path.read_bytes()), dict[str, Any]) if path.is_file() else {}
         samples = lines(files.get(SAMPLES, b""), Sample)
         figures = lines(files.get(FIGURES, b""), Figure)
@@ -101,7 +103,7 @@ def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
 
 
 def _refuse_twice(samples: tuple[Sample, ...]) -> None:
-    """Raises Refused if a system has two samples in one round, since ratios could not be paired."""
+    """Raise Refused if a system has two samples for one cell and round, since ratios could not be paired."""
     seen: set[tuple[object, ...]] = set()
     for sample in samples:
         place = (sample.cell, sample.system, sample.round)
@@ -114,15 +116,18 @@ def _refuse_twice(samples: tuple[Sample, ...]) -> None:
 
 
 NODES = "nodes"
-"""Where the contenders live while they are measured; deleted when all went well, so it is no part of a result."""
+"""The subdirectory for the data of the clusters under test. It is deleted after a successful run."""
 
 
 class RunFiles:
-    """Writes a run's files as it goes on, so that what was measured is kept however the run ends.
+    """Writes a run's files while it is in progress, so that the measurements survive however the run ends.
 
-    ``manifest`` is extended by ``note`` and ``add``. ``earlier`` is the run in ``path`` to which this part is added;
-    without it there must be none. Rounds of figures go on counting, so that what is compared round by round is of one
-    part. ``taken`` and ``taken_events`` name the rounds that ``earlier`` has.
+    ``manifest`` describes this part of the run; ``note`` and ``add`` extend it. ``earlier`` is the run in ``path`` that
+    this part continues. If it is None, ``path`` must not hold a run yet. ``taken`` and ``taken_events`` are the rounds
+    of samples and of events that ``earlier`` already has.
+
+    The round numbers of figures continue after those of ``earlier``, so that figures with the same number, which are
+    compared with each other, come from the same part.
     """
 
     def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
@@ -146,13 +151,13 @@ class RunFiles:
         with _writing(path):
             path.mkdir(parents=True, exist_ok=True)
             for name in (SAMPLES, FIGURES):
-                (path / name).touch()  # a run that ends before its first measurement is one too: --into goes on
+                (path / name).touch()  # so that --into can continue even a run that measured nothing
                 _drop_unfinished_line(path / name)
         self._save()
 
     @property
     def nodes(self) -> Path:
-        """The directory under which each contender has its own."""
+        """The directory in which each cluster under test has a subdirectory."""
         return self.path / NODES
 
     def sample(self, sample: Sample) -> None:
@@ -165,7 +170,7 @@ class RunFiles:
         self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
 
     def events(self, rows: Sequence[EventRow]) -> None:
-        """Add the rows of one round: all of them or none, so that ``taken_events`` names whole rounds only."""
+        """Add the event rows of one round atomically, so that ``taken_events`` lists only complete rounds."""
         self._events = (*self._events, *rows)
         write_atomically(self.path / EVENT_ROWS, msgspec.json.Encoder().encode_lines(self._events))
 
@@ -175,13 +180,13 @@ class RunFiles:
         self._save()
 
     def describe(self, contender: str, configuration: Mapping[str, Any]) -> None:
-        """A contender's version, durability and the command of each node; the last that was started counts."""
+        """Record a cluster's version, durability settings and node commands. A later call for it replaces them."""
         self._manifest.setdefault("versions", {})[contender.partition(",")[0]] = configuration["version"]
         self._manifest.setdefault("configurations", {})[contender] = configuration
         self._save()
 
     def add(self, name: str, value: Any) -> None:
-        """Append a value to a list in the manifest, unless it is there."""
+        """Append a value to the list ``name`` in the manifest, unless the list already contains it."""
         known = self._manifest.setdefault(name, [])
         if value not in known:
             known.append(value)
@@ -197,7 +202,7 @@ class RunFiles:
 
 
 def write_atomically(path: Path, content: bytes) -> None:
-    """Replace a file as a whole, or leave it as it was. Raises Refused."""
+    """Replace a file atomically. If that fails, leave the file unchanged and raise Refused."""
     draft = path.with_name(f"{path.name}.new")
     with _writing(path):
         try:
@@ -222,6 +227,6 @@ def _writing(path: Path) -> Iterator[None]:
 
 
 def _drop_unfinished_line(path: Path) -> None:
-    """Remove an unfinished last line, which would spoil the next one."""
+    """Remove an unfinished last line, which would corrupt the next line that is appended."""
     data = path.read_bytes()
     os.truncate(path, data.rfind(b"\n") + 1)

@@ -1,7 +1,8 @@
-"""These functions turn samples into medians, ratios and intervals, for summaries and comparisons. Pure.
+"""Turns benchmark samples into medians, ratios and confidence intervals, for summaries and comparisons. Pure.
 
-Samples of one cell and one round were taken in turn, so whatever else the machine did hit them alike: the ratio is
-taken within a round, and then the median of the ratios. A median of few rounds never goes without their number.
+A cell is one workload configuration. In each round, every system is measured on it, back to back, so noise on the
+machine affects them alike. Two systems are therefore compared by the median of their per-round ratios. A median of few
+rounds is always shown with the number of rounds.
 """
 
 from __future__ import annotations
@@ -18,18 +19,19 @@ from dkv_harness.measures.measurements import Cell, Figure, Sample
 from dkv_harness.report.statistics import percentile
 
 ROUNDS_WANTED = 5
-"""With fewer rounds, a summary has a caveat about their number."""
+"""A summary of fewer rounds than this has a caveat about their number."""
 
 ROUNDS_MIN = 3
-"""With fewer rounds, two runs are not judged: the median of two values is a mean, and their range misses half of the
-time."""
+"""The fewest rounds with which two runs are judged against each other. The median of two values is just their mean, and
+their range contains the true median only half of the time.
+"""
 
 Quantity = Callable[[Sample], float]
 
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """A distribution of few values."""
+    """A small set of measured values, such as one per round, with their median and range."""
 
     values: tuple[float, ...]
     """In ascending order."""
@@ -51,18 +53,18 @@ class Spread:
         return median(self.values)
 
     def percentile(self, share: float) -> float:
-        """One of the values, by nearest rank."""
+        """Return a percentile by the nearest-rank method, so the result is one of the values."""
         return percentile(self.values, share)
 
     @property
     def relative(self) -> float:
-        """The range as a share of the median: 0 if all values are equal, infinite around a median of 0."""
+        """The width of the range divided by the median: 0 if all values are equal, else infinite if the median is 0."""
         width = self.high - self.low if self.high != self.low else 0.0
         return width / self.median if self.median and width else math.inf if width else 0.0
 
 
 def spread(values: Iterable[float]) -> Spread:
-    """The ``Spread`` of one value or more."""
+    """Build a ``Spread`` from one or more values."""
     ordered = tuple(sorted(values))
     assert ordered, "a distribution of nothing"
     assert not any(math.isnan(value) for value in ordered), f"not a number among {ordered}"
@@ -70,28 +72,28 @@ def spread(values: Iterable[float]) -> Spread:
 
 
 def rate(sample: Sample) -> float:
-    """Operations that succeeded, a second."""
+    """Return a sample's successful operations per second."""
     return sample.rate_per_s
 
 
 def p50(sample: Sample) -> float:
-    """A sample's median latency in ms; infinite if nothing was answered."""
+    """Return a sample's median latency in ms; infinite if no operation succeeded."""
     return sample.p50_ms if sample.completed else math.inf
 
 
 def p99(sample: Sample) -> float:
-    """A sample's p99 in ms; infinite if nothing was answered."""
+    """Return a sample's p99 latency in ms; infinite if no operation succeeded."""
     return sample.p99_ms if sample.completed else math.inf
 
 
 def cpu_us(sample: Sample) -> float:
-    """Processor time of all its nodes for one operation, µs; infinite if none was done."""
+    """Return the CPU time per operation in µs, summed over all nodes; infinite if no operation succeeded."""
     used_s = sample.server_cores * sample.duration_s
     return used_s * 1e6 / sample.completed if sample.completed else math.inf
 
 
 def by_cell(samples: Iterable[Sample]) -> dict[Cell, dict[str, tuple[Sample, ...]]]:
-    """Cell → system → its samples by round; in order of appearance."""
+    """Group samples by cell, then by system, sorted by round. Cells and systems keep their order of appearance."""
     found: dict[Cell, dict[str, list[Sample]]] = {}
     for sample in samples:
         found.setdefault(sample.cell, {}).setdefault(sample.system, []).append(sample)
@@ -112,7 +114,10 @@ class FigureKey:
 
 
 def by_figure(figures: Iterable[Figure]) -> dict[FigureKey, dict[str, tuple[Figure, ...]]]:
-    """What → system → its figures by round; names in order of appearance, sizes of one ascending."""
+    """Group figures by ``FigureKey``, then by system, sorted by round.
+
+    The result is ordered by the first appearance of each name, then by the number of nodes, then by the number of keys.
+    """
     found: dict[FigureKey, dict[str, list[Figure]]] = {}
     for figure in figures:
         key = FigureKey(figure.name, figure.nodes, figure.keys, figure.unit)
@@ -128,14 +133,17 @@ Pair = tuple[float, float]
 
 
 def pairs(ours: Sequence[Sample], theirs: Sequence[Sample], of: Quantity) -> tuple[Pair, ...]:
-    """The two systems' values in each round that has both, except for rounds in which neither did anything."""
+    """Pair two systems' values of the quantity ``of``, for each round in which both were measured.
+
+    A round in which neither system completed anything (both values 0, or both infinite) is left out.
+    """
     other = {sample.round: of(sample) for sample in theirs}
     both = [(of(sample), other[sample.round]) for sample in ours if sample.round in other]
     return tuple((a, b) for a, b in both if (a or b) and not (math.isinf(a) and math.isinf(b)))
 
 
 def ratio(numerator: float, denominator: float) -> float:
-    """A quotient that is infinite for a denominator of 0. Two infinite values count as equal."""
+    """Divide two values. Equal values give 1, even if 0 or infinite; otherwise a denominator of 0 gives infinity."""
     if numerator == denominator:
         return 1.0
     if denominator == 0:
@@ -144,25 +152,28 @@ def ratio(numerator: float, denominator: float) -> float:
 
 
 def ratios(paired: Sequence[Pair]) -> Spread | None:
-    """The ratios of the pairs; None without a pair."""
+    """Return the ratios of the pairs, or None if there are no pairs."""
     return spread(ratio(*pair) for pair in paired) if paired else None
 
 
-# Intervals are bootstrap percentiles (Efron, Tibshirani 1993, §13.3). BCa is not used, since its acceleration is often
-# 0/0 for medians of few rounds. No resampling knows more than the rounds do: the range of ``n`` values covers the true
-# median with probability 1 - 2^(1-n), which is 94 % for five rounds and 75 % for three.
+# Intervals are bootstrap percentiles (Efron, Tibshirani 1993, §13.3). The BCa method is not used, since its
+# acceleration is often 0/0 for medians of few rounds. Resampling adds no information, so an interval's confidence is
+# capped by that of the whole range: the range of ``n`` values covers the true median with probability 1 - 2^(1-n),
+# which is 94 % for five rounds and 75 % for three.
 
 
 Item = TypeVar("Item")
 
 LEVEL = 0.95
 RESAMPLES = 2_000
-"""The ends at 2.5 % then rest on fifty resamples; they move by less than the rounds' own grain."""
+"""The number of bootstrap resamples. Each 2.5 % tail then holds 50, so the ends of an interval vary between seeds by
+less than the gap between two rounds' values.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """A bootstrap interval. ``level`` is its confidence, at most what the number of rounds allows."""
+    """A bootstrap confidence interval. ``level`` is its confidence: LEVEL, or less if there are too few rounds."""
 
     low: float
     high: float
@@ -170,7 +181,7 @@ class Interval:
 
     @property
     def says_something(self) -> bool:
-        """False for fewer than ROUNDS_MIN rounds, whose interval would exclude nearly everything."""
+        """Whether the interval is usable. With fewer than ROUNDS_MIN rounds it would be misleadingly narrow."""
         return self.level >= confidence_max(ROUNDS_MIN)
 
     @property
@@ -184,24 +195,27 @@ class Interval:
         return self.says_something and self.high < 1
 
     def holds(self, limit: float) -> bool:
-        """Whether this value is one that the interval does not exclude."""
+        """Return whether ``limit`` lies in the interval."""
         return self.low <= limit <= self.high
 
 
 def confidence_max(count: int) -> float:
-    """The confidence with which the range of ``count`` values covers the true median."""
+    """Return the probability that the range of ``count`` values contains the true median."""
     return 1 - 2.0 ** (1 - count)
 
 
 def of_median(values: Sequence[float], rng: Random, resamples: int = RESAMPLES) -> Interval:
-    """The interval of the median of these values, such as the ratios of pairs."""
+    """Return a confidence interval for the median of ``values``, such as per-round ratios."""
     return _bootstrap(lambda: median(_again(values, rng)), min(LEVEL, confidence_max(len(values))), resamples)
 
 
 def of_ratio_of_medians(
     numerators: Sequence[float], denominators: Sequence[float], rng: Random, resamples: int = RESAMPLES
 ) -> Interval:
-    """The interval of the ratio of two independent series' medians: of two runs, or of figures not taken in turn."""
+    """Return a confidence interval for the ratio of the medians of two series.
+
+    This is for series that cannot be paired by round: those of two runs, or figures not measured back to back.
+    """
     few = min(len(numerators), len(denominators))
     return _bootstrap(
         lambda: ratio(median(_again(numerators, rng)), median(_again(denominators, rng))),
@@ -213,8 +227,10 @@ def of_ratio_of_medians(
 def of_ratio_of_wholes(
     numerators: Sequence[Item], denominators: Sequence[Item], of: Callable[[Sequence[Item]], float], rng: Random
 ) -> Interval:
-    """The interval of a ratio of figures that are each computed from a whole test. It takes fewer resamples, which
-    cost more."""
+    """Return a confidence interval for ``of(numerators) / of(denominators)``, where ``of`` evaluates a whole test.
+
+    It uses a quarter of RESAMPLES, because each resample has to compute ``of`` again.
+    """
     level = min(LEVEL, confidence_max(min(len(numerators), len(denominators))))
     return _bootstrap(lambda: ratio(of(_again(numerators, rng)), of(_again(denominators, rng))), level, RESAMPLES // 4)
 
@@ -230,35 +246,35 @@ def _bootstrap(once: Callable[[], float], level: float, resamples: int) -> Inter
     return Interval(drawn[outside], drawn[-1 - outside], level)
 
 
-# A latency curve places each percentile at its number of nines (50 % is 0.3, 99 % is 2), so that the tail has room.
+# A latency curve plots each percentile at its number of nines (50 % is 0.3, 99 % is 2), which spreads out the tail.
 
 
 TOLD: tuple[tuple[float, str], ...] = ((50, "p50"), (90, "p90"), (99, "p99"), (99.9, "p99.9"))
 US_PER_MS = 1_000
 STEPS_PER_NINE = 12
 BEHIND_MIN = 10
-"""A percentile is drawn only if at least so many operations lie above it."""
+"""A percentile is drawn only if at least this many operations were slower."""
 
 Curve = tuple[tuple[float, float], ...]
-"""Nines and ms."""
+"""The points of a latency curve: (percentile as a number of nines, latency in ms)."""
 
 
 def nines(percentile: float) -> float:
-    """99.9 → 3."""
+    """Convert a percentile to its number of nines: 99.9 gives 3."""
     return -math.log10(1 - percentile / 100)
 
 
 def told(sample: Sample) -> Curve:
-    """The percentiles that every generator tells."""
+    """Return a sample's curve of p50, p90, p99 and p99.9, the percentiles that every load generator reports."""
     values = (sample.p50_ms, sample.p90_ms, sample.p99_ms, sample.p999_ms)
     return tuple((nines(per_cent), value) for (per_cent, _), value in zip(TOLD, values, strict=True))
 
 
 def curve(samples: Sequence[Sample]) -> Curve:
-    """The latency curve of all rounds together; empty unless each has a histogram."""
+    """Return the latency curve of all samples' histograms combined; empty unless every sample has a histogram."""
     if not samples or not all(sample.histogram for sample in samples):
         return ()
-    from hdrh.histogram import HdrHistogram  # of the extra `bench`; only its own histograms need it
+    from hdrh.histogram import HdrHistogram  # from the extra `bench`; not needed for runs without histograms
 
     together = HdrHistogram.decode(samples[0].histogram)
     for sample in samples[1:]:
@@ -269,13 +285,13 @@ def curve(samples: Sequence[Sample]) -> Curve:
 
 
 HIGHEST_US = 120_000_000
-"""Longer than any generator waits for one answer."""
+"""The largest latency in a histogram, in µs. No load generator waits that long for a reply."""
 DIGITS = 3
-"""Significant digits of a histogram. Two blocks never agree within a thousandth."""
+"""The significant digits of a histogram. Three suffice, since two measurements always differ by more than 0.1 %."""
 
 
 def histogram(counts: Mapping[int, int]) -> Any:
-    """An HDR histogram of ``counts``, which maps microseconds to the number of operations that took so long."""
+    """Build an HDR histogram from ``counts``, which maps a latency in µs to the number of operations with it."""
     from hdrh.histogram import HdrHistogram  # It is in the extra `bench`, which reading a run does not need.
 
     kept = HdrHistogram(1, HIGHEST_US, DIGITS)
@@ -285,7 +301,7 @@ def histogram(counts: Mapping[int, int]) -> Any:
 
 
 def counts_of(encoded: str) -> Counter[int]:
-    """Microseconds → how many operations took so long, by a sample's histogram."""
+    """Decode a sample's histogram into a mapping from latency in µs to the number of operations."""
     from hdrh.histogram import HdrHistogram
 
     recorded = HdrHistogram.decode(encoded).get_recorded_iterator()
@@ -293,5 +309,5 @@ def counts_of(encoded: str) -> Counter[int]:
 
 
 def p99_ms(counts: Mapping[int, int]) -> float:
-    """The p99 of latencies that are counted by microsecond, in ms; 0 without any."""
+    """Return the p99 in ms of ``counts``, which maps a latency in µs to a number of operations; 0 if it is empty."""
     return float(histogram(counts).get_value_at_percentile(99)) / US_PER_MS

@@ -1,4 +1,7 @@
-"""This module has the words, number formats and colours that summaries, charts and comparisons share. Pure."""
+"""Labels, number formats and colours that summaries, charts and comparisons share. Pure.
+
+A cell is one workload configuration, and a figure is a measurement that is a single number (see ``measurements``).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ NOTHING = "–"
 
 
 def number(value: float) -> str:
-    """12,345 · 123 · 12.3 · 1.23 · 0.123, and ∞ for what never came."""
+    """Format a number with at least three significant digits, but at most four decimals: 12,345, 12.3, 0.123, ∞."""
     if math.isinf(value):
         return "∞"
     rounded = float(f"{value:.3g}")
@@ -32,22 +35,22 @@ def short(value: float) -> str:
 
 
 def size(value_bytes: int) -> str:
-    """16 B, 1 KiB, 64 KiB."""
+    """Format a size in bytes: ``16 B``, ``1 KiB``, ``64 KiB``."""
     return f"{value_bytes // 1024} KiB" if value_bytes % 1024 == 0 and value_bytes else f"{value_bytes} B"
 
 
 def spread(values: Spread, unit: str = "") -> str:
-    """Median and range: ``8.11 (7.90–8.40)``, ``17,250/s (16,400–19,700)``."""
+    """Format the median and the range: ``8.11 (7.90–8.40)``, ``17,250/s (16,400–19,700)``."""
     return f"{number(values.median)}{unit} ({extent(values)})"
 
 
 def extent(values: Spread) -> str:
-    """``7.90–8.40``."""
+    """Format the range: ``7.90–8.40``."""
     return f"{number(values.low)}–{number(values.high)}"
 
 
 def ratio(value: float, interval: Interval) -> str:
-    """``2.61 [2.44, 2.80]``; the value alone where the rounds were too few for an interval."""
+    """Format a ratio and its interval: ``2.61 [2.44, 2.80]``. An interval from too few rounds is omitted."""
     return (
         f"{number(value)} [{number(interval.low)}, {number(interval.high)}]"
         if interval.says_something
@@ -62,7 +65,7 @@ LEVELS = {"none": "stale "}
 
 
 def operation(cell: Cell) -> str:
-    """``set``, ``linearizable get``, ``stale get``, ``batch of 100``, ``page of 100 keys``, ``mixed 95/5``, …"""
+    """Name a cell's operation: ``set``, ``linearizable get``, ``stale get``, ``batch of 100``, ``mixed 95/5``, …"""
     name, _, more = cell.operation.partition("-")
     if name == "ycsb":
         return f"YCSB {more.upper()}"
@@ -78,16 +81,16 @@ def operation(cell: Cell) -> str:
 
 
 def work(cell: Cell) -> str:
-    """What is done where: ``linearizable get at a follower``."""
+    """Name a cell's operation and its target: ``linearizable get at a follower``."""
     return f"{operation(cell)} {WHERE.get(cell.target, cell.target)}"
 
 
 USUAL = Cell(operation="set", target="leader", connections=64)
-"""The cell whose properties a summary states once, and not with every row."""
+"""The default cell. A summary states its properties once, and a row names only those that differ."""
 
 
 def unusual(cell: Cell) -> list[str]:
-    """What is not as usual: an open loop, ``64 KiB``, ``5 nodes``, ``1M keys``."""
+    """List how a cell differs from USUAL: an open loop's rate, ``64 KiB``, ``5 nodes``, ``1M keys``."""
     told = [f"{cell.offered_per_s:,}/s offered"] if cell.loop is Loop.OPEN else []
     told += [size(cell.value_bytes)] if cell.value_bytes != USUAL.value_bytes else []
     told += [f"{cell.nodes} nodes"] if cell.nodes != USUAL.nodes else []
@@ -95,38 +98,42 @@ def unusual(cell: Cell) -> list[str]:
 
 
 def place(cell: Cell) -> str:
-    """The cell in one line: ``set at the leader, 64 in flight, 64 KiB``."""
+    """Describe a cell in one line: ``set at the leader, 64 in flight, 64 KiB``."""
     return ", ".join([work(cell), pressure(cell), *unusual(cell)])
 
 
 def pressure(cell: Cell) -> str:
-    """``1,024 in flight``; of an open loop ``64 connections``."""
+    """Describe a cell's concurrency: ``1,024 in flight``, or ``64 connections`` for an open loop."""
     return count(cell.connections, "connection") if cell.loop is Loop.OPEN else f"{cell.connections:,} in flight"
 
 
-# A system or a figure that is not listed below is shown under its own name. Colours are Okabe and Ito's, which the
-# colour-blind can tell apart; each system has the same colour and the same mark in every plot.
+# A system or a figure that is not listed below is shown under its own name. The colours are from Okabe and Ito's
+# palette, which colour-blind people can tell apart. Each system has the same colour and marker in every plot.
 
 
 OURS = "dkv"
 ASYNC_CLIENT, CLIENT = "dkv AsyncClient", "dkv Client"
-"""dkv through its own clients, in ``--matrix events``. There OURS is dkv under the policy that all systems share."""
+"""The names in ``--matrix events`` for dkv reached through its own clients. In that matrix, OURS is dkv reached with
+the retry policy that all systems share (``bench.events.policy``).
+"""
 ETCD_GRPC, ETCD_JSON = "etcd-grpc", "etcd"
-"""The gateway has the plain name in every run, so that ``compare`` never holds it against gRPC."""
+"""etcd reached by gRPC, and by its JSON gateway. Plain "etcd" means the gateway in every stored run, so that
+``compare`` never compares gateway results with gRPC results.
+"""
 BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
     "before", "1 group", "6 groups of 3", "6 groups of 5", "a group per node"
 )  # fmt: skip
-"""The systems of ``--matrix shards``. BEFORE is one group of another build."""
+"""The cluster layouts that ``--matrix shards`` compares. BEFORE is a single Raft group on another build of dkv."""
 
 
 def is_other_build(system: str) -> bool:
-    """Return whether ``system`` names another build of dkv, as ``cluster.builds`` names them."""
+    """Return whether ``system`` is the name that ``cluster.builds`` gives to another build of dkv."""
     return system.startswith(f"{OURS}-")
 
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """How a system appears: on white, and on GitHub's dark page. ``mark`` is matplotlib's letter for a shape."""
+    """A system's label, its colours on a white page and on GitHub's dark page, and its matplotlib marker."""
 
     label: str
     light: str
@@ -160,7 +167,7 @@ OTHER_STYLES: tuple[Style, ...] = (
 
 
 def style(system: str) -> Style:
-    """An unknown system's style depends on its name alone, so that it is the same in every plot."""
+    """Return a system's style. That of an unknown system depends only on its name, so it is the same in every plot."""
     known = SYSTEMS.get(system) or SHARDING_STYLES.get(system)
     if known:
         return known
@@ -169,13 +176,13 @@ def style(system: str) -> Style:
 
 
 def order(system: str) -> tuple[int, str]:
-    """A sorting key: ours first, then as in SYSTEMS, then the others by name."""
+    """Return a sort key for systems: those in SYSTEMS in that order (dkv first), then the others by name."""
     return (list(SYSTEMS).index(system) if system in SYSTEMS else len(SYSTEMS), system)
 
 
 @dataclass(frozen=True, slots=True)
 class FigureName:
-    """What a figure is called, and whether more of it is better."""
+    """A figure's label, and whether a higher value is better."""
 
     label: str
     more_is_better: bool = False
@@ -214,7 +221,7 @@ FIGURES: dict[str, FigureName] = {
             "import": "keys of `dkv import`",
         }.items()
     },
-    # Of --matrix shards.
+    # The figures of --matrix shards.
     **{
         f"{name}-{clients}": FigureName(f"{what}, {clients} clients", more_is_better=name == "rate")
         for clients in (64, 256)
@@ -252,5 +259,5 @@ FIGURES: dict[str, FigureName] = {
 
 
 def figure_name(name: str) -> FigureName:
-    """Describe a figure. For an unknown figure less counts as better, unless it is a rate."""
+    """Look up a figure's label and direction. For an unknown figure, lower is better unless its name ends in "rate"."""
     return FIGURES.get(name) or FigureName(name.replace("-", " "), more_is_better=name.endswith("rate"))
