@@ -1,4 +1,4 @@
-"""Load for a dkv cluster: ``locust -f loadtests/``, or one of the files in it, from the project's directory.
+"""Locustfiles for a dkv cluster. Run ``locust -f loadtests/``, or name one file, from the project's directory.
 
-The users themselves come with the package, in ``dkv_harness.load``; each file here names one kind of them.
+The user classes are defined in ``dkv_harness.load``; each file here selects one of them.
 """

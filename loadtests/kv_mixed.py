@@ -1,4 +1,4 @@
-"""Ten reads to four writes and a delete: the user that most runs want."""
+"""A general-purpose load: 10 gets for every 4 sets and 1 delete."""
 
 from dkv_harness.load.dkv_users import KvUser, MixedUser, install
 

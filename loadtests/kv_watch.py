@@ -1,4 +1,4 @@
-"""The delay from a write to its event, and missed events as failures: ``locust -f loadtests/ WatchUser``."""
+"""Measures the delay of watch events, and fails on missed ones: ``locust -f loadtests/ WatchUser``."""
 
 from dkv_harness.load.dkv_users import KvUser, WatchUser, install
 

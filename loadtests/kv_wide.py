@@ -1,4 +1,4 @@
-"""Pages of keys and transactions beside reads and writes: ``locust -f loadtests/ WideUser``."""
+"""A load of scans and transactions as well as gets and sets: ``locust -f loadtests/ WideUser``."""
 
 from dkv_harness.load.dkv_users import KvUser, WideUser, install
 

@@ -1,4 +1,4 @@
-"""Nine writes to a read: what costs the cluster most."""
+"""A write-heavy load, the most expensive for the cluster: 9 writes per read."""
 
 from dkv_harness.load.dkv_users import KvUser, WriteHeavyUser, install
 

@@ -1,6 +1,6 @@
 """The modules of ``dkv_harness.load`` under their earlier names, for load tests of your own.
 
-They are the same modules and not copies: Locust takes each flag once.
+These are aliases of the same module objects. Copies would register each flag with Locust a second time.
 """
 
 import sys

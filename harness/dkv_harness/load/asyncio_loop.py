@@ -1,4 +1,4 @@
-"""An asyncio loop inside a Locust process, for adapters and ``AsyncClient``."""
+"""An asyncio loop inside a Locust (gevent) process, for ``AsyncClient`` and the adapters of other systems."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ T = TypeVar("T")
 
 @cache
 def _loop() -> asyncio.AbstractEventLoop:
-    """The one loop of this process. It runs in a greenlet, on the selector that Locust has patched."""
+    """Return this process's loop, starting it on first use. It runs in a greenlet, on gevent's patched selector."""
     loop = asyncio.SelectorEventLoop()
     spawn(loop.run_forever)
     return loop
 
 
 def wait(work: Coroutine[Any, Any, T]) -> T:
-    """Run ``work`` in the loop and return its result. It is cancelled if Locust ends the greenlet that waits."""
+    """Run ``work`` in the loop and return its result. ``work`` is cancelled if Locust kills the calling greenlet."""
     future = asyncio.run_coroutine_threadsafe(work, _loop())
     try:
         return future.result()

@@ -1,4 +1,8 @@
-"""Finds the events that no list has made in a test's timeline, and gives them windows as those of a list have. Pure."""
+"""Detects manual events in a test's timeline, and gives each a window in the table of events. Pure.
+
+A manual event ("by hand") is a change in the cluster that no command of ``--dkv-events`` caused, such as a node that
+was killed from another terminal. A window is the period in which an event's effect on the requests is measured.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +16,13 @@ from dkv_harness.load.timeline import Span
 from dkv_harness.measures.event_costs import EventWindow
 
 LEAD_S = 0.5
-"""A window opens so long before its event was seen: the cluster is polled four times a second."""
+"""A window opens this long before its event was seen, because the cluster is polled only four times per second."""
 SAME_EVENT_S = 1.5
-"""Changes that are seen so soon after one another, or after a list's command, are one event. A poll waits a second for
-a silent node."""
+"""Changes seen within this time of each other, or of a listed command, count as one event. It allows for a poll that
+waits one second for a silent node.
+"""
 SILENCE_UNSEEN_S = 2.0
-"""A silence is seen so long after it began: a poll waits a second for the node's faults, and one for its status."""
+"""The delay with which a silent node is noticed: a poll waits 1 s for the node's faults, and 1 s for its status."""
 _COMMANDS = {
     r"(\S+) paused": ("pause {}", "resume {}"),
     r"(\S+) killed": ("kill {}", ""),
@@ -29,16 +34,22 @@ _COMMANDS = {
     r"(\S+:\d+) does not answer": ("{} falls silent", "{} answers again"),
     r"((?:cut:|slower by|\S+ disk is slower|\S+ runs \d).*)": ("{}", "heal"),
 }
-"""The label of a condition → what its beginning and its end are called; "" if the end is no event of its own."""
+"""Maps a pattern for a ``Condition``'s label to the names of the events that begin and end that condition. The second
+name is "" if the end is not an event.
+"""
 
 
 class _Change(NamedTuple):
+    """A change in the cluster that was seen at ``at_s``. ``command`` is its name in the table."""
+
     at_s: float
     command: str
     until_s: float
-    """The end of a fault that lasts; else ``at_s``."""
+    """When the fault ended, for a fault whose end is an event too; otherwise ``at_s``."""
     lead_s: float = LEAD_S
-    """0 for the end of a fault, so that all requests which met the fault stay in its row."""
+    """How long before ``at_s`` the window opens. It is 0 for a fault's end, so that all requests that the fault
+    affected stay in the fault's row.
+    """
     unseen_s: float = 0.0
     """How long before ``at_s`` the change may have happened."""
 
@@ -46,8 +57,11 @@ class _Change(NamedTuple):
 def windows(
     spans: Sequence[Span], listed: Sequence[EventWindow], began_s: float, now_s: float, window_s: float
 ) -> list[EventWindow]:
-    """The windows of a list, then those of the other events, which cut a listed window short. Without a list the time
-    before the first event is the quiet window, and without any event there are no windows."""
+    """Return the windows of the ``listed`` events, followed by those of the manual events found in ``spans``.
+
+    A window ends early if another one begins within it. If no events are listed, the time before the first manual event
+    is the quiet (baseline) window. If there are no events at all, the result is empty.
+    """
     starts_s = [window.from_s for window in listed[1:] if window.from_s]
     changes = [
         change
@@ -71,7 +85,7 @@ def windows(
 
 
 def _explains(window: EventWindow, change: _Change) -> bool:
-    """Whether the change is the work of the window's command, which may still be under way."""
+    """Return whether the window's command, which may still be running, caused the change."""
     return 0 < window.given_s <= change.at_s <= (window.done_s or math.inf) + SAME_EVENT_S + change.unseen_s
 
 
@@ -92,7 +106,10 @@ def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_
 
 
 def _dated_by_silence(change: _Change, spans: Sequence[Span]) -> _Change:
-    """Nodes report their own faults. A fault that is first reported as a silence ends began with that silence."""
+    """Backdate a fault that was first seen just after a node answered again, to when that node fell silent.
+
+    Nodes report their own faults, so a fault that silences a node is reported only afterwards.
+    """
     for span in spans:
         if span.condition.label.endswith(" does not answer") and 0 <= change.at_s - span.to_s <= SAME_EVENT_S:
             return change._replace(at_s=span.from_s, unseen_s=SILENCE_UNSEEN_S)

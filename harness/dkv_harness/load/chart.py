@@ -1,4 +1,4 @@
-"""A timeline as one SVG, in which load, nodes and faults share the time axis. Pure."""
+"""Draws a test's ``Timeline`` as one SVG, with load, resource use and faults on a shared time axis. Pure."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from dkv_harness.measures.event_costs import Cost
 
 WIDTH, LEFT, RIGHT = 1150, 250, 1130
 PANEL, GAP, LANE = 100, 44, 22
-"""Heights in pixels: of a plot, of the room for its title, and of a condition's row."""
+"""Heights in pixels: PANEL of a plot, GAP of the space for its title, and LANE of an event's or condition's row."""
 LABEL_CHARACTERS_MAX = 36
 UPPER_PANELS = 2
-"""Rate and latency."""
+"""The number of plots above the rows of events: request rate and latency."""
 STEPS_MAX = 600
-"""The most steps of a line in the chart. In a longer run, each step covers several seconds."""
+"""The most steps in a line of the chart. In a longer test, each step covers several seconds."""
 LEGEND_MAX = 6
-"""Names beside a title. Each line tells its own when it is pointed at."""
+"""The most line names shown beside a plot's title. Every line also has its name as a tooltip."""
 GREEN, RED, BLUE, AMBER, GRID = "#15803d", "#dc2626", "#2563eb", "#b45309", "#d4d4d8"
 NODE_COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#946200", "#56b4e9", "#4d4d4d")
 LATENCY = "Latency of successes, ms"
-"""The one plot with a logarithmic axis: an election takes a thousand times as long as a read."""
+"""The title of the only plot with a logarithmic axis: an election takes a thousand times as long as a read."""
 
 Line = tuple[str, str, Mapping[int, float | None]]
 """A name, a colour and a value for each second. None leaves a gap."""
@@ -34,14 +34,16 @@ Line = tuple[str, str, Mapping[int, float | None]]
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """The time axis: the whole seconds that the run touched."""
+    """The time axis. ``seconds`` has every wall-clock second in which the test ran."""
 
     seconds: range
 
     @property
     def steps(self) -> list[range]:
-        """The seconds of each step of a line. The first and last second are left out: they are partial, and would look
-        like a drop of the rate."""
+        """The seconds that each step of a line covers.
+
+        The first and last second are left out: they are partial, and would look like a drop in the rate.
+        """
         whole, size = self.seconds[1:-1], self.step_s
         return [whole[first : first + size] for first in range(0, len(whole), size)]
 
@@ -50,20 +52,22 @@ class Axis:
         return math.ceil(len(self.seconds) / STEPS_MAX)
 
     def x(self, time_s: float) -> float:
-        """The horizontal position of a time."""
+        """Return the horizontal position of a time, in pixels."""
         return round(LEFT + (RIGHT - LEFT) * (time_s - self.seconds.start) / len(self.seconds), 1)
 
 
 def caption(timeline: Timeline) -> str:
-    """The text above the chart."""
+    """Return the text to show above the chart."""
     began = datetime.fromtimestamp(min(timeline.users), UTC)
     legend = "Events are brown, faults red and shaded; point at a bar or a line for details."
     return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. {legend}"
 
 
 def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
-    """The chart, of a timeline with at least one poll of the cluster. ``rows``: the events' table. Its events and the
-    cluster's conditions lie directly under rate and latency, above the other plots."""
+    """Draw the chart. The timeline must have at least one poll of the cluster; ``rows`` is the table of events.
+
+    Events and cluster conditions are drawn as bars directly below the rate and latency plots, above the other plots.
+    """
     axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
     panels = _panels(timeline, axis)
     spans = [_cost_span(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
@@ -72,10 +76,10 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     spans += timeline.spans
     lanes_top, lanes_height = UPPER_PANELS * (PANEL + GAP) + LANE, (len(lanes) + 2) * LANE
     bottom = len(panels) * (PANEL + GAP) + lanes_height
-    # The group has the opacity, so that faults which overlap are no darker than one.
+    # The opacity is set on the SVG group, so that overlapping faults are no darker than a single one.
     shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
     parts = [f'<g opacity=".08">{shades}</g>', *_ticks(axis, bottom)]
-    parts += _ticks(axis, lanes_top + len(lanes) * LANE - 5)  # The events are a screen above the bottom.
+    parts += _ticks(axis, lanes_top + len(lanes) * LANE - 5)  # the bottom axis is a screen away from the events
     for number, (title, lines) in enumerate(panels.items()):
         parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * lanes_height, title, lines)
     for number, lane in enumerate(lanes):
@@ -152,7 +156,7 @@ def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]
 
 
 def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], Callable[[float], float]]:
-    """The marks of an axis for values above 0, and how far up a value lies, from 0 to 1."""
+    """Choose a y axis for positive ``values``. Return its ticks, and a function from a value to its height, 0 to 1."""
     if is_logarithmic and values:
         low, high = math.floor(math.log10(min(values))), math.floor(math.log10(max(values))) + 1
         marks = [10.0**power for power in range(low, high + 1)]

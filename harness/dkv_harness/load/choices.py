@@ -1,4 +1,4 @@
-"""Which users run, and how many of them: what names, ``--tags`` and ``--dkv-ramp`` change in Locust's environment."""
+"""Decides which classes of Locust users run, and how many users, from class names, tags and ``--dkv-ramp``."""
 
 from __future__ import annotations
 
@@ -13,15 +13,20 @@ from dkv_harness.load.stages import Stage, parse_stages, users_at
 
 
 class Ramp(LoadTestShape):
-    """The load shape of ``--dkv-ramp``. It is in no locustfile, because Locust would then always follow it and ignore
-    ``--users``."""
+    """The Locust load shape of ``--dkv-ramp``.
+
+    It must not be defined in a locustfile, because Locust would then always follow it and ignore ``--users``.
+    """
 
     def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self._stages, self._limit_s = stages, limit_s
 
     def tick(self) -> tuple[int, float] | None:
-        """Users, and a spawn rate that reaches any stage before Locust asks again in a second."""
+        """Return the number of users and a spawn rate, or None to end the test.
+
+        Locust calls this once per second, and the spawn rate is high enough to reach any level within that second.
+        """
         time_s = self.get_run_time()  # type: ignore[no-untyped-call]
         users = users_at(self._stages, time_s)
         if users is None or (self._limit_s and time_s >= self._limit_s):
@@ -30,7 +35,7 @@ class Ramp(LoadTestShape):
 
 
 def follow_ramp(environment: Any, options: Any) -> None:
-    """Give the run the shape of ``--dkv-ramp``, if that is given. Raises ValueError."""
+    """Install ``--dkv-ramp``, if given, as Locust's load shape. Raises ValueError if it is invalid or there is one."""
     if not options.dkv_ramp:
         return
     if environment.shape_class is not None:
@@ -40,7 +45,10 @@ def follow_ramp(environment: Any, options: Any) -> None:
 
 
 def fit_users(environment: Any, operations: Sequence[str]) -> None:
-    """Take the tasks away that a foreign system cannot do. Raises ValueError if a user is left without any."""
+    """Remove the tasks that need more than ``operations``, for a test of a system other than dkv.
+
+    Raises ValueError if a user class is left without tasks.
+    """
     lacking = {"scan", "txn", "watch", "delete"} - set(operations)
     for user in environment.user_classes:
         if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
@@ -50,9 +58,10 @@ def fit_users(environment: Any, operations: Sequence[str]) -> None:
 
 
 def drop_unnamed_users(environment: Any, options: Any) -> None:
-    """Leave out users that run only on request, unless they or their files are named, or nobody else is there.
+    """Remove user classes that set ``only_by_name_or_file``, unless they or their locustfiles are named.
 
-    They have a weight all the same: Locust forgets a class without one before it reads its page, or a master's wish.
+    They are kept if no other class would be left. Giving them a weight of 0 would not do: Locust discards such a class
+    before it learns which classes its web UI or its master has chosen.
     """
     if getattr(options, "user_classes", None):
         return
@@ -69,8 +78,10 @@ def drop_unnamed_users(environment: Any, options: Any) -> None:
 
 
 def drop_idle_users(environment: Any, options: Any) -> None:
-    """Leave out users to whom the tags leave no task: Locust would start them, and they would fail. Raises ValueError
-    if nobody is left."""
+    """Remove the user classes that the tags leave without a task: Locust would start them, and they would fail.
+
+    Raises ValueError if no class is left.
+    """
     wanted, unwanted = (set(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags"))
     if not wanted and not unwanted:
         return

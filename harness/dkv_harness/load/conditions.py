@@ -1,4 +1,7 @@
-"""Polls the cluster under load for its leader, voters and faults, and for its nodes' use of resources."""
+"""Polls the cluster under load for its leader, voters and faults, and for its nodes' CPU and memory use.
+
+The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if that is what runs the nodes.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +24,16 @@ from dkv_harness.load.targets import Access
 from dkv_harness.load.timeline import Condition, Poll, Usage
 
 STATUS_S = 1.0
-"""A node that takes longer is shown as silent; the others would soon elect without it."""
+"""The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
 _NORMAL_STATES = (State.RUNNING, State.STOPPED)
 _USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
 
 def of_processes(run_dir: RunDir) -> list[Condition]:
-    """The nodes that are paused, stopping, killed or dead. No node is asked, so a silent one does not delay this."""
+    """Return a condition for each node process that is paused, stopping, killed or dead.
+
+    Only the testbed's supervisor is asked, so a silent node does not delay this.
+    """
     try:
         nodes = ask(run_dir, "state")["nodes"]
     except HarnessError:
@@ -39,9 +45,11 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
 
 
 def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
-    """What the testbed knows beyond ``of_processes``: cut and slow links, stopped voters, what the nodes say.
+    """Poll a testbed cluster for what ``of_processes`` omits: the leader, link faults, stopped voters, node troubles.
 
-    ``known_pids`` gathers the processes that were there at first or have answered since. Any other is starting."""
+    ``known_pids`` is updated in place. It holds the processes that ran at the first poll or have answered since; any
+    other process is reported as starting.
+    """
     try:
         broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir)
         serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
@@ -54,7 +62,7 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
             faults.append(f"{member.name} starting")
             continue
         if member.name not in survey.voters or member.state not in _NORMAL_STATES:
-            continue  # It is joining or has left, or ``of_processes`` tells.
+            continue  # It is joining or has left, or ``of_processes`` reports it.
         if member.state is State.STOPPED:
             faults.append(f"{member.name} {member.state}")
         elif member.status is None and member.pid in serving:
@@ -66,8 +74,7 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
 
 
 def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
-    """Poll ``/status`` of a cluster that the testbed does not run. That shows the effects of faults, not their
-    causes."""
+    """Poll ``/status`` on a cluster that the testbed does not run. This shows faults' effects, but not their causes."""
 
     def status(address: str) -> dict[str, Any]:
         try:
@@ -91,7 +98,7 @@ def _leading(name: str | None) -> Condition:
 
 
 def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
-    """Each node's usage by the operating system's counters, which cost the nodes nothing and work for a paused one."""
+    """Return each node's resource use from the OS's counters, which cost the node nothing and work if it is paused."""
     used = {}
     with suppress(HarnessError):
         for node in ask(run_dir, "state")["nodes"]:
@@ -99,13 +106,13 @@ def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
                 with suppress(psutil.Error):
                     process = psutil.Process(node["pid"])
                     times = process.cpu_times()
-                    if resident_bytes := process.memory_info().rss:  # One that is just dying has none.
+                    if resident_bytes := process.memory_info().rss:  # 0 for a process that is exiting
                         used[node["name"]] = Usage(times.user + times.system, resident_bytes)
     return used
 
 
 def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage]:
-    """Each node's usage by its ``/metrics``, if the token may read that."""
+    """Return each node's resource use from its ``/metrics``, omitting nodes whose metrics cannot be read."""
 
     def usage(address: str) -> Usage | None:
         try:

@@ -1,4 +1,7 @@
-"""One user's connection to one node. A general HTTP client costs five times what Locust itself does for a request."""
+"""A minimal HTTP connection from one Locust user to one node.
+
+A general-purpose HTTP client would use five times as much CPU per request as Locust itself does.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from dkv_harness.load.replies import Response, usual_reply
 
 READ_BYTES = 64 * 1024
 IDLE_S = 0.1
-"""A connection idle for this long is checked before use, so that a node's hang-up does not fail the next request."""
+"""A connection idle for this long is checked before use, so that a request does not fail if the node has closed it."""
 _READABLE = 1
 _poll = get_original("select", "poll")
 
@@ -38,7 +41,7 @@ class Connection:
         self._hub = get_hub()
 
     def exchange(self, method: str, path: str, body: bytes) -> Response:
-        """Send and wait. Trouble with the connection is a response with the status 0."""
+        """Send a request and wait for the reply. A connection error is returned as a response with status 0."""
         request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
         try:
             if self._socket is not None and perf_counter() - self._used_s > IDLE_S and _is_readable(self._socket):
@@ -53,7 +56,8 @@ class Connection:
             self.close()
             return Response(0, b"", {}, error=error)
         except BaseException:
-            self.close()  # The user is stopped, and the late reply must not answer what it sends as it stops.
+            # The user is being stopped. The late reply must not be taken for the answer to a request in ``on_stop``.
+            self.close()
             raise
         self._used_s = perf_counter()
         return response
@@ -75,9 +79,12 @@ class Connection:
         return self._socket
 
     def _wait_readable(self) -> None:
-        """Wait for the reply. gevent's own ``recv`` would first try in vain, and has a timeout that costs several times
-        as much."""
-        timer = self._hub.loop.timer(self._timeout_s)  # One that is started again would go on with what it had left.
+        """Wait until the reply starts to arrive.
+
+        gevent's own ``recv`` would first make a system call in vain, and its timeout costs several times as much CPU.
+        """
+        # A new timer each time: a restarted timer would continue with its remaining time.
+        timer = self._hub.loop.timer(self._timeout_s)
         timer.start(_time_out, getcurrent(), update=True)
         try:
             self._hub.wait(self._readable)
@@ -86,7 +93,8 @@ class Connection:
 
     def _parsed(self, stream: socket.socket, data: bytes) -> Response:
         reader = ReplyReader()
-        while (reply := reader.feed(data)) is None:  # The reader limits the size, and the socket each wait.
+        # Bounded: the reader limits the reply's size, and the socket's timeout limits each wait.
+        while (reply := reader.feed(data)) is None:
             data = stream.recv(READ_BYTES)
         if not reader.keeps_alive:
             self.close()
@@ -94,8 +102,10 @@ class Connection:
 
 
 def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
-    """Connect, without a look-up if the host is an IP address. gevent resolves even a number in a thread, for which a
-    thousand new users would queue for seconds."""
+    """Connect to a node, skipping name resolution if its host is an IP address.
+
+    gevent resolves even IP addresses in a thread pool, where a thousand new users would queue for seconds.
+    """
     target = Target(node)
     try:
         family = socket.AF_INET6 if ip_address(target.host).version == 6 else socket.AF_INET
@@ -107,7 +117,7 @@ def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.soc
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.connect((target.host, target.port))
         if tls is not None:
-            return tls.wrap_socket(stream, server_hostname=target.host)  # It takes the descriptor over.
+            return tls.wrap_socket(stream, server_hostname=target.host)  # The TLS socket takes over the descriptor.
         undo.pop_all()
     return stream
 
@@ -117,7 +127,7 @@ def _time_out(waiting: Any) -> None:
 
 
 def _is_readable(stream: socket.socket) -> bool:
-    """Whether the socket is readable. Between two requests that means that the node has closed it."""
+    """Return whether the socket is readable. Between two requests, that means that the node has closed it."""
     poll = _poll()
     poll.register(stream, _READABLE)
     return bool(poll.poll(0))

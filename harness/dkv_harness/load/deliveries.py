@@ -1,15 +1,15 @@
-"""Checks the events of a watch against the writes of one user, which writes one key at a time. Pure."""
+"""Checks that a watch delivers one event for each write of a Locust user, which writes one at a time. Pure."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
 MISSED = "EVENT_MISSED"
-"""A write was acknowledged, and the event of a later one came without it."""
+"""Failure code: a write was acknowledged, but the watch skipped its event and delivered that of a later write."""
 REPEATED = "EVENT_REPEATED"
-"""An event came whose revision is not above that of the one before."""
+"""Failure code: an event's revision is not greater than that of the previous event."""
 LATE = "EVENT_TIMEOUT"
-"""A write was acknowledged, and neither its event nor a later one came in time."""
+"""Failure code: a write was acknowledged, but neither its event nor a later one arrived in time."""
 
 
 class Delivery(NamedTuple):
@@ -20,7 +20,7 @@ class Delivery(NamedTuple):
 
 
 class Deliveries:
-    """The writes, by rising numbers, whose events are awaited. Each is reported at most once."""
+    """Tracks the writes whose events have not arrived yet. Writes have increasing numbers; each is reported once."""
 
     def __init__(self) -> None:
         self._sent_s: dict[int, float] = {}
@@ -31,11 +31,11 @@ class Deliveries:
         self._sent_s[number] = now_s
 
     def failed(self, number: int) -> None:
-        """The write was not acknowledged, so its event may come at any time or never."""
+        """Stop waiting for the event of a write that was not acknowledged, since it may come at any time or never."""
         self._sent_s.pop(number, None)
 
     def heard(self, number: int, revision: int, now_s: float) -> list[Delivery]:
-        """Note the event of this write, and return the outcomes that it decides."""
+        """Note the event of write ``number``. Return its outcome, and MISSED for earlier writes still awaited."""
         if revision <= self._revision:
             return [Delivery(0.0, REPEATED)]
         self._revision = revision
@@ -43,6 +43,6 @@ class Deliveries:
         return [Delivery(now_s - self._sent_s.pop(each), None if each == number else MISSED) for each in settled]
 
     def overdue(self, now_s: float, timeout_s: float) -> list[Delivery]:
-        """Give up the events that have taken longer than ``timeout_s``. Call this between two writes."""
+        """Stop waiting for events older than ``timeout_s``, and return them as LATE. Call this between two writes."""
         late = [number for number, sent_s in self._sent_s.items() if now_s - sent_s > timeout_s]
         return [Delivery(now_s - self._sent_s.pop(number), LATE) for number in late]

@@ -1,6 +1,7 @@
-"""The users that Locust starts: ``locust -f "$(dkv-harness loadtests)"`` names this file.
+"""The locustfile with dkv's user classes: ``locust -f "$(dkv-harness loadtests)"`` names this file.
 
-Locust imports it under its bare name, with this folder on the path, so the name must not be another module's.
+Locust puts this directory on ``sys.path`` and imports the file as a top-level module, so the file's name must not clash
+with another module's.
 """
 
 from typing import Any
@@ -13,41 +14,41 @@ install()
 
 
 def _tasks(*, get: int, set: int, delete: int = 0, scan: int = 0, txn: int = 0) -> list[Any]:
-    """Return a list with each task as often as its weight says. Locust draws from it at random."""
+    """Return a list that repeats each task according to its weight. Locust draws from it at random."""
     usual = [KvUser.get] * get + [KvUser.set] * set + [KvUser.delete] * delete
     return usual + [KvUser.scan] * scan + [KvUser.txn] * txn
 
 
 class MixedUser(KvUser):
-    """Ten reads to four writes and a delete: what most runs want. Four users in six, if all kinds are started."""
+    """A general-purpose mix of 10 gets, 4 sets and 1 delete. By default four in six users are of this class."""
 
     weight = 4
     tasks = _tasks(get=10, set=4, delete=1)
 
 
 class ReadHeavyUser(KvUser):
-    """Nineteen reads to a write: caches, configuration. One user in six."""
+    """19 reads per write, as for a cache or configuration. By default one in six users is of this class."""
 
     weight = 1
     tasks = _tasks(get=19, set=1)
 
 
 class WriteHeavyUser(KvUser):
-    """Nine writes to a read: what costs the cluster most. One user in six."""
+    """9 writes per read, the most expensive mix for the cluster. By default one in six users is of this class."""
 
     weight = 1
     tasks = _tasks(get=1, set=8, delete=1)
 
 
 class WideUser(KvUser):
-    """Pages of keys and transactions beside reads and writes. Only if it is named: the first release has neither."""
+    """Adds scans and transactions to gets and sets. It runs only if named, since dkv's first release has neither."""
 
     only_by_name_or_file = "kv_wide.py"
     tasks = _tasks(get=4, set=2, scan=2, txn=2)
 
 
 class WatchUser(WatchingUser):
-    """Writes a key and watches it: the delay of events, and missed ones as failures. Only if it is named."""
+    """Writes and watches a key, to measure event delay; a missed event is a failure. It runs only if named."""
 
     only_by_name_or_file = "kv_watch.py"
     tasks = [WatchingUser.watch]  # noqa: RUF012 - Locust's own attribute

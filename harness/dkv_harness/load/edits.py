@@ -1,4 +1,7 @@
-"""The flags of a test that runs: what the Edit form of Locust's page may change, and the rate that follows. Pure."""
+"""Handles changes to the flags of a running test, made in the Edit form of Locust's web UI. Pure.
+
+It also computes the current request rate, which such an edit or a ramp may change.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +12,20 @@ from dkv_harness.load import flags
 from dkv_harness.load.stages import level_at
 
 RAMP_STEP_S = 0.25
-"""A ramp's rate is constant for so long, because each change is a message to every worker."""
+"""A ramp changes the rate in steps of this length, because each change is a message to every worker."""
 FIXED = (
     *("workload", "keys", "zipf", "value_size", "timeout", "require", "find_limit", "step_time"),
     *("events", "event_time", "client", "out"),
 )
-"""Fields of the page that are read when a test starts. Users read the level and the think time for each request."""
+"""The flags that are read only when a test starts. The read level and the think time are read for each request."""
 
 
 class Edits:
-    """Follows the edits of a running test. Locust writes an edit straight into ``options``. An edit that cannot take
-    effect is undone there, so that what is kept of the run stays true. ``rates``: each ``--dkv-rate`` that has
-    applied."""
+    """Applies or undoes the edits of a running test.
+
+    Locust writes an edit straight into ``options``. An edit that cannot take effect is undone there, so that the saved
+    results show the flags that really applied. ``rates`` lists every value of ``--dkv-rate`` that has applied.
+    """
 
     def __init__(self, options: Any) -> None:
         self._options = options
@@ -35,7 +40,7 @@ class Edits:
         return len(self.rates) > 1 or bool(self._stages)
 
     def rate_at(self, now_s: float) -> float | None:
-        """Requests a second; None when a ramp is over. A ramp begins when it is first asked for."""
+        """Return the requests per second at ``now_s``, or None once a ramp is over. A ramp starts at the first call."""
         if not self._stages:
             return self._rate_per_s
         if self._ramp_began_s is None:
@@ -43,7 +48,7 @@ class Edits:
         return level_at(self._stages, ((now_s - self._ramp_began_s) // RAMP_STEP_S + 0.5) * RAMP_STEP_S)
 
     def follow(self) -> Iterator[str]:
-        """Take over a new rate and undo other edits. Yields a sentence on each edit that was undone."""
+        """Apply an edited rate, and undo edits of the FIXED flags. Yield a message for each edit that was undone."""
         for name, value in self._fixed.items():
             if str(edited := getattr(self._options, f"dkv_{name}")) != str(value):
                 setattr(self._options, f"dkv_{name}", value)

@@ -1,4 +1,4 @@
-"""The flags ``--dkv-…``: their place in Locust's parser, their limits, and what they ask of a test."""
+"""Defines the ``--dkv-…`` flags in Locust's parser, validates them, and turns them into a ``Plan``."""
 
 from __future__ import annotations
 
@@ -21,11 +21,15 @@ NODES = 3
 NO_WORKLOAD = "none"
 CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 EVENTS_RATE_PER_S = 500
-"""The default rate of a test with events: a tenth of what two cores serve, and a request every 2 ms."""
+"""The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
 COMMAND_S, EVENT_REQUESTS_MAX = 1, 5_000_000
-"""About how long an event's command takes; and how many requests the table may be made of, which takes a gigabyte."""
+"""COMMAND_S is about how long an event's command takes. EVENT_REQUESTS_MAX is the most requests that are logged for the
+table of events; that many take a gigabyte.
+"""
 VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024
-"""Unless a size is given: of a value, and of a workload's record, which in YCSB has ten fields of 100 bytes."""
+"""VALUE_BYTES is the default size of a value. RECORD_BYTES is the default with ``--dkv-workload``: a YCSB record has
+ten fields of 100 bytes.
+"""
 LIMITS: dict[str, tuple[float, float]] = {
     "dkv_nodes": (1, 15),
     "dkv_keys": (1, 100_000_000),
@@ -35,17 +39,20 @@ LIMITS: dict[str, tuple[float, float]] = {
     "dkv_step_time": (0.1, 86_400),
     "dkv_event_time": (0.5, 3_600),
 }
-"""Above, a process would have no memory left for its keys, or a user would wait for longer than a day."""
+"""Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
 
 
 def add_flags(parser: Any) -> None:
-    """Add dkv's flags to Locust's parser. Locust's page shows a flag by its name and its help, so the help is short and
-    does not repeat the name."""
+    """Add dkv's flags to Locust's parser.
+
+    Locust's web UI labels a flag with its name and its help text, so the help is short and does not repeat the name.
+    """
     group = parser.add_argument_group("dkv")
 
     def add(flag: str, told: str, *, on_page: bool = True, **how: Any) -> None:
         action = group.add_argument(flag, help=told, **how)
-        action.include_in_web_ui = on_page  # Locust's own ``add_argument`` says so for the parser, not for a group
+        # Only Locust's parser takes this as an argument; an argument group does not.
+        action.include_in_web_ui = on_page
 
     add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
     add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
@@ -73,12 +80,12 @@ def add_flags(parser: Any) -> None:
 
 
 def _workload(text: str) -> str:
-    """``A`` is ``ycsb-a``."""
+    """Normalise a workload's name: ``A`` becomes ``ycsb-a``."""
     return f"ycsb-{text.lower()}" if len(text) == 1 else text.lower()
 
 
 def completed(options: Any) -> Any:
-    """``options`` with the default of each flag that they lack. A script that drives Locust may have none at all."""
+    """Add the default of each missing flag to ``options``, and return it. A script that runs Locust may pass None."""
     parser = argparse.ArgumentParser()
     add_flags(parser)
     defaults = parser.parse_args([])
@@ -91,8 +98,11 @@ def completed(options: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a test is to do beyond running its users. ``rate_per_s``: of an open loop, or of a search's first step, or
-    the mean of a ramp."""
+    """What the flags ask of a test, beyond running its users.
+
+    ``rate_per_s`` is None for a closed loop. Otherwise it is the fixed rate, the mean rate of a ramp, or the first rate
+    of a search for the limit. ``terms`` are those of ``--dkv-require``.
+    """
 
     rate_per_s: float | None = None
     terms: tuple[Term, ...] = ()
@@ -104,7 +114,7 @@ class Plan:
 
 
 def plan_of(options: Any) -> Plan:
-    """Read the flags. Raises ValueError for flags that make no sense, alone or together."""
+    """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict."""
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
@@ -155,7 +165,7 @@ def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[E
 
 
 def _value_bytes(text: str) -> int:
-    """Parse ``--dkv-value-size``. The flag is a text, since an empty field of Locust's page is no number."""
+    """Parse ``--dkv-value-size``. The flag is a string, because its field in Locust's web UI may be empty."""
     with suppress(ValueError):
         if 0 <= int(text) <= VALUE_BYTES_MAX:
             return int(text)
@@ -163,7 +173,7 @@ def _value_bytes(text: str) -> int:
 
 
 def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:
-    """The mean rate of ``--dkv-rate``, None if it is empty, and its stages if it is a ramp. Raises ValueError."""
+    """Parse ``--dkv-rate`` into its mean rate (None if empty) and, for a ramp, its stages. Raises ValueError."""
     if not (text := str(given).strip()):
         return None, ()
     if ":" in text:

@@ -1,4 +1,4 @@
-"""Another system than dkv under Locust, reached through its adapter."""
+"""Runs the load test against a system other than dkv, such as etcd, through that system's adapter."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Foreign:
     """The adapter and the nodes of another system. Raises NoCluster if there is no such system."""
 
     def __init__(self, system: str, *, is_in_namespace: bool = False) -> None:
-        """``is_in_namespace``: this process has a network of its own, in which the nodes get one each."""
+        """``is_in_namespace`` says that this process is in its own network namespace, so each node can get one too."""
         try:
             self.adapter = registry.find(system)()
         except HarnessError as error:
@@ -55,14 +55,15 @@ class Foreign:
         self._name, self._is_in_namespace = system, is_in_namespace
         self._avoided: set[str] = set()
         self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
-        """For each client all nodes in its own order, and the list of those that it asks, which changes in place."""
+        """For each client: all nodes in its own random order, and those that it uses now (updated in place)."""
         self._own: AdaptedSystem | None = None
         self._kernel: KernelNetwork | None = None
 
     def aim(self, host: str | None, count: int, events: Sequence[Event] = ()) -> str:
-        """Take the nodes of ``host``, or start ``count``. Returns what names them to workers. Raises NoCluster.
+        """Use the nodes that ``host`` lists, or else start ``count`` nodes. Return a ``host`` string for the workers.
 
-        Nodes that are started get the disks and the network that ``events`` need, as far as that is possible."""
+        Started nodes get the FUSE disks and the kernel network that ``events`` need, where available. Raises NoCluster.
+        """
         self.nodes = nodes_of(host) if host else self._started(count, events)
         if not any(self._statuses().values()):
             raise NoCluster(f"no node of {self._name} answers at {', '.join(node.address for node in self.nodes)}")
@@ -70,16 +71,16 @@ class Foreign:
 
     @property
     def run_dir(self) -> RunDir | None:
-        """The run directory of the nodes, if they were started here."""
+        """The nodes' run directory, or None unless this object started them."""
         return self._own.run_dir if self._own is not None and self.nodes == self._own.layout else None
 
     @property
     def means(self) -> tuple[bool, bool]:
-        """Whether the nodes are in the kernel's network, and whether their data are on FUSE."""
+        """Whether the nodes run in kernel network namespaces, and whether their data are on FUSE disks."""
         return self._kernel is not None, self._own is not None and self._own.fuse
 
     def operator(self) -> SystemOperator:
-        """What carries out events on the nodes that were started here."""
+        """Return the object that applies events, such as kills, to the nodes that were started here."""
         assert self._own is not None, "events are refused for other nodes"
         return SystemOperator(adapted_target(self._own, self._kernel), wait)
 
@@ -94,7 +95,7 @@ class Foreign:
             self._kernel = None
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
-        """A client for one user."""
+        """Create a client for one Locust user."""
         order, targets = rng.sample(self.nodes, len(self.nodes)), list[Node]()
         client = AdaptedClient(self.adapter, self.nodes, targets, timeout_s)
         self._targets[client] = order, targets
@@ -102,7 +103,7 @@ class Foreign:
         return client
 
     def follow_health(self) -> None:
-        """Run until killed, and keep clients to the nodes that answer and know a leader, if there are any."""
+        """Run until killed, restricting the clients to nodes that answer and are not candidates, if there are any."""
         while True:
             told = self._statuses()
             self._avoided = {address for address, status in told.items() if not status or status.role == Role.CANDIDATE}
@@ -118,7 +119,7 @@ class Foreign:
     def do(
         self, client: AdaptedClient, command: dict[str, Any], on_empty: Callable[[], None] = lambda: None
     ) -> str | None:
-        """A get, set or delete. Returns its failure's code, or None. A get without a value calls ``on_empty``."""
+        """Run a get, set or delete. Return its error code, or None. A get that finds no value calls ``on_empty``."""
         try:
             if command["cmd"] == "get":
                 if wait(client.read(command["key"])).value is None:
@@ -134,9 +135,10 @@ class Foreign:
         return None
 
     def conditions(self) -> Poll:
-        """The leader and the silent nodes, for the chart."""
+        """Poll the nodes for the chart: which one leads, and which do not answer."""
         told = self._statuses()
-        if self.run_dir:  # The testbed knows why a node is silent, and has a name for each.
+        # Use the testbed's node names, and omit silent nodes: the testbed reports those with the cause.
+        if self.run_dir:
             told = {node.name: told[node.address] for node in self.nodes if told[node.address]}
         leaders = [address for address, status in told.items() if status and status.role == Role.LEADER]
         silent = [Condition(f"{address} does not answer") for address, status in told.items() if status is None]

@@ -1,4 +1,4 @@
-"""Keeps a process's users away from nodes that are silent or not ready, as a load balancer's health checks do."""
+"""Keeps Locust users away from nodes that are silent or not ready, as a load balancer's health checks do."""
 
 from __future__ import annotations
 
@@ -13,23 +13,27 @@ from dkv_harness.load.connection import Connection
 from dkv_harness.load.targets import Access
 
 CHECK_S, RECHECK_S = 1.0, 0.1
-"""The intervals of checks of a node that serves, and of one that does not. The second is the error in the measured end
-of an outage.
+"""A healthy node is checked every CHECK_S, and an avoided one every RECHECK_S. So the measured end of an outage may be
+late by RECHECK_S.
 """
 ANSWER_S = 1.0
-"""A node that takes longer is silent; the others would soon elect without it."""
+"""The timeout of a check. A slower node counts as silent; the others would soon hold an election without it."""
 NOT_READY_S, SILENT_S = 60.0, 600.0
-"""For how long a node is excluded, unless a check ends that. If all are excluded, ``Nodes`` asks the one whose time is
-up first. So during an election users ask the nodes that answer, and do not wait at the one that hangs."""
+"""How long a node that is not ready, or silent, is excluded unless it passes a check.
+
+If all nodes are excluded, ``Nodes`` picks the one whose exclusion ends first. SILENT_S is the longer, so that during an
+election users try the nodes that answer, and do not wait at the one that hangs.
+"""
 NOT_READY_CODES = ("NO_LEADER", "NOT_READY", "SHUTTING_DOWN")
 
 
 class Health:
-    """Keeps users away from unhealthy nodes. A node is avoided from a request or a check that fails until a check of
-    ``/readyz`` passes. No user is sent to find out whether a node is back, since each would lose its whole timeout.
-    Checks are no requests of the test.
+    """Keeps users away from unhealthy nodes.
 
-    ``nodes`` gives the current ``Nodes``, which is replaced when the members change.
+    A node is avoided from when a request or a check fails until a check of ``/readyz`` passes. Users' requests are
+    never used to probe a node, since each would wait for its whole timeout. Checks do not count in the test's results.
+
+    ``nodes`` returns the current ``Nodes`` (the client's node chooser), which is replaced when the members change.
     """
 
     def __init__(self, nodes: Callable[[], Nodes]) -> None:
@@ -37,19 +41,19 @@ class Health:
         self._avoided_s: dict[str, float] = {}
 
     def failed(self, node: str, status: int, code: str) -> None:
-        """A user's request to ``node`` has failed; ``status`` is 0 if no reply came."""
+        """Note that a user's request to ``node`` has failed. ``status`` is 0 if there was no reply."""
         if status == 0 or code in NOT_READY_CODES:
             self._avoid(node, status)
 
     def checked(self, node: str, status: int) -> None:
-        """``/readyz`` was answered so. Any reply but 503 passes: a proxy or an old node may not have the route."""
+        """Note a check's HTTP status, 0 for no reply. Any reply but 503 passes: proxies or old nodes may give 404."""
         if status in (0, 503):
             self._avoid(node, status)
         elif self._avoided_s.pop(node, None):
             self._nodes().exclude(node, time.monotonic(), 0)
 
     def renew(self) -> None:
-        """Tell a new ``Nodes`` which nodes are avoided."""
+        """Exclude the avoided nodes again, after ``Nodes`` was replaced."""
         for node, seconds in self._avoided_s.items():
             self._nodes().exclude(node, time.monotonic(), seconds)
 
@@ -58,7 +62,7 @@ class Health:
         self._nodes().exclude(node, time.monotonic(), self._avoided_s[node])
 
     def watch(self, access: Access) -> None:
-        """Check each node in a greenlet of its own, until this one is killed."""
+        """Check each node in a greenlet of its own, until the calling greenlet is killed."""
         checks, running = Group(), dict[str, gevent.Greenlet]()
         try:
             while True:

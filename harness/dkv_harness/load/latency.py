@@ -1,7 +1,7 @@
-"""Latencies in microseconds and failures by code, beside Locust's own figures. Pure.
+"""Counts latencies in microseconds and failures by error code, in addition to Locust's own statistics. Pure.
 
-Locust rounds below 100 ms to whole milliseconds, where all of dkv happens; an HDR histogram keeps three digits. Only
-requests that succeeded are timed: a refused connection is quick and says nothing about the store.
+Locust rounds latencies below 100 ms to whole milliseconds, which is too coarse for dkv; an HDR histogram keeps three
+significant digits. Only successful requests are timed: a refused connection is quick and says nothing about the store.
 """
 
 from __future__ import annotations
@@ -12,20 +12,22 @@ from typing import Any
 from dkv_harness.measures import statistics
 
 LATENCY_MICROS_MAX = statistics.HIGHEST_US
-"""Two minutes: longer than any deadline; a longer one counts as this."""
+"""The largest latency that is recorded: two minutes, more than any deadline. Longer ones are clamped to it."""
 BITS = 11
-"""What an HDR histogram of three digits keeps of a number. Counting by it costs a tenth of the histogram's own call."""
+"""The leading bits of a latency that are kept, as in an HDR histogram with three significant digits. Counting rounded
+values in a dict takes a tenth of the time of recording them in the histogram.
+"""
 PERCENTILES = (50, 90, 99, 99.9)
 
 
 def rounded(micros: int, bits: int = BITS) -> int:
-    """The middle of all numbers that have the same first ``bits``, so that there are few kinds to count."""
+    """Round to the midpoint of the values with the same leading ``bits`` bits, so that few distinct values remain."""
     shift = micros.bit_length() - bits
     return micros if shift <= 0 else (micros >> shift << shift) + (1 << shift - 1)
 
 
 class Latencies:
-    """Latencies and failures by the name of the request. Workers ``encode`` theirs, and the master adds them up."""
+    """Latencies and failures by request name. Locust workers ``encode`` theirs, and the master sums them by ``add``."""
 
     def __init__(self) -> None:
         self._counts: defaultdict[str, defaultdict[int, int]] = defaultdict(lambda: defaultdict(int))
@@ -47,7 +49,7 @@ class Latencies:
         }
 
     def add(self, encoded: dict[str, Any]) -> None:
-        """Add another process's measurements."""
+        """Add the measurements that ``encode`` returned in another process."""
         for name, counts in encoded["counts"].items():
             for micros, count in counts:
                 self._counts[name][micros] += count
@@ -55,7 +57,7 @@ class Latencies:
             self.failures[name, code] += count
 
     def histogram(self, name: str | None = None) -> Any:
-        """The latencies of the requests of that name, or of all."""
+        """Return an HDR histogram of the latencies of the requests called ``name``, or of all requests."""
         together: Counter[int] = Counter()
         for each, counts in self._counts.items():
             if name in (None, each):
@@ -63,15 +65,15 @@ class Latencies:
         return statistics.histogram(together)
 
     def successes(self, name: str | None = None) -> int:
-        """The number of successes of that name, or of all."""
+        """Return the number of successful requests called ``name``, or of any name."""
         return sum(sum(counts.values()) for each, counts in self._counts.items() if name in (None, each))
 
     def failure_count(self, name: str | None = None) -> int:
-        """The number of failures of that name, or of all."""
+        """Return the number of failed requests called ``name``, or of any name."""
         return sum(count for (each, _), count in self.failures.items() if name in (None, each))
 
     def lines(self, seconds: float) -> list[str]:
-        """The table: a row a name, then the failures by code."""
+        """Format a table with one row per request name, then the failures by code. ``seconds`` is the time covered."""
         heads = "".join(f"{f'p{percentile:g} µs':>12}" for percentile in PERCENTILES)
         lines = [f"{'succeeded':<12}{'requests':>10}{'per s':>10}{heads}{'max µs':>12}"]
         for name in [*sorted(self._counts), *([None] if len(self._counts) > 1 else [])]:

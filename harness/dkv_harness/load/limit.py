@@ -1,6 +1,7 @@
-"""The search of ``--dkv-find-limit``: which rate is next, whether a step held, and what was found. Pure.
+"""The logic of ``--dkv-find-limit``, which searches for the highest rate that meets the requirement. Pure.
 
-The rate doubles until a step fails. Then the gap between the highest that held and the lowest that failed is halved.
+Each step offers one rate for a while, and "holds" if the requirement is met. The rate doubles until a step fails. Then
+the search bisects between the highest rate that held and the lowest that failed.
 """
 
 from __future__ import annotations
@@ -18,15 +19,17 @@ FIRST_PER_S = 500
 USUAL_REQUIREMENT = "p99<100ms,failures<0.1%"
 GAP = LIMIT_GAP
 FAILED_MAX = 5
-"""Steps. Each overloads the cluster, and five take the first rate down to a sixteenth."""
+"""The search ends after this many failed steps, since each overloads the cluster. Five are enough to halve the first
+rate down to a sixteenth.
+"""
 ENDED_SHARE_MIN = 0.95
-"""The share of the offered requests that must end. Latencies count answered requests only, so they would not reveal a
-cluster that answers just some.
+"""A step holds only if this share of the offered requests ends, in success or failure. Latencies cover only answered
+requests, so they would not reveal a cluster that answers just some.
 """
 
 
 class Step(NamedTuple):
-    """One step of a search: a rate and its figures. ``missed`` is empty if it held."""
+    """One step of the search: its rate and its measurements. ``missed`` lists what failed, and is empty if it held."""
 
     rate_per_s: int
     window: Window
@@ -34,14 +37,14 @@ class Step(NamedTuple):
 
     @property
     def is_generators_limit(self) -> bool:
-        """Whether the generator was too busy, or so late that this alone is half of the slowest latencies."""
+        """Whether the load generator may be the bottleneck: too busy, or late by over half of the p99 latency."""
         window = self.window
         p99_ms = float(window.latencies.histogram().get_value_at_percentile(99)) / 1_000
         return window.generator_share > GENERATOR_SHARE_MAX or window.late_p99_ms > p99_ms / 2 > 0
 
 
 def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
-    """Judge a step. A term on the rate applies to the limit that is found, and not to each step."""
+    """Judge a step by the requirement's ``terms``. A term such as ``rate>2000`` applies only to the final result."""
     findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
     missed = [str(finding) for finding in findings if not finding.held]
     if _is_behind(rate_per_s, window):
@@ -54,23 +57,23 @@ def _ended(window: Window) -> int:
 
 
 def _is_behind(rate_per_s: int, window: Window) -> bool:
-    return _ended(window) + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds  # One may be on its way.
+    return _ended(window) + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds  # + 1: one may be in flight
 
 
 def pause_s(step: Step, timeout_s: float) -> float:
-    """The pause after a step, so that its open requests do not count for the next step."""
+    """Return how long to pause after a step, so that its outstanding requests do not count in the next step."""
     if _is_behind(step.rate_per_s, step.window) or step.window.latencies.failures:
         return timeout_s
     return min(float(step.window.latencies.histogram().get_max_value()) / 1e6, timeout_s)
 
 
 def best(steps: Sequence[Step]) -> Step | None:
-    """The step with the highest rate that held."""
+    """Return the step with the highest rate that held, or None if none held."""
     return max((step for step in steps if not step.missed), key=lambda step: step.rate_per_s, default=None)
 
 
 def next_rate(steps: Sequence[Step]) -> int | None:
-    """The rate after these steps, of which there is at least one. None when the search is over."""
+    """Return the rate for the next step, or None if the search is over. ``steps`` must not be empty."""
     held = max((step.rate_per_s for step in steps if not step.missed), default=0)
     failed = [step.rate_per_s for step in steps if step.missed]
     if not failed:
@@ -80,7 +83,7 @@ def next_rate(steps: Sequence[Step]) -> int | None:
 
 
 def findings(steps: Sequence[Step], terms: Sequence[Term]) -> list[Finding]:
-    """The whole requirement at the highest rate that held, or else at the lowest that was tried."""
+    """Evaluate all ``terms`` at the highest rate that held, or else at the lowest rate that was tried."""
     step = best(steps) or min(steps, key=lambda step: step.rate_per_s, default=None)
     if step is None:
         return [Finding(term, None) for term in terms]
@@ -91,7 +94,7 @@ HEAD = f"{'offered':>9}{'per s':>10}{'p50 ms':>9}{'p99 ms':>9}{'failed':>8}{'gen
 
 
 def row(step: Step) -> str:
-    """A step's row in the table under ``HEAD``."""
+    """Format a step as a row of the table whose heading is HEAD."""
     latencies, histogram = step.window.latencies, step.window.latencies.histogram()
     times = "".join(f"{wording.number(histogram.get_value_at_percentile(at) / 1_000):>9}" for at in (50, 99))
     return (
@@ -102,7 +105,7 @@ def row(step: Step) -> str:
 
 
 def conclusion(steps: Sequence[Step]) -> Iterator[str]:
-    """What was found, and what weakens it."""
+    """Yield a line with the limit that was found, then warnings if the real limit may be higher."""
     if not steps:
         yield "limit: the test ended before the first step did"
         return

@@ -1,18 +1,20 @@
-"""Which class of users sends the next request of an open loop. Pure."""
+"""Chooses the class of Locust user that sends the next request of an open loop (load at a fixed rate). Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
 OWED_MAX = 100.0
-"""Requests that a class may be behind or ahead. More is forgotten, so that a stall does not skew what follows."""
+"""The most requests by which a class may be behind or ahead of its share. Any more is forgotten, so that a stall does
+not skew the mix long afterwards.
+"""
 
 
 class Mix:
-    """A smooth weighted round robin over the classes of users, by name.
+    """A smooth weighted round robin over the names of user classes.
 
-    Without a rate every user sends about as often as any other, so a class has the share of its users. An open loop
-    keeps those shares. A class without a free user is passed over, and catches up when it has one again.
+    In a closed loop every user sends about as often as any other, so a class's share of the requests is its share of
+    the users. This keeps the same shares in an open loop. A class with no idle user is skipped, and catches up later.
     """
 
     def __init__(self) -> None:
@@ -20,17 +22,17 @@ class Mix:
         self._owed: dict[str, float] = {}
 
     def weigh(self, users: Mapping[str, float]) -> None:
-        """Give each class the share of its number of ``users`` from now on."""
+        """Set the shares from ``users``, which maps each class to its number of users."""
         total = sum(users.values())
         self.shares = {name: count / total for name, count in users.items() if count}
         self._owed = {name: self._owed.get(name, 0.0) for name in self.shares}
 
     def first(self, names: Iterable[str]) -> str | None:
-        """The class among ``names`` whose turn is nearest; None if there are no names."""
+        """Return the class among ``names`` that is most due to send, or None if ``names`` is empty."""
         return max(names, key=lambda name: self._owed.get(name, -OWED_MAX - 1) + self.shares.get(name, 0), default=None)
 
     def behind(self) -> str | None:
-        """The class that has missed the most turns, if that is more than the round robin itself makes it wait."""
+        """Return the class furthest behind its share, or None if it lags no more than is normal in a round robin."""
         name = self.first(self.shares)
         return name if name is not None and self._owed[name] > len(self.shares) else None
 

@@ -1,7 +1,7 @@
-"""The open loop of one process: it lets users send at the times of a schedule, and adds users when none is free.
+"""The open loop of one Locust process: it lets users send at scheduled times, and adds users when none is idle.
 
-A user sends one request at a time, so slow answers would lower the rate of a fixed number of them. Added users are of
-the same classes as Locust's own, which does not count them. They stay until the test ends.
+A user sends one request at a time, so with a fixed number of users slow replies would lower the rate. Added users are
+of the same classes as Locust's own, but Locust does not count them. They stay until the test ends.
 """
 
 from __future__ import annotations
@@ -28,33 +28,36 @@ from dkv_harness.load.schedule import Schedule
 from dkv_harness.load.window import Window
 
 USERS_MAX = 1_000
-"""The most users of one process. Each has a connection to each node, and Locust provides for 10,000 open files."""
+"""The most users in one process. Each has a connection to every node, and Locust allows for 10,000 open files."""
 ADDS_PER_TICK = 16
-"""Enough for any rate of one process."""
+"""The most users added in one tick of the timer. It is enough for any rate that one process can send."""
 BEHIND_S = 0.005
-"""A tick that is so late adds one user at most: this process is behind, and busy users may have their answers waiting.
-They catch up sooner than new ones, whose connections would put it further behind."""
+"""A tick that is later than this adds at most one user. This process is then behind, and busy users may already have
+replies waiting. They catch up sooner than new users, whose connections would put the process further behind.
+"""
 TICK_S_MIN = 0.0002
-"""More wake-ups tell nothing more, and cost: what is due is taken together."""
+"""The shortest interval between ticks. More wake-ups would only cost CPU; all due requests are sent in one tick."""
 COARSE_TICK_S = 0.001
 """The resolution of gevent's own timers, which are used where the system has no finer one."""
 HANDSHAKES_EVERY_S = 0.02
-"""The least interval between users that open TLS connections while requests are timed. A user's handshakes take this
-process some milliseconds. Many at once would delay all other answers, and so cause still more users to be added.
+"""The minimum interval between two users' TLS handshakes once the measurement has begun. One user's handshakes take
+this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
 """
 TLS_USERS_MIN = 32
-"""The users that a process starts before the timing if TLS is on, since later ones are added slowly. They suffice for
-3,000 requests a second that take 10 ms.
+"""With TLS, a process starts at least this many users before the measurement, since later ones are added slowly. They
+are enough for 3,000 requests per second that take 10 ms each.
 """
 ADDS_PAUSE_S_MAX = 0.2
-"""The longest pause after a user's handshakes. The pause is three times as long as they took, so that handshakes take
-at most a quarter of the time, also on a slow machine.
+"""The longest pause in adding users after one user's TLS handshakes. The pause is three times as long as the handshakes
+took, so that they use at most a quarter of the time even on a slow machine.
 """
 
 
 class Pacer:
-    """Gives users their turns at a fixed rate. No user sends until ``set_rate``. ``window`` returns the window to count
-    in."""
+    """Releases users one at a time, so that they send at a fixed rate. No user sends before ``set_rate`` is called.
+
+    ``window`` returns the ``Window`` in which requests are currently counted.
+    """
 
     def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
         self._environment, self._window = environment, window
@@ -63,20 +66,20 @@ class Pacer:
         self._mix = Mix()
         self._timer = ExitStack()
         self._idle: defaultdict[str, list[Any]] = defaultdict(list)
-        """The users that wait for a turn, by the name of their class."""
+        """The gevent waiters of the users that are waiting to send, by class name."""
         self._added = Group()
         self._starting: dict[Any, str] = {}
-        """The greenlets of added users before their first turn, with their class."""
+        """Maps the greenlet of each added user that has not yet called ``turn`` to its class name."""
         self._connecting = 0
         self._handshakes_from_s = self._adds_from_s = 0.0
         self._was_ready = self._has_spare_users = False
         self._full_s = -math.inf
-        """When a request was last due while no user was free and none could be added."""
+        """The last time at which a request was due while no user was idle and none could be added."""
         self._ticked_s = self._sent_s = 0.0
         self._is_stopped = False
 
     def is_ready(self) -> bool:
-        """Whether the first users are there and connected, so that the timing may begin. It stays true."""
+        """Return whether the initial users are running and connected, so that measuring can begin. It stays true."""
         runner = self._environment.runner
         if self._adds_from_s and not self._was_ready and not self._has_spare_users:
             self._add_spare_users()
@@ -94,7 +97,7 @@ class Pacer:
 
     @contextmanager
     def handshakes(self) -> Iterator[None]:
-        """A user opens its TLS connections inside, before its first turn."""
+        """Pace the TLS handshakes that a user makes inside this context, before its first request."""
         if self._was_ready:
             at_s = max(self._handshakes_from_s, perf_counter())
             self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
@@ -108,9 +111,9 @@ class Pacer:
             self._adds_from_s = perf_counter() + min(3 * (perf_counter() - began_s), ADDS_PAUSE_S_MAX)
 
     def turn(self, user_class: str) -> float:
-        """Wait until a user of that class is to send. Returns the intended time, by ``perf_counter``."""
+        """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""
         if self._is_stopped:
-            return perf_counter()  # What a user sends as it stops is not held up.
+            return perf_counter()  # Do not delay requests that a user sends while it stops.
         if self._starting:
             self._starting.pop(gevent.getcurrent(), None)
         intended_s = self._schedule.take(perf_counter()) if self._schedule else None
@@ -125,8 +128,10 @@ class Pacer:
         return intended_s
 
     def set_rate(self, rate_per_s: float, users: Mapping[str, float]) -> None:
-        """Change the rate; 0 is a pause, which drops overdue requests. ``users`` has the number of each class, which
-        gives the mix."""
+        """Change the rate; 0 pauses, and drops overdue requests.
+
+        ``users`` maps each class to its number of users, which determines its share of the requests.
+        """
         self._mix.weigh(users)
         if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
             return
@@ -145,7 +150,7 @@ class Pacer:
             self._timer.callback(timer.stop)
 
     def _resume(self) -> None:
-        """Schedule and timer begin together, so that each tick comes just when a request is due."""
+        """Start the schedule and the timer together, so that each tick comes just when a request is due."""
         self._ticked_s = perf_counter()
         if self._schedule:
             self._schedule.resume(self._rate_per_s, self._ticked_s)
@@ -155,9 +160,10 @@ class Pacer:
         gevent.get_hub().loop.run_callback(self._tick)
 
     def stop(self) -> float:
-        """Stop the added users, and those of Locust that wait for a turn, which ``--stop-timeout`` would wait for.
+        """Stop the added users, and Locust's users that are waiting to send, which ``--stop-timeout`` would wait for.
 
-        Returns for how long no request could leave before this: Locust takes up to 0.1 s to note who stops it.
+        Return the seconds before this call in which the process was blocked and could not send. Locust blocks it for up
+        to 0.1 s when it stops a test, to note which code asked for the stop.
         """
         idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
         blocked_s = idle_s - 1 / self._rate_per_s if self._rate_per_s else 0
@@ -166,12 +172,13 @@ class Pacer:
         for greenlet in self._added:
             if greenlet.args:
                 gevent.spawn(greenlet.args[0].stop, force=not self._environment.stop_timeout)
-        if self._environment.stop_timeout:  # Else they are killed, which must not meet them in their ``on_stop``.
+        # Without a stop timeout Locust kills the waiting users, and the kill must not find them in ``on_stop``.
+        if self._environment.stop_timeout:
             gevent.get_hub().loop.run_callback(self._dismiss)
         return max(0, blocked_s)
 
     def join(self) -> None:
-        """Wait for the added users after ``stop``. They have as long to finish as Locust's own."""
+        """Wait for the added users to end after ``stop``. They get the same stop timeout as Locust's own users."""
         self._added.join(self._environment.stop_timeout or 0)
         self._added.kill()
 
@@ -210,8 +217,11 @@ class Pacer:
         self._timer.callback(watcher.stop)
 
     def _tick(self) -> None:
-        """Wake a user for each request that is due. It runs in gevent's hub, so it must not wait. The user that was
-        last busy goes first, since its connections are open."""
+        """Wake a user for each request that is due, and add users if too few are idle.
+
+        This runs in gevent's hub, so it must not block. The most recently used user is woken first, since its
+        connections are open.
+        """
         schedule, now_s = self._schedule, perf_counter()
         if schedule is None:
             return
@@ -232,7 +242,7 @@ class Pacer:
                 self._add(name)
 
     def _addable(self) -> list[str]:
-        """The classes of which another user may be started."""
+        """Return the names of the classes of which another user may be started."""
         classes = self._environment.user_classes_by_name
         return [name for name in self._mix.shares if not classes[name].fixed_count] if self._has_room() else []
 
@@ -240,8 +250,7 @@ class Pacer:
         return bool(len(self._added) + self._environment.runner.user_count < USERS_MAX)
 
     def _add_missing_class(self, now_s: float) -> None:
-        """Add a user of a class that has no free one. Other classes have taken its turns, which would change the
-        mix."""
+        """Add a user to a class that is behind its share and has no idle user, so that the mix of requests is kept."""
         name = self._mix.behind()
         if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
             return
@@ -258,7 +267,7 @@ class Pacer:
         self._window().counts["added"] += 1
         user = self._environment.user_classes_by_name[name](self._environment)
         self._await_first_turn(user.start(self._added), name)
-        self._added.discard(gevent.getcurrent())  # It has held the user's place.
+        self._added.discard(gevent.getcurrent())  # This greenlet was a placeholder for the user.
 
     def _await_first_turn(self, greenlet: Any, name: str) -> None:
         self._starting[greenlet] = name
@@ -266,7 +275,10 @@ class Pacer:
 
 
 class PacedEvent:
-    """Stands between a user's ``self.client`` and Locust, so that its requests keep the rate too."""
+    """Wraps a user's ``self.client``, so that requests sent through it are paced too.
+
+    It replaces the client's ``request`` method and its ``request_event``.
+    """
 
     WAITED = "dkv_waited_ms"
 
@@ -280,5 +292,5 @@ class PacedEvent:
         return self._request(*arguments, context={**(context or {}), **waited}, **options)
 
     def fire(self, *, response_time: float, context: dict[str, Any], **told: Any) -> None:
-        """Fire Locust's request event, with the latency counted from the request's intended start."""
+        """Fire Locust's request event, with the latency counted from the request's scheduled start."""
         self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **told)

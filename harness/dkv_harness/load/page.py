@@ -1,4 +1,4 @@
-"""dkv's section of Locust's page and reports: the verdict, the events' table and the chart."""
+"""Adds dkv's section to Locust's web UI and HTML reports: the verdict, the table of events and the chart."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ SCRIPT = f"""<style>#root>div{{min-height:0!important}}</style><div id="dkv"></d
   }}
 }})();
 </script>"""
-"""The script that refreshes dkv's section of Locust's page, as often as Locust refreshes its own figures."""
+"""The script that refreshes dkv's section in the web UI, as often as Locust refreshes its own statistics."""
 
 
 def section(timeline: Timeline, rows: Sequence[Cost], verdict: Sequence[str]) -> str:
-    """The section as HTML; "" if nothing was recorded. ``verdict``: lines on the requirement and the history."""
+    """Render the section as HTML, or "" if nothing was recorded. ``verdict`` has the lines to show above the table."""
     if not timeline.users:
         return ""
     lines = (*verdict, *event_costs.remarks(rows))
@@ -55,14 +55,14 @@ def _table(rows: Sequence[Cost]) -> str:
 
 
 def appended(document: str, markup: str) -> str:
-    """The document with ``markup`` at the end of its body; unchanged if it has the section already."""
+    """Insert ``markup`` at the end of an HTML document's body, unless the document already has dkv's section."""
     head, end, tail = document.rpartition("</body>")
     return document if MARK in document else head + markup + end + tail
 
 
 def extend(web_ui: Any, current: Callable[[], str]) -> None:
-    """Show the ``current`` section on Locust's page while it is open, and in the report that the page offers."""
-    import flask  # Locust's own; it must not be imported before Locust has patched the standard library.
+    """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download."""
+    import flask  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
 
     def add_to(response: Any) -> Any:
         if response.status_code == 200 and flask.request.path.endswith("/stats/report"):

@@ -38,8 +38,10 @@ class PythonClient:
         self._is_async = is_async
 
     def do(self, command: Mapping[str, Any], on_empty: Callable[[], None]) -> str | None:
-        """One call with all its retries. Returns the code of its failure, or None. A read that finds nothing calls
-        ``on_empty``."""
+        """Run one operation, including the client's retries. Return its error code, or None if it succeeded.
+
+        A read that finds nothing calls ``on_empty``.
+        """
         try:
             result = self._finish(lambda: self._call(command))
         except DkvError as error:
@@ -60,7 +62,7 @@ class PythonClient:
                 return client.set(command["key"], command["val"], ttl=command.get("ttl"))
             case "delete":
                 return client.delete(command["key"])
-            case "scan":  # Its first item fetches the whole page.
+            case "scan":  # Taking the first item fetches the whole page.
                 items = client.scan(
                     records.PREFIX, after=command["after"], level=command["level"], page_size=command["limit"]
                 )

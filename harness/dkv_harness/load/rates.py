@@ -1,4 +1,7 @@
-"""Decides which rate is offered when: that of the flag, or the steps of a search. It runs at the master."""
+"""Decides the request rate over time: that of ``--dkv-rate``, or the steps of ``--dkv-find-limit``.
+
+It runs at the Locust master, or in the only process.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +19,24 @@ from dkv_harness.load.requirement import Term
 from dkv_harness.load.window import Window
 
 SHARE_S = 0.02
-"""The interval of polls for which generators are at work."""
+"""How often the rate is offered again, which divides it among the processes that can send at that moment."""
 SETTLE_S = 1.0
-"""The start of each step of a search, which is not counted because users are added and connections opened."""
+"""The unmeasured start of each step of a search, in which users are added and connections opened."""
 MIX_S = 0.25
-"""The interval at which the users of each class are counted. A count visits every user."""
+"""How often the users of each class are counted. Counting is slow, since it visits every user."""
 
 Offer = Callable[[float, Mapping[str, float]], bool]
-"""Has a rate sent in the mix of these users, unless it is sent already. Returns whether any process is ready to."""
+"""Takes a rate and the number of users of each class, and makes the load generators send at that rate. Repeating a call
+changes nothing. Returns whether any process is ready to send.
+"""
 
 
 class Rates:
-    """Offers rates over time. Its methods wait, and are for a greenlet that is killed when the test stops. ``window``
-    gives where to count the requests that are due. They are counted here, since a worker that has died cannot tell what
-    it did not send."""
+    """Changes the request rate over time. Its methods block, so call them in a greenlet that is killed at the end.
+
+    ``window`` returns the ``Window`` in which the due requests are counted. They are counted here, because a worker
+    that has died cannot report what it failed to send.
+    """
 
     def __init__(self, environment: Any, offer: Offer, window: Callable[[], Window]) -> None:
         self._environment, self._offer, self._window = environment, offer, window
@@ -38,15 +45,15 @@ class Rates:
 
     def wait_until_ready(self) -> None:
         """Return when some process has users that can send."""
-        sleep(SHARE_S)  # Users that have just been made begin to connect.
+        sleep(SHARE_S)  # Let newly spawned users start connecting before readiness is checked.
         while not self._offer(0, {}):
             sleep(SHARE_S)
 
     def follow(self, rate_at: Callable[[float], float | None]) -> None:
-        """Have the rates sent that ``rate_at`` gives for ``time.monotonic()``, and return when it gives None."""
+        """Keep offering the rate ``rate_at(time.monotonic())``, and return when that is None."""
         now_s = time.monotonic()
         while (rate_per_s := rate_at(now_s)) is not None:
-            self._offer(rate_per_s, self._mix(now_s))  # Workers that come or go change the shares.
+            self._offer(rate_per_s, self._mix(now_s))  # repeated, since workers may come or go
             sleep(SHARE_S)
             before_s, now_s = now_s, time.monotonic()
             self._window().due += rate_per_s * (now_s - before_s)
@@ -56,7 +63,7 @@ class Rates:
         self.follow(lambda now_s: rate_per_s if now_s < until_s else None)
 
     def _mix(self, now_s: float) -> dict[str, float]:
-        """How many users of each of our classes Locust runs; their weights while it runs none."""
+        """Return the number of running users of each ``KvUser`` class, or the classes' weights while none runs."""
         if now_s - self._counted_s >= MIX_S:
             runner = self._environment.runner
             counts = runner.target_user_classes_count
@@ -71,7 +78,10 @@ class Rates:
     def search(
         self, first_per_s: int, terms: Sequence[Term], cut: Callable[[], Window], step_s: float, timeout_s: float
     ) -> Iterator[Step]:
-        """Search the limit, and yield each step when it is over. ``cut`` ends a window and begins the next."""
+        """Search for the highest rate that meets ``terms``, and yield each step when it ends.
+
+        ``cut`` ends the current measurement window, returns it, and begins the next.
+        """
         steps: list[Step] = []
         rate_per_s: int | None = first_per_s
         while rate_per_s is not None:

@@ -1,7 +1,8 @@
-"""A few recorded clients that run beside the load, and are judged by the checker of ``chaos``.
+"""A few clients that run alongside the load and record their operations for a linearizability check.
 
-They are a process of their own, so that checking never delays the load generator. The process works until its standard
-input closes, then reads every key once more, and prints one ``Check`` as JSON.
+The checker is that of ``dkv-harness chaos``. The clients run in a separate process, so that checking never delays the
+load generator. That process works until its standard input closes, then reads every key once more, and prints one
+``Check`` as JSON.
 """
 
 from __future__ import annotations
@@ -34,18 +35,20 @@ from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD, RandomClient
 from dkv_harness.workloads.recorder import Recorder
 
 PAUSE_S = 0.2
-"""A client's pause between operations. All clients make 30 a second, which hardly adds to the load."""
+"""A client's pause between operations. Together the clients make 30 per second, which hardly adds to the load."""
 OPERATIONS_PER_KEY = 6
-"""Then the clients go on to a new key, so that no later write can hide a lost one from the final reads."""
+"""After this many operations the clients move on to a new key. With a single key, a later write would hide a lost one
+from the final reads.
+"""
 SHARES = {"read": 0.4, "write": 0.6}
 TIMEOUTS_S = (5.0, 5.0, 0.3)
-"""As in ``chaos``, every third client gives up long before an election is over."""
+"""The clients' timeouts. As in ``chaos``, every third client gives up long before an election is over."""
 UNREAD_S, VERDICT_S = 15.0, 120.0
-"""The final reads end when none has succeeded for so long; and the longest wait for the process's verdict."""
+"""The final reads give up when none has succeeded for UNREAD_S. VERDICT_S is the timeout for the process's verdict."""
 
 
 class RecordedClients:
-    """Starts the process, and returns when its clients work. ``nodes`` are those of another system than dkv."""
+    """Starts the process, and waits until its clients are running. ``nodes`` is empty unless the system is not dkv."""
 
     def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
         arguments = (str(run_dir.path), system, msgspec.json.encode(nodes).decode())
@@ -56,7 +59,7 @@ class RecordedClients:
         self._process.stdout.readline()
 
     def verdict(self) -> Check:
-        """End the clients, and wait for the final reads and the checker."""
+        """Stop the clients, wait for the final reads and the checker, and return the result."""
         try:
             return msgspec.json.decode(self._process.communicate(timeout=VERDICT_S)[0], type=Check)
         except (subprocess.TimeoutExpired, msgspec.DecodeError):
@@ -69,7 +72,10 @@ def _check(validity: Validity, sentence: str) -> Check:
 
 
 async def record_and_judge(make_client: Callable[[float], Client], wait_for_end: Callable[[], object]) -> Check:
-    """Run the clients until ``wait_for_end`` returns, which blocks. ``make_client`` takes a timeout."""
+    """Run the clients until the blocking function ``wait_for_end`` returns, then check their history.
+
+    ``make_client`` creates a client with the given timeout.
+    """
     events, began_s, prefix = list[Event](), time.monotonic(), f"load-check-{uuid.uuid4().hex[:8]}-"
     recorder, known = Recorder(lambda: time.monotonic() - began_s, (events.append,)), Known()
     clients = RandomClients(

@@ -1,4 +1,4 @@
-"""The records of a YCSB workload as one process sees them: which key an operation takes. Pure."""
+"""Chooses the key for each operation of a YCSB workload, within one process. A record is a key and value. Pure."""
 
 from __future__ import annotations
 
@@ -17,27 +17,29 @@ if TYPE_CHECKING:
 
 PREFIX = "load:"
 BATCH_COMMANDS_MAX, BATCH_BYTES_MAX = 500, 512 * 1024
-"""Well within what a node takes in one batch."""
+"""The limits of one batch when records are preloaded. They are well within what a node accepts."""
 
 
 def key(number: int) -> str:
-    """The name of one of the keys that all users share."""
+    """Return the name of key ``number``, in the key space that all users share."""
     return f"{PREFIX}{number:08d}"
 
 
 def batches(keys: int, value: str) -> Iterator[list[dict[str, Any]]]:
-    """The commands that write every record before a workload begins."""
+    """Yield the batches of commands that preload ``keys`` records before a workload begins."""
     size = max(1, min(BATCH_COMMANDS_MAX, BATCH_BYTES_MAX // (len(value) + 64)))
     for first in range(0, keys, size):
         yield [{"cmd": "set", "key": key(number), "val": value} for number in range(first, min(first + size, keys))]
 
 
 class Records:
-    """Chooses the keys of a workload's operations. Records are numbered: first the loaded ones, then this process's
-    inserts as they were acknowledged, which take eight bytes each. ``mark`` tells its inserts from those of other
-    workers and earlier tests, so that each is new.
+    """Chooses the keys of a workload's operations.
 
-    With ``zipf`` the ranks are drawn by that, among as many records as were loaded, in place of YCSB's own skew.
+    Records are numbered: first the ``loaded`` (preloaded) ones, then this process's inserts in the order of their
+    acknowledgement. Remembering an insert takes eight bytes. ``mark`` is a unique string in the keys of the inserts, so
+    that they do not collide with those of other workers or earlier tests.
+
+    If ``zipf`` is given, it replaces YCSB's own skew, and draws among as many records as were preloaded.
     """
 
     def __init__(self, workload: Workload, loaded: int, mark: str, zipf: Zipf | None = None) -> None:
@@ -46,7 +48,7 @@ class Records:
         self._inserted = array("Q")
 
     def chosen(self, rng: random.Random) -> str:
-        """The key of the next read, update or scan. It is surely there."""
+        """Draw the key for the next read, update or scan. The key is known to exist."""
         record = self._record(rng)
         return key(record) if record < self._loaded else self.name(self._inserted[record - self._loaded])
 
@@ -56,19 +58,20 @@ class Records:
             return self.workload.record(self._zipf.draw(rng), self._loaded, len(self._inserted))
         if self.workload.distribution is Distribution.LATEST:
             return there - 1 - zipfian.rank(there, rng)
-        # YCSB leaves room for the inserts that it expects, and draws again if a record is not there yet. A test of a
-        # given time expects no number, so the room doubles when it is full. At least every other draw hits.
+        # YCSB draws from a range that includes the inserts it expects, and draws again if that record does not exist
+        # yet. A timed test has no expected number of inserts, so here the range doubles whenever it is full. At least
+        # half of the draws then find a record.
         room = self._loaded << ((there - 1) // self._loaded).bit_length()
         while (record := zipfian.scrambled(zipfian.rank(zipfian.SCRAMBLED_RANKS, rng)) % room) >= there:
             pass
         return record
 
     def new(self) -> int:
-        """The number of a record to insert."""
+        """Allocate the number of a record to insert."""
         return next(self._numbers)
 
     def name(self, number: int) -> str:
-        """The key of a new record. As in YCSB it lies anywhere among the others, where scans meet it."""
+        """Return an inserted record's key. As in YCSB, it sorts randomly among the others, so that scans find it."""
         return f"{key(zipfian.scrambled(number) % self._loaded)}-{self._mark}{number}"
 
     def inserted(self, number: int) -> None:
@@ -77,5 +80,5 @@ class Records:
 
 
 def before(name: str) -> str:
-    """The ``after`` of a scan whose first key is to be ``name``. ``~`` sorts behind every character of these keys."""
+    """Return the ``after`` parameter that makes a scan begin at ``name``. ``~`` sorts after all characters in keys."""
     return f"{name[:-1]}{chr(ord(name[-1]) - 1)}~"

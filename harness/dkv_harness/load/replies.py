@@ -1,6 +1,7 @@
-"""A node's reply, and how its request ended as one word: dkv's own ``code``, or the client's if nobody answered.
+"""Parses a node's reply, and reduces a failed request to an error code. Pure.
 
-Pure. Messages name keys and nodes, and would make a thousand kinds of failure out of one; codes group them.
+The code is the reply's own ``code``, or one of the constants below if there was no reply. Failures are grouped by code,
+because messages name keys and nodes, and would split one kind of failure into a thousand.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _SHARDS = f"\r\n{slots.HEADER}: ".encode()
 
 
 class Response:
-    """A reply, with the names that listeners of Locust's ``request`` event know. ``status_code`` 0: none came."""
+    """A reply, with the attributes that Locust's ``request`` listeners expect. ``status_code`` is 0 if none came."""
 
     __slots__ = ("_headers", "content", "error", "shards", "status_code")
 
@@ -37,13 +38,13 @@ class Response:
         shards: str = "",
         error: BaseException | None = None,
     ) -> None:
-        """``headers``: by their names in lower case, or the whole reply, which is parsed if somebody asks."""
+        """``headers`` is a mapping with lower-case names, or the raw reply, which is then parsed only on demand."""
         self.status_code, self.content, self._headers = status_code, content, headers
         self.shards, self.error = shards, error
 
     @classmethod
     def of(cls, status_code: int, content: bytes, headers: Mapping[str, str]) -> Response:
-        """A response from a parsed reply."""
+        """Build a response from a parsed reply."""
         return cls(status_code, content, headers, headers.get(slots.HEADER.lower(), ""))
 
     @property
@@ -66,7 +67,7 @@ class Response:
 
 
 class _Headers(dict[str, str]):
-    """Headers whose names match in any case."""
+    """A dict of headers with case-insensitive lookup."""
 
     def __getitem__(self, name: str) -> str:
         return super().__getitem__(name.lower())
@@ -79,8 +80,10 @@ class _Headers(dict[str, str]):
 
 
 def usual_reply(data: bytes) -> Response | None:
-    """The reply, if ``data`` is exactly one as a node writes it and the connection stays open. Else None, and it is
-    for the parser, whose call for each header would be a fifth of all that a request costs."""
+    """Parse ``data`` quickly if it is exactly one keep-alive reply in a node's usual form; otherwise return None.
+
+    The caller then uses the full parser, whose callback for each header would be a fifth of a request's CPU cost.
+    """
     begun, end = _USUAL.match(data), data.find(b"\r\n\r\n")
     if begun is None or end < 0 or len(data) != end + 4 + int(begun[2]):
         return None
@@ -92,8 +95,7 @@ def usual_reply(data: bytes) -> Response | None:
 
 
 def failure(status: int, body: bytes | None, error: BaseException | None, *, mutates: bool) -> str | None:
-    """The code of a failed request; None for a 2xx, or for the answer that a key has no value. ``status`` 0: no
-    reply."""
+    """Return a failed request's error code; None for a 2xx or KEY_NOT_FOUND. ``status`` is 0 if there was no reply."""
     if status == 0:
         return _no_reply(error, mutates)
     if 200 <= status < 300:
@@ -105,12 +107,12 @@ def failure(status: int, body: bytes | None, error: BaseException | None, *, mut
 
 
 def found_nothing(response: Response) -> bool:
-    """Whether a read that succeeded has brought no value: a key that has none, or an empty page."""
+    """Return whether a successful read found nothing: the key is missing, or the scan's page is empty."""
     return response.status_code == 404 or response.content.startswith(b'{"items":[]')
 
 
 def document(body: bytes | None) -> dict[str, Any]:
-    """The JSON object of a reply, {} if it has none."""
+    """Decode a reply's body as a JSON object; {} if it is not one."""
     try:
         value = json.loads(body or b"{}")
     except ValueError:
@@ -119,8 +121,10 @@ def document(body: bytes | None) -> dict[str, Any]:
 
 
 def _no_reply(error: BaseException | None, mutates: bool) -> str:
-    """The code of a request that got no reply. The HTTP library wraps what happened, so its words are searched as well
-    as its types."""
+    """Return the error code of a request that got no reply.
+
+    The HTTP library wraps the original exception, so the message is searched as well as the type's name.
+    """
     told = f"{type(error).__name__} {error}".lower()
     if any(word.lower() in told for word in REFUSED):
         return UNREACHABLE

@@ -1,4 +1,7 @@
-"""What ``--dkv-require`` asks of a run, such as ``p99<20ms,failures<0.1%,rate>2000``, and whether it held. Pure."""
+"""Parses ``--dkv-require``, such as ``p99<20ms,failures<0.1%,rate>2000``, and checks a test against it. Pure.
+
+Each comparison is a term. It is about the whole test, or about the events of ``--dkv-events``.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ EVENT_TIMES = {
     "read-stall": "read_stall_ms",
     "recovery": "recovery_ms",
 }
-"""Times that only an event has, and their fields in ``Cost``."""
+"""Maps each time that is measured only for events to its field in ``Cost``."""
 EACH_EVENT = 0
 
 _TERM = re.compile(r"(?:([a-z]+|[1-9]\d{0,3})\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
@@ -32,7 +35,10 @@ _MICROS = {"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000}
 
 
 class Term(NamedTuple):
-    """One comparison. ``name``: of the requests that it is about, None for all. ``limit`` is in ``unit``."""
+    """One comparison, such as ``get.p99<20ms``.
+
+    ``name`` is the Locust name of the requests that it is about, or None for all requests. ``limit`` is in ``unit``.
+    """
 
     text: str
     name: str | None
@@ -41,7 +47,7 @@ class Term(NamedTuple):
     limit: float
     unit: str
     event: int | None = None
-    """The row of the events' table that it is about, or EACH_EVENT; None for the whole test."""
+    """The number of the event that it is about, or EACH_EVENT; None if it is about the whole test."""
 
     @property
     def limit_ms(self) -> float | None:
@@ -50,13 +56,15 @@ class Term(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """A term and what was measured for it. ``value`` is in the term's unit; None if there was nothing to measure, which
-    misses any requirement."""
+    """A term and its measured value, in the term's unit.
+
+    ``value`` is None if there was nothing to measure, and the term then counts as missed.
+    """
 
     term: Term
     value: float | None
     where: str = ""
-    """The event that has this value, if the term is about each."""
+    """For a term about each event, text that names the event with this value, such as " in event 2"."""
 
     @property
     def held(self) -> bool:
@@ -71,7 +79,7 @@ class Finding(NamedTuple):
 
 
 def parse_requirement(text: str) -> tuple[Term, ...]:
-    """Parse terms with commas between them. Raises ValueError."""
+    """Parse comma-separated terms. Raises ValueError."""
     return tuple(_term(part.strip()) for part in text.split(","))
 
 
@@ -110,8 +118,10 @@ def _flaw(term: Term) -> str:
 
 
 def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
-    """Measure each term. Latencies and the rate are of the requests that succeeded. ``costs``: the events' table, with
-    its quiet row."""
+    """Evaluate each term. Latencies and the rate cover only successful requests.
+
+    ``costs`` is the table of events, whose first row is the quiet (baseline) window.
+    """
     return [
         Finding(term, _value(term, latencies, seconds)) if term.event is None else _of_events(term, costs)
         for term in terms
@@ -119,7 +129,7 @@ def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Se
 
 
 def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
-    """The terms that an event has missed while the test still runs. A row without figures misses none yet."""
+    """Return the terms that an event has already missed in a running test. Rows without results yet are ignored."""
     found = (
         Finding(term, _of_event(term, cost), f" in event {number}")
         for term in terms
@@ -130,7 +140,7 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
 
 
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
-    """The worst of the events that the term is about."""
+    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event."""
     if term.event != EACH_EVENT:
         return Finding(term, _of_event(term, costs[term.event or 0]))
     each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
@@ -168,6 +178,6 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
 
 
 def verdict_lines(findings: Sequence[Finding]) -> list[str]:
-    """What held, and last what was missed."""
+    """Format a line for the terms that held, then one for those that were missed."""
     told = {held: ", ".join(str(each) for each in findings if each.held is held) for held in (True, False)}
     return [f"requirement {'held' if held else 'MISSED'}: {what}" for held, what in told.items() if what]

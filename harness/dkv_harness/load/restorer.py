@@ -1,6 +1,6 @@
-"""A process that resumes and heals the cluster of a run directory when its standard input closes.
+"""A helper process that resumes paused nodes and heals faults as soon as its standard input closes.
 
-It is a process of its own, so that it does its work also after Locust was killed.
+It is a separate process, so that the cluster is restored even if Locust is killed.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from pathlib import Path
 from dkv_harness.cluster.process import module_command
 
 RESTORE_S = 30.0
-"""The longest wait for the process: it imports the testbed, and each silent node costs it a second."""
+"""The timeout for the process to finish. It has to import the testbed, and each silent node delays it by a second."""
 
 
 class Restorer:
-    """Starts the process, for the run directory at ``path``."""
+    """Starts the process for the cluster whose run directory is ``path``."""
 
     def __init__(self, path: Path) -> None:
         command = [*module_command("dkv_harness.load.restorer"), str(path)]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
     def restore(self) -> None:
-        """Have the process do its work now, and wait for it. It may be called again."""
+        """Make the process restore the cluster now, and wait for it. Safe to call again."""
         assert self._process.stdin is not None, "the pipe was asked for"
         self._process.stdin.close()
         with suppress(subprocess.TimeoutExpired):
@@ -33,7 +33,10 @@ class Restorer:
 
 
 def main() -> None:
-    """The imports come after the wait, because they would take processor time from the quiet window."""
+    """Wait for standard input to close, then restore the cluster.
+
+    The imports come after the wait, because they would compete for CPU while the test measures its baseline.
+    """
     sys.stdin.read()
     from dkv_harness.cluster.cluster import Cluster
     from dkv_harness.cluster.rundir import RunDir

@@ -1,6 +1,7 @@
-"""A load test as a directory: ``bench``'s manifest, samples and figures, for ``compare``, and one page of plots.
+"""Saves a load test to a directory: a report with plots, and the files of a ``bench`` run, for ``compare``.
 
-A test has no rounds, so its whole seconds are cut into stretches of one length, and each is a sample.
+``compare`` needs several samples, which ``bench`` gets from repeated rounds. A load test has no rounds, so its whole
+seconds are divided into stretches of equal length, and each stretch is saved as one round's sample.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from dkv_harness.workloads import ycsb
 
 PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
 ROUNDS_MAX = 10
-"""Enough for an interval, and few enough for each to have a p99."""
+"""The most stretches per test: enough for a confidence interval, yet each long enough to have a p99."""
 STYLE = (
     "body{max-width:1150px;margin:2em auto;padding:0 1em;font:16px/1.5 system-ui,sans-serif;background:#fff;"
     "color:#18181b}h1{font-size:1.7em}h1,h2{font-weight:500}pre{overflow-x:auto;background:#f4f4f5;padding:1em;font-size:13px}"
@@ -44,7 +45,10 @@ STYLE = (
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """All that is kept of one test. ``lines``: what it has printed. ``steps`` is empty unless it searched a limit."""
+    """Everything that is saved of one test.
+
+    ``lines`` is its printed output, and ``costs`` its table of events. ``steps`` is empty without ``--dkv-find-limit``.
+    """
 
     system: str
     cell: Cell
@@ -60,7 +64,7 @@ class Outcome:
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
-    """The test's cell, by which ``compare`` pairs two tests. Its connections are Locust's users."""
+    """Describe the test's workload as a ``Cell``, by which ``compare`` pairs tests. Users count as its connections."""
     return Cell(
         operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
         level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
@@ -70,7 +74,7 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
 
 
 def load_of(options: Any) -> dict[str, Any]:
-    """The flags that shape the load and have no place in a cell. ``compare`` says if they differ."""
+    """Return the flags that shape the load but have no field in ``Cell``. ``compare`` warns if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
     load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
     load |= {"events": options.dkv_events, "event_time": options.dkv_event_time} if options.dkv_events else {}
@@ -78,8 +82,11 @@ def load_of(options: Any) -> dict[str, Any]:
 
 
 def definition_of(options: Any, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
-    """What a cell's name stands for, where that has had several meanings; ``compare`` does not judge across two. Change
-    the words with the workloads. ``rates``: those of a test that has had more than one."""
+    """Describe what the test's workload means, where one cell could stand for several different loads.
+
+    ``compare`` refuses to judge two runs whose descriptions differ, so change the wording whenever a workload changes.
+    ``rates`` lists the rates of a test that had more than one.
+    """
     definition = {"rate": " then ".join(rates)} if rates else {}
     definition |= {"client": "dkv's Python client, with its retries"} if plan.client != RAW else {}
     if options.dkv_workload in ycsb.WORKLOADS:
@@ -93,7 +100,7 @@ def holds_a_run(path: Path) -> bool:
 
 
 def reserve(path: Path) -> None:
-    """Create the directory before any load. Raises ValueError if no run can be kept there."""
+    """Create the output directory before the test starts. Raises ValueError if it is unwritable or holds a run."""
     try:
         if holds_a_run(path):
             raise ValueError(f"--dkv-out: {path} holds a run already: name another directory")
@@ -105,7 +112,7 @@ def reserve(path: Path) -> None:
 
 
 def free_place(path: Path) -> Path:
-    """``path``, or for later tests of one Locust page ``path-2`` and so on."""
+    """Return the first of ``path``, ``path-2``, … that holds no run. One web UI session can run several tests."""
     places = (path if number == 1 else Path(f"{path}-{number}") for number in count(1))
     return next(place for place in places if not holds_a_run(place))
 
@@ -141,7 +148,7 @@ def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
 
 
 def _highest_rate(outcome: Outcome) -> Figure:
-    """The result of a search as a figure; 0 if no rate held."""
+    """Return the highest rate that held in a search as a ``Figure``; its value is 0 if no rate held."""
     held = limit.best(outcome.steps)
     return Figure(
         system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
@@ -151,7 +158,7 @@ def _highest_rate(outcome: Outcome) -> Figure:
 
 
 def samples(outcome: Outcome) -> Iterator[Sample]:
-    """The test's samples. Each step of a search is a cell of its own."""
+    """Yield one sample per stretch of the test. In a search, each step's rate is a separate cell."""
     windows = {outcome.cell: outcome.window}
     if outcome.steps:
         windows = {
@@ -163,7 +170,7 @@ def samples(outcome: Outcome) -> Iterator[Sample]:
 
 
 def stretches(began_s: float, ended_s: float) -> list[range]:
-    """All whole seconds between two times, in stretches whose lengths differ by one at most."""
+    """Divide the whole seconds between two times into up to ROUNDS_MAX ranges, whose lengths differ by at most 1."""
     whole = range(math.ceil(began_s), math.floor(ended_s))
     rounds = min(ROUNDS_MAX, len(whole))
     return [whole[len(whole) * number // rounds : len(whole) * (number + 1) // rounds] for number in range(rounds)]
@@ -185,7 +192,7 @@ def _sample(outcome: Outcome, cell: Cell, window: Window, number: int, seconds: 
 
 
 def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
-    """What the chart shows, for programs."""
+    """Yield the chart's data as one dict per second, for ``seconds.jsonl``."""
     times = range(min(timeline.users, default=0), max(timeline.users, default=0))
     for at_s in times[1:]:
         requests = timeline.during([at_s])
@@ -203,7 +210,7 @@ def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
 
 
 def _over_rate(outcome: Outcome) -> Iterator[Curves]:
-    """Latency over the offered rate: the median, the tail that the requirement is about, and its bound."""
+    """Yield a search's plot of latency against offered rate: the median, the required percentile, and its limit."""
     steps = sorted((step for step in outcome.steps if step.window.latencies.successes()), key=lambda step: step[0])
     if not steps:
         return
@@ -222,7 +229,7 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
     ]
     lines += [line("allowed", [bounded.limit_ms] * len(steps))] if bounded and bounded.limit_ms else []
     ticks: list[int] = []
-    room = (steps[-1].rate_per_s / steps[0].rate_per_s) ** 0.08  # What a label takes of a logarithmic axis.
+    room = (steps[-1].rate_per_s / steps[0].rate_per_s) ** 0.08  # the width of a label on the log axis, as a factor
     for step in steps:
         ticks += [step.rate_per_s] if not ticks or step.rate_per_s > ticks[-1] * room else []
     yield Curves(
@@ -238,7 +245,7 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
 
 
 def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
-    """The distribution of all latencies, as ``bench`` draws it."""
+    """Yield the plot of latency by percentile, as ``bench`` draws it. A search has none."""
     answered = [sample for sample in kept if sample.completed]
     if outcome.steps or not answered:
         return
@@ -265,7 +272,7 @@ def _title(outcome: Outcome) -> str:
 
 
 def abstract(outcome: Outcome) -> str:
-    """The test in a few sentences; the index of all results shows it."""
+    """Summarise the test in a sentence, for the report and for the index of all results."""
     if outcome.steps:
         return f"Search for the {next(limit.conclusion(outcome.steps))}."
     window, cell = outcome.window, outcome.cell
@@ -300,8 +307,10 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
 
 
 def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
-    """``report.html``, which needs no other file. Only the chart is in it as markup, and the chart escapes its
-    texts."""
+    """Render ``report.html``, a self-contained page.
+
+    Only the timeline is embedded as markup, and ``chart`` escapes its texts. The other plots are data URLs.
+    """
     title = escape(_title(outcome))
     parts = [f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
     for stem, image in images.items():
@@ -319,7 +328,7 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 
 
 def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
-    """``summary.md``: the page as Markdown. Texts from users and nodes stand in code blocks."""
+    """Render ``summary.md``, the report as Markdown. Text that comes from users or nodes is put in code blocks."""
     blocks = [f"# {escape(_title(outcome))}", f"> {abstract(outcome)}"]
     blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
     for lines in (outcome.lines, [f"{name}: {value}" for name, value in _facts(outcome)]):

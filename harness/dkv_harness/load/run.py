@@ -1,5 +1,8 @@
-"""``Run`` is the state of a load test in one Locust process. It listens to Locust's events, and holds what the
-process's users share."""
+"""``Run`` is the state of a load test in one Locust process.
+
+It listens to Locust's hooks, and holds what the process's simulated users share. The process is a master, one of its
+workers, or the only one. Workers generate the load; the master sets the rate, polls the cluster and reports.
+"""
 
 from __future__ import annotations
 
@@ -45,18 +48,20 @@ from dkv_harness.workloads.zipf import Zipf
 events: Any = locust.events
 """Locust's events, as ``Any`` because its hooks have no types."""
 POLL_S = 0.25
-"""The interval of polls of the cluster for the chart. Elections take longer, so none is missed."""
+"""How often the cluster is polled for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
-"""The interval of polls of the nodes' processes. A poll costs a millisecond."""
+"""How often the state of the nodes' processes is polled. A poll costs a millisecond."""
 SEED = 1
 
 
 class Run:
-    """One for each process, at ``environment.dkv``; a page may run several tests with it. Raises NoCluster,
-    ValueError."""
+    """The state of the load test in this process, stored as ``environment.dkv``.
+
+    With Locust's web UI, one ``Run`` serves several tests in turn. The constructor raises NoCluster and ValueError.
+    """
 
     def __init__(self, environment: Any, *, waits: bool = False) -> None:
-        """With ``waits`` no cluster is needed yet, since a master or the page will name one when a test starts."""
+        """If ``waits`` is true, a missing cluster is no error: the web UI or a master can name one later."""
         self.environment, self.options = environment, flags.completed(environment.parsed_options)
         vars(self.options).setdefault("dkv_keeps_requests", False)
         self.cluster = UnderLoad(environment, self.options)
@@ -76,7 +81,7 @@ class Run:
         self._manifest: dict[str, Any] = {}
         self._nodes_at_start = 0
         self._is_running = self._needs_report = self._is_observed = False
-        # Locust would reset its figures again whenever a worker comes or goes, so ``spawned`` does it in its place.
+        # Take over --reset-stats (see ``spawned``): Locust would reset again whenever a worker comes or goes.
         self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self._clear()
         try:
@@ -87,11 +92,11 @@ class Run:
                 raise
             self._say(f"dkv: no cluster yet; the page's Host field can name one ({error})")
 
-    # What users read.
+    # Properties for the Locust users.
 
     @property
     def has_nodes(self) -> bool:
-        """False at a worker that cannot use the cluster which its master named."""
+        """Whether the cluster was found. It is false at a worker that cannot use the cluster that its master named."""
         return self.cluster.has_nodes
 
     @property
@@ -110,7 +115,7 @@ class Run:
     def latencies(self) -> Latencies:
         return self.window.latencies
 
-    # A test's start.
+    # Starting a test.
 
     def _prepare(self, *, may_start: bool = True) -> None:
         options = self.options
@@ -119,7 +124,7 @@ class Run:
             self._say(f"dkv: events are measured at {options.dkv_rate} requests a second; --dkv-rate chooses another")
         self.plan = plan = flags.plan_of(options)
         out = Path(options.dkv_out).absolute() if options.dkv_out and not self._is_worker else None
-        if out and out != self._out:  # Further tests of one page go beside the first.
+        if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
             results.reserve(out)
         self._out = out
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
@@ -130,7 +135,7 @@ class Run:
         if plan.events and not self._is_worker:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
-            options.dkv_events = "; ".join(map(str, plan.events))  # A worker may not have the file.
+            options.dkv_events = "; ".join(map(str, plan.events))  # A worker may not have the @FILE.
         wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
         if plan.workload and not self._is_worker and self._preloaded != wanted:
             self._say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
@@ -138,7 +143,7 @@ class Run:
             self._preloaded = wanted
 
     def begin(self, **_: Any) -> None:
-        """Start a test. Locust's page may have changed the host and the flags since the last one."""
+        """Start a test. The web UI may have changed the host and the flags since the last one."""
         self.pacer = self.records = self.python_client = None
         try:
             self._prepare()
@@ -173,7 +178,7 @@ class Run:
             self._tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
             return
         options.dkv_warm_users = None
-        options.dkv_keeps_requests = self._is_observed and not plan.finds_limit  # Locust tells the workers.
+        options.dkv_keeps_requests = self._is_observed and not plan.finds_limit  # Locust sends it to the workers.
         self._nodes_at_start = len(self.cluster.addresses)
         self._tasks.spawn(self._follow_edits)
         if self._workers:
@@ -189,9 +194,11 @@ class Run:
             self._tasks.spawn(self._drive, plan.rate_per_s)
 
     def _refuse(self, error: Exception) -> None:
-        """Report the error in the log and among Locust's failures, and end the test before any load by ending the
-        greenlet that starts it. A worker does not do that: it would end the whole process, and its master has checked
-        the flags."""
+        """Report an error in the log and among Locust's failures, and abort the test before any load.
+
+        The test is aborted by killing the greenlet that starts it. A worker only reports: there the kill would end the
+        whole process, and the master has already checked the flags.
+        """
         logging.getLogger(__name__).error("dkv: %s", error)
         self.environment.events.request.fire(
             request_type="START", name="dkv", response_time=0, response_length=0, exception=error, context={}
@@ -207,7 +214,7 @@ class Run:
         self._edits, self._lost_workers = Edits(self.options), False
         self._events = EventRun(self.timeline, self.options.dkv_event_time, flags.EVENT_REQUESTS_MAX)
 
-    # While it runs.
+    # While a test runs.
 
     def record(self, name: str, response_time: float | None, exception: BaseException | None = None, **_: Any) -> None:
         """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
@@ -223,14 +230,14 @@ class Run:
             self.timeline.request(time.time(), response_time or 0, failed=exception is not None)
 
     def send(self, data: dict[str, Any], **_: Any) -> None:
-        """At a worker: move the figures since the last report into ``data``, for the master."""
+        """At a worker: move the measurements since the last report into ``data``, which is sent to the master."""
         self._count_cpu()
         window, self.window = self.window, Window(time.time())
         data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
         data["dkv"]["requests"] = self._events.log.take()
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
-        """At the master: add a worker's report. A worker's first reports may come before it has a ``Run``."""
+        """At the master: add a worker's report. Reports sent before the worker had a ``Run`` have no dkv data."""
         if measured := data.get("dkv"):
             self.window.add(measured)
             self.timeline.shares.add(measured["nodes"])
@@ -252,23 +259,23 @@ class Run:
         self.window.ended_s = ended_s
 
     def _cut(self) -> Window:
-        """End the window and begin the next."""
+        """End the current measurement window, begin the next, and return the one that ended."""
         self._close_window()
         window, self.window = self.window, Window(self.window.ended_s)
         self._added_before += window.counts["added"]
         return window
 
     def reset(self, **_: Any) -> None:
-        """Reset dkv's table along with Locust's figures. The chart stays, and a search has its own windows."""
+        """Reset dkv's statistics along with Locust's. The chart is kept, and a search for the limit is not affected."""
         if self._is_running and not self._is_worker and not self.plan.finds_limit:
             self._cut()
             self.timeline.shares.take()
 
     def spawned(self, user_count: int, **_: Any) -> None:
-        """End the warm-up of ``--reset-stats`` when all users run, unless they were only redistributed."""
+        """With ``--reset-stats``, reset the statistics once all users run, unless they were only redistributed."""
         self._users_max = max(self._users_max, user_count)
         if self._leaves_out_warm_up and user_count != getattr(self.options, "dkv_warm_users", None):
-            self.options.dkv_warm_users = user_count  # Locust sends its options to a worker that comes late.
+            self.options.dkv_warm_users = user_count  # Locust sends its options to workers that join later.
             logging.getLogger(__name__).info("Resetting stats")
             self.environment.runner.stats.reset_all()
             self.reset()
@@ -280,8 +287,11 @@ class Run:
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
 
     def _poll_cluster(self) -> None:
-        """Poll the cluster for the timeline. A poll waits a second for a silent node, which would date a pause after
-        its effect. So the processes are polled on their own, and noted together with the newest poll of the nodes."""
+        """Poll the cluster for the timeline, until killed.
+
+        A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
+        effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes.
+        """
         poll = Poll(())
 
         def note() -> None:
@@ -311,7 +321,7 @@ class Run:
         if version := self.cluster.version():
             self._manifest["versions"]["dkv"] = version
 
-    # The open loop.
+    # The open loop: load at a given rate.
 
     def _offer_here(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         if self.pacer is None or not self.pacer.is_ready():
@@ -331,19 +341,20 @@ class Run:
         else:
             self._count_cpu()
             self.window.cpu_s.clear()
-            self.window.began_s = time.time()  # No user had anything to send before.
+            self.window.began_s = time.time()  # Measure from now: no user could send before.
             if self._events.driver is None:
                 rates.follow(self._edits.rate_at)
             else:
                 self._tasks.spawn(rates.follow, self._edits.rate_at)
-                self._tasks.spawn(self._events.driver.run).join()  # Also if it raises: the events left count as missed.
+                # ``join`` also returns if the driver raises. The remaining events then count as missed.
+                self._tasks.spawn(self._events.driver.run).join()
         runner = self.environment.runner
         spawn(runner.quit if self.environment.web_ui is None else runner.stop)
 
-    # Its end.
+    # Ending a test.
 
     def stopping(self, **_: Any) -> None:
-        """End the measured time, before Locust stops its users."""
+        """End the measurement, before Locust stops its users."""
         if not self._is_running:
             return
         self._is_running, self._preloaded = False, None
@@ -356,10 +367,10 @@ class Run:
         self._events.stop_clock()
         self.window.ended_s -= blocked_s
         if self._workers and not self.plan.rate_per_s:
-            self.window.ended_s = time.time()  # Their users have gone on while they were asked.
+            self.window.ended_s = time.time()  # The workers' users kept sending while reports were collected.
 
     def end(self, **_: Any) -> None:
-        """Clean up after a test. With a page, Locust goes on running, so the test is also judged and reported now."""
+        """Clean up after a test. With the web UI, Locust keeps running, so the test is also judged and reported now."""
         self.stopping()
         if self.pacer:
             self.pacer.join()
@@ -387,7 +398,7 @@ class Run:
         return Verdict(self.plan, self.window, self.steps, self._lost_workers, rate_varies, rows, history, lost_users_s)
 
     def decide(self) -> None:
-        """Set the exit code by the requirement. A failure that a locustfile has set stays."""
+        """Set Locust's exit code from the verdict, unless a locustfile has already set a failing one."""
         environment = self.environment
         if self._needs_report and not environment.process_exit_code:
             is_broken = bool(environment.runner.exceptions or locust.log.unhandled_greenlet_exception)
@@ -445,7 +456,7 @@ class Run:
             path.write_text(page.appended(path.read_text("utf-8"), self.section()), "utf-8")
 
     def section(self) -> str:
-        """dkv's part of Locust's page and reports, as HTML. While a test runs it shows what an event has missed."""
+        """Render dkv's section of the web UI and reports. During a test it shows the requirements missed so far."""
         if not self.timeline.users:
             return ""
         if self._events.is_finished:
@@ -454,13 +465,16 @@ class Run:
         return page.section(self.timeline, rows, verdict_lines(missed_so_far(self.plan.terms, rows)))
 
     def _say(self, *lines: str) -> None:
-        """Print lines for people. With ``--json`` they avoid standard output, which a program reads."""
+        """Print lines, except at a worker. With ``--json`` they go to stderr, so that stdout holds only JSON."""
         if not self._is_worker:
             print(*lines, sep="\n", file=sys.stderr if getattr(self.options, "json", False) else None, flush=True)
 
 
 def attach(environment: Any, *, waits: bool = False) -> Run:
-    """Make ``environment.dkv`` follow the events, once there is a runner. Raises NoCluster, ValueError."""
+    """Create ``environment.dkv``, and register it with Locust's hooks. The environment must have a runner.
+
+    Raises NoCluster and ValueError.
+    """
     run = environment.dkv = Run(environment, waits=waits)
     hooks = environment.events
     hooks.test_start.add_listener(run.begin)
@@ -482,7 +496,7 @@ def attach(environment: Any, *, waits: bool = False) -> Run:
 
 
 def run_of(environment: Any) -> Run:
-    """The environment's run. A script that drives Locust has fired no ``init``, so its first user makes one."""
+    """Return the environment's ``Run``. A script that runs Locust fires no ``init``, so its first user creates it."""
     if not hasattr(environment, "dkv"):
         attach(environment).begin()
     run: Run = environment.dkv
@@ -495,23 +509,24 @@ def _init(environment: Any, **_: Any) -> None:
     has_page = getattr(environment, "web_ui", None) is not None
     try:
         if is_worker:
-            options.json, options.json_file = False, None  # of --processes each would print its own beside the master's
+            # With --processes, each worker would print its own JSON in addition to the master's.
+            options.json, options.json_file = False, None
         else:
             choices.follow_ramp(environment, options)
             choices.drop_unnamed_users(environment, options)
             choices.drop_idle_users(environment, options)
         if is_worker and environment.runner.worker_state != STATE_INIT:
-            run_of(environment)  # It has joined a running test, whose first order came before this event.
+            run_of(environment)  # This worker joined a running test, and was told to spawn users before ``init``.
         else:
             attach(environment, waits=has_page and not getattr(options, "autostart", False))
     except (NoCluster, ValueError) as error:
         sys.exit(f"dkv: {error}")
-    # gevent's clock stood still while everything was imported: Locust's --run-time would be over by so much too early.
+    # gevent's clock did not advance during the imports. Update it, or Locust's --run-time would end that much early.
     get_hub().loop.update_now()
 
 
 @cache
 def install() -> None:
-    """Register flags and listeners with Locust, once. Every locustfile calls it, so that each works alone."""
+    """Register dkv's flags and listeners with Locust, once. Every locustfile calls this, so that each works alone."""
     events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(_init)

@@ -1,4 +1,4 @@
-"""The intended times of an open loop: evenly spaced, whatever becomes of the requests. Pure."""
+"""The send times of an open loop: evenly spaced, whether or not earlier requests were answered. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ RATE_PER_S_MIN, RATE_PER_S_MAX = 0.01, 1_000_000
 
 @dataclass(slots=True)
 class _Stretch:
-    """The requests at one rate. ``count`` is None until the rate ends."""
+    """The requests of one period with a constant rate. ``count`` is their total, or None until the period ends."""
 
     rate_per_s: float
     began_s: float
@@ -24,26 +24,29 @@ class _Stretch:
 
 
 class Schedule:
-    """The first request is due at ``began_s``. A change of the rate loses no request: those that are overdue keep their
-    times. They take memory only for each rate at which some are left, however many they are."""
+    """Hands out the scheduled times of requests, the first of which is ``began_s``.
+
+    A change of rate loses no request: overdue ones keep their times. Memory use grows only with the number of past
+    rates that still have overdue requests, not with the number of those requests.
+    """
 
     def __init__(self, rate_per_s: float, began_s: float) -> None:
         self._stretches: deque[_Stretch] = deque()
         self.resume(rate_per_s, began_s)
 
     def suspend(self, now_s: float) -> float:
-        """Let no more requests become due. Returns the intended time of the last one that did."""
+        """Stop new requests from becoming due. Return the scheduled time of the last one that did."""
         last = self._stretches[-1]
         last.count = last.due(now_s)
         return last.began_s + (last.count - 1) / last.rate_per_s
 
     def resume(self, rate_per_s: float, began_s: float) -> None:
-        """Go on at another rate after ``suspend``, with a request at ``began_s``."""
+        """Continue at a new rate after ``suspend``, with the next request at ``began_s``."""
         assert rate_per_s > 0, f"a rate of {rate_per_s}"
         self._stretches.append(_Stretch(rate_per_s, began_s))
 
     def take(self, now_s: float) -> float | None:
-        """The intended time of the oldest request that is due, which is the caller's to send. None if none is."""
+        """Remove the oldest due request, which the caller must send, and return its scheduled time; None if none."""
         while (oldest := self._stretches[0]).taken == oldest.count:
             if len(self._stretches) == 1:
                 return None
@@ -55,5 +58,5 @@ class Schedule:
         return intended_s
 
     def overdue(self, now_s: float) -> int:
-        """The number of requests that are due and not taken."""
+        """Return the number of requests that are due and not yet taken."""
         return sum(stretch.due(now_s) - stretch.taken for stretch in self._stretches)

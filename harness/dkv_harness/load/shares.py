@@ -1,4 +1,4 @@
-"""Which node answered how many requests, second by second, so that balancing shows within one run. Pure."""
+"""Counts the requests that each node answered in each second, to show how load is balanced during a test. Pure."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
 WINDOW_S = 5
-"""The run's beginning and end are compared over this long. A cluster looks for hot slots half as often."""
+"""The table compares the first and the last WINDOW_S of a test. A cluster checks for hot slots every 2 × WINDOW_S."""
 
 
 class Shares:
-    """Counts successful requests by second and node. Times are of the wall clock, as in the timeline."""
+    """Counts successful requests by wall-clock second and by node."""
 
     def __init__(self) -> None:
         self.seconds: defaultdict[int, Counter[str]] = defaultdict(Counter)
@@ -29,8 +29,10 @@ class Shares:
             self.seconds[at_s][node] += count
 
     def lines(self, nodes: Iterable[str], called: Mapping[str, str] | None = None) -> list[str]:
-        """The table. Each of ``nodes`` has a row, even if it answered nothing. ``called``: the name of the node
-        at an address, which then stands beside it."""
+        """Format the table of each node's share. Each address in ``nodes`` has a row, even if it answered nothing.
+
+        ``called`` maps addresses to node names, which are shown beside them.
+        """
         times = sorted(self.seconds)
         if not times:
             return []

@@ -1,4 +1,4 @@
-"""The stages of a ramp, such as ``30s:100,2m:100,10s:0``, and the users or the rate at a given time. Pure."""
+"""Parses a ramp such as ``30s:100,2m:100,10s:0``, and computes its level (users or rate) at a given time. Pure."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ _UNIT_S = {"s": 1, "m": 60, "h": 3600}
 
 
 class Stage(NamedTuple):
-    """Within ``duration_s`` the users or the rate go evenly from the level of the stage before, or 0, to ``level``."""
+    """One stage of a ramp: over ``duration_s``, the level moves linearly from the previous one (or 0) to ``level``."""
 
     duration_s: int
     level: int
 
 
 def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> list[Stage]:
-    """Parse a ramp. Raises ValueError, which names the ``flag`` and ``what`` its levels are."""
+    """Parse a ramp. Raises ValueError, whose message uses ``flag`` and calls the levels ``what``."""
     stages = []
     for part in text.split(","):
         if (match := _STAGE.fullmatch(part.strip())) is None:
@@ -32,7 +32,7 @@ def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> li
 
 
 def mean_level(stages: Sequence[Stage]) -> float:
-    """The mean level of the whole ramp; 0 if it takes no time."""
+    """Return the time-weighted mean level of the ramp; 0 if its duration is 0."""
     area = sum(
         stage.duration_s * (before.level + stage.level) / 2 for before, stage in pairwise([Stage(0, 0), *stages])
     )
@@ -40,7 +40,7 @@ def mean_level(stages: Sequence[Stage]) -> float:
 
 
 def level_at(stages: Sequence[Stage], time_s: float) -> float | None:
-    """The level at a time; None once the last stage is over."""
+    """Return the level ``time_s`` after the ramp's start, or None once the last stage is over."""
     before = 0
     for duration_s, level in stages:
         if time_s < duration_s:
@@ -50,5 +50,5 @@ def level_at(stages: Sequence[Stage], time_s: float) -> float | None:
 
 
 def users_at(stages: Sequence[Stage], time_s: float) -> int | None:
-    """The level as a number of users."""
+    """Return ``level_at`` rounded up to a whole number of users."""
     return None if (level := level_at(stages, time_s)) is None else math.ceil(level)

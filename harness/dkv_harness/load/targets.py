@@ -1,4 +1,7 @@
-"""Which nodes to load: those that a flag names, else the run directory's cluster, else those of ``DKV_NODES``."""
+"""Finds the nodes to put under load, and the credentials for them.
+
+The nodes are those of ``--host``, else those that the testbed runs in its run directory, else those of ``DKV_NODES``.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class NoneNamed(NoCluster):
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The token that the nodes are shown and the authorities that vouch for them, if the cluster has either."""
+    """The API token and the TLS context for requests to the nodes, if the cluster needs them."""
 
     token: str | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = None
@@ -44,11 +47,11 @@ class Access:
         return "http" if self.tls is None else "https"
 
     def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
-        """The JSON object of the reply, {} if it has none. Raises OSError or HTTPException."""
+        """GET ``path`` and return the reply's JSON object, or {} if it has none. Raises OSError or HTTPException."""
         return document(self.read(address, path, timeout_s))
 
     def read(self, address: str, path: str, timeout_s: float) -> bytes:
-        """The body of the reply. Raises as ``get`` does."""
+        """GET ``path`` and return the reply's body. Raises OSError or HTTPException."""
         authority, slash, prefix = address.partition("/")  # A proxy may serve the nodes under a path.
         if self.tls is None:
             connection = http.client.HTTPConnection(authority, timeout=timeout_s)
@@ -66,8 +69,12 @@ OPEN = Access()
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A cluster to load. ``source`` says where it is from. ``run_dir``: of the testbed that runs it, if one does.
-    ``follows``: its members are asked for during the test; a list of addresses is taken as it is."""
+    """A cluster to put under load.
+
+    - ``source``: where the addresses came from, for messages.
+    - ``run_dir``: the testbed's run directory, if the testbed runs the cluster.
+    - ``follows``: whether membership changes are followed during the test. An explicit list of addresses is not.
+    """
 
     addresses: tuple[str, ...]
     access: Access
@@ -76,13 +83,13 @@ class Target:
     follows: bool = False
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
-        """What ``of_master`` reads. It has no secret: Locust's port has no authentication."""
+        """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
         kind = "temporary" if is_temporary else "testbed" if self.run_dir else "named"
         return {"addresses": self.addresses, "kind": kind, "scheme": self.access.scheme, "follows": self.follows}
 
 
 def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """The cluster to load. Raises NoneNamed if none is named or runs, and NoCluster for other trouble."""
+    """Find the cluster to test. Raises NoneNamed if none is named or running, and NoCluster for other problems."""
     if host:
         return _named(host, "--host", environ)
     try:
@@ -106,8 +113,10 @@ def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
 
 
 def of_master(told: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """At a worker: the cluster that the master has named. A testbed's token is sent only to nodes of its run directory.
-    Raises NoCluster."""
+    """At a worker: build the target that the master described in ``told``. Raises NoCluster.
+
+    The token in a testbed's run directory is used only if all addresses belong to that directory's nodes.
+    """
     addresses = tuple(told["addresses"])
     if told["kind"] == "temporary":
         access = OPEN
@@ -120,9 +129,11 @@ def of_master(told: Mapping[str, Any], run_dir: str | None, environ: Mapping[str
 
 
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
-    """The token and the authority, by the variables that dkv's commands read. They are not flags, since a master sends
-    flags to its workers and shows them on its page. Without ``host`` the testbed's own files are the default. Raises
-    NoCluster."""
+    """Load the token and the certificate authority named by DKV_TOKEN_FILE and DKV_TLS_CA. Raises NoCluster.
+
+    Without ``host``, they default to the testbed's own files. They are not flags, because a master sends its flags to
+    the workers and shows them in the web UI.
+    """
     token_file, ca = environ.get("DKV_TOKEN_FILE") or None, environ.get("DKV_TLS_CA") or None
     if not host:
         directory = _directory(run_dir)
@@ -143,7 +154,10 @@ def _if_there(path: Path) -> str | None:
 
 
 def find_nodes(host: str | None, run_dir: str | None, rng: random.Random, access: Access = OPEN) -> Nodes:
-    """``host``: one address, whose node is asked for the others, or several with commas. Raises NoCluster."""
+    """Return the nodes of ``host``, or else those of the run directory. Raises NoCluster.
+
+    ``host`` is a comma-separated list of addresses. If there is only one, that node is asked for the other members.
+    """
     addresses = _given(host, "--host") if host else _started(run_dir)
     if len(addresses) == 1:
         addresses, _ = _members(addresses[0], access)
@@ -159,7 +173,7 @@ def _given(text: str, source: str) -> list[str]:
 
 def _directory(run_dir: str | None) -> RunDir:
     try:
-        return find(run_dir or None)  # Locust gives what was not asked for as an empty text
+        return find(run_dir or None)  # Locust passes "" for a flag that was not given.
     except HarnessError as error:
         raise NoCluster(str(error)) from error
 
@@ -179,7 +193,10 @@ def _started(run_dir: str | None) -> list[str]:
 
 
 def _members(address: str, access: Access) -> tuple[list[str], bool]:
-    """The node at ``address`` first, and each under one name; and whether that node can be reached by its own."""
+    """Ask the node at ``address`` for the members. Return one address for each, with that node's first.
+
+    Also return whether that node is reachable from here at the address that it advertises.
+    """
     try:
         reply = access.get(address, "/nodes", ASK_S)
         if reply.get("code") == "UNAUTHORIZED":
@@ -190,13 +207,16 @@ def _members(address: str, access: Access) -> tuple[list[str], bool]:
     except (OSError, UnicodeError, http.client.HTTPException) as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error
     own = members.pop(str(reply.get("node")), address)
-    # Redirects and the table of slots name it as it advertises itself, so that is its name if it works from here.
+    # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
     is_direct = own == address or _is_same(reply, own, access)
     return list(dict.fromkeys([own if is_direct else address, *members.values()])), is_direct
 
 
 def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -> dict[str, str]:
-    """Name → address, by a reply to ``GET /nodes``. Empty if it answers, but not in a way that names nodes."""
+    """Map member ids to addresses, given a reply to ``GET /nodes``; empty if the reply is not of the expected form.
+
+    If the ``known`` addresses are given, new members that do not vote yet are left out.
+    """
     try:
         members = [member for member in reply["members"] if member["rest"] and _serves(member, known)]
         return {str(member["id"]): parse_address(member["rest"]) for member in members}
@@ -205,7 +225,7 @@ def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -
 
 
 def _serves(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
-    """Whether a member should get requests. One that is not among the ``known`` is catching up until it votes."""
+    """Return whether a member should get requests. One that is not yet ``known`` is catching up until it votes."""
     return known is None or member["rest"] in known or member.get("voter") is not False
 
 

@@ -1,4 +1,4 @@
-"""A cluster for one load test, where there is none. It ends with this process, however that ends."""
+"""A temporary cluster for a load test that was given none. It ends with this process, even after a crash."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.load.targets import OPEN, NoCluster, Target
 
 PORT_OFFSET = 4_000
-"""The first that is tried. The usual ports stay free for ``dkv-harness up``."""
+"""The first port offset that is tried, so that the default ports stay free for ``dkv-harness up``."""
 
 
 class Temporary:
-    """A temporary cluster, with fault ports so that the testbed's verbs can break it. Raises NoCluster if it does not
-    start."""
+    """A temporary cluster, with fault injection enabled for the testbed's commands. Raises NoCluster if it fails."""
 
     def __init__(self, count: int) -> None:
         self._run_dir = run_dir = RunDir(Path(tempfile.mkdtemp(prefix="dkv-")))

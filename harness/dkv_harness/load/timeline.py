@@ -1,6 +1,6 @@
-"""A run second by second: what the users got, and what the cluster went through meanwhile. Pure.
+"""A load test second by second: the users' requests, and the cluster's leader, faults and resource use. Pure.
 
-Times are of the wall clock, which is all that workers on several machines share.
+Times are wall-clock times, because workers on several machines share no other clock.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from dkv_harness.load.latency import LATENCY_MICROS_MAX, rounded
 from dkv_harness.load.shares import Shares
 
 BITS = 7
-"""Kept of a latency: right to within 1 %, in some hundred kinds a second."""
+"""The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
 
 
 class Second(NamedTuple):
-    """The requests that ended within one second. ``micros`` counts the latencies of those that succeeded."""
+    """The requests that ended in one or more seconds. ``micros`` counts the successful ones by latency in µs."""
 
     failed: int
     micros: Counter[int]
@@ -30,7 +30,7 @@ class Second(NamedTuple):
         return self.micros.total()
 
     def percentile_ms(self, per_cent: float) -> float | None:
-        """A percentile by nearest rank; None if nothing succeeded."""
+        """Return a latency percentile by the nearest-rank method; None if no request succeeded."""
         wanted = self.succeeded * per_cent / 100
         for micros in sorted(self.micros):
             if (wanted := wanted - self.micros[micros]) <= 0:
@@ -39,14 +39,14 @@ class Second(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """Something that holds for a while, such as "n2 paused", or "n1 leads", which is no fault."""
+    """A state of the cluster that lasts for a while: a fault such as "n2 paused", or a fact such as "n1 leads"."""
 
     label: str
     is_fault: bool = True
 
 
 class Poll(NamedTuple):
-    """The result of one poll of the cluster. ``voters`` is None if no leader has named them."""
+    """The result of one poll of the cluster. ``voters`` is None if no leader has reported them."""
 
     conditions: Sequence[Condition]
     voters: Collection[str] | None = None
@@ -75,8 +75,10 @@ class Span:
 
 
 class Timeline:
-    """Requests, conditions and resource use over time. It grows by up to 5 KB a second for each process that makes
-    load, so it is fed only if it is to be shown."""
+    """Requests, conditions and resource use over time.
+
+    It grows by up to 5 KB per second for each process that generates load, so it is filled only if it will be shown.
+    """
 
     def __init__(self) -> None:
         self.shares = Shares()
@@ -86,7 +88,7 @@ class Timeline:
         self.memory_bytes: defaultdict[str, dict[int, int]] = defaultdict(dict)
         self._failed: Counter[int] = Counter()
         self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("I"))
-        """For each second that is over, latencies and their counts in turn."""
+        """For each finished second, a flat array of pairs: a latency in µs, and the number of requests with it."""
         self._figures: dict[range, tuple[int, tuple[int, int, dict[float, float | None]]]] = {}
         self._at_s = 0
         self._micros: defaultdict[int, int] = defaultdict(int)
@@ -95,7 +97,7 @@ class Timeline:
         self._used: tuple[float, Mapping[str, Usage]] = (0.0, {})
 
     def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
-        """One request has ended."""
+        """Count a request that ended at ``now_s``."""
         if int(now_s) != self._at_s:
             self._pack()
             self._at_s = int(now_s)
@@ -110,7 +112,7 @@ class Timeline:
         self._micros.clear()
 
     def during(self, seconds: Iterable[int]) -> Second:
-        """The requests of these seconds together."""
+        """Return the combined counts of the requests that ended in these seconds."""
         self._pack()
         failed, micros = 0, Counter[int]()
         for at_s in seconds:
@@ -121,8 +123,11 @@ class Timeline:
         return Second(failed, micros)
 
     def figures(self, seconds: range) -> tuple[int, int, dict[float, float | None]]:
-        """Successes, failures, and p50, p99 and the longest in milliseconds. They are kept until more requests of these
-        seconds arrive, because a page asks for the whole chart again and again while this process makes load."""
+        """Return these seconds' successes, failures, and latencies in ms by percentile (50, 99 and 100).
+
+        The result is cached until more requests arrive for these seconds, because the web UI keeps asking for the whole
+        chart while this process generates load.
+        """
         self._pack()
         version = sum(len(self._packed.get(at_s, ())) + self._failed[at_s] for at_s in seconds)
         if seconds not in self._figures or self._figures[seconds][0] != version:
@@ -138,7 +143,7 @@ class Timeline:
         return [(at_s, self._failed.pop(at_s, 0), list(self._packed.pop(at_s, ()))) for at_s in times]
 
     def add(self, rows: Iterable[Sequence[Any]]) -> None:
-        """Count a worker's requests in."""
+        """Add the requests that a worker's ``take`` returned."""
         for at_s, failed, packed in rows:
             self._failed[at_s] += failed
             self._packed[at_s].extend(packed)
@@ -146,7 +151,7 @@ class Timeline:
     def note_poll(
         self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
     ) -> None:
-        """Note a poll: these conditions hold now, and no others. A change of the voters is a span without length."""
+        """Record a poll: exactly these conditions hold now. A voter that joins or leaves gets a span of length 0."""
         for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
             self.users[at_s] = users  # A poll can take longer than a second.
         self.users[int(now_s)] = users
@@ -165,10 +170,10 @@ class Timeline:
             self._voters = voters
 
     def used(self, now_s: float, usage: Mapping[str, Usage]) -> None:
-        """What the nodes have used by now. The difference from the call before counts for the seconds in between."""
+        """Record the nodes' usage counters. The CPU time since the last call is spread over the seconds in between."""
         (before_s, before), self._used = self._used, (now_s, usage)
         for node, now in usage.items():
-            if node in before and now.cpu_s >= before[node].cpu_s:  # Else it is a new process.
+            if node in before and now.cpu_s >= before[node].cpu_s:  # Otherwise the node has restarted.
                 for at_s in range(int(before_s), int(now_s)):
                     self.cores[node][at_s] = (now.cpu_s - before[node].cpu_s) / (now_s - before_s)
                     self.memory_bytes[node][at_s] = now.memory_bytes

@@ -1,4 +1,4 @@
-"""The cluster under load, as one Locust process knows it."""
+"""One Locust process's view of the cluster under test."""
 
 from __future__ import annotations
 
@@ -34,13 +34,15 @@ from dkv_harness.measures import wording
 FOLLOW_S = 1.0
 """The interval at which the cluster is asked for its members."""
 FILL_S = 30.0
-"""The timeout for loading a batch of records, with retries. It allows for an election and a slow disk."""
+"""The timeout for preloading one batch of records, with retries. It allows for an election and a slow disk."""
 FOREIGN_WRITERS = 16
 
 
 class UnderLoad:
-    """Finds or starts the cluster, follows its members, preloads it and polls it. After the first ``aim``, ``nodes`` is
-    set for dkv, and ``foreign`` for another system."""
+    """Finds or starts the cluster, tracks its members, preloads its keys and polls it.
+
+    After the first call of ``aim``, ``nodes`` is set if the system is dkv, and ``foreign`` is set if it is another.
+    """
 
     def __init__(self, environment: Any, options: Any) -> None:
         self._environment, self._options = environment, options
@@ -56,7 +58,7 @@ class UnderLoad:
 
     @property
     def has_nodes(self) -> bool:
-        """False until the cluster that Locust's host names is found."""
+        """Whether ``aim`` has found the cluster for Locust's current ``host``."""
         return bool(self._host) and self._host == self._environment.host
 
     @property
@@ -65,7 +67,10 @@ class UnderLoad:
         return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
 
     def aim(self, events: Sequence[Event], *, may_start: bool = True) -> str | None:
-        """Find the cluster. Returns a sentence on which it is, or None if it is the same. Raises NoCluster."""
+        """Find or start the cluster. Return a message that describes it, or None if there is nothing new to say.
+
+        Raises NoCluster.
+        """
         environment, options = self._environment, self._options
         if isinstance(environment.runner, WorkerRunner) and (told := getattr(options, "dkv_target", None)):
             self._adopt(targets.of_master(told, options.dkv_run_dir, os.environ))
@@ -107,8 +112,11 @@ class UnderLoad:
         return self._sentence(f"a temporary cluster in {started.path}" if started else "--host")
 
     def _enter_namespace(self, events: Sequence[Event]) -> bool:
-        """Whether Locust is in a network of its own, for events on links; it first starts anew there if need be. A
-        page or a worker could not be reached there, and a script that drives Locust must not run twice."""
+        """Re-execute Locust in its own network namespace if ``events`` cut or slow links. Return whether it is in one.
+
+        This is skipped with a web UI or workers, which could not reach the namespace, and under a script that runs
+        Locust, which must not run twice.
+        """
         is_alone = isinstance(self._environment.runner, LocalRunner) and self._environment.web_ui is None
         is_command = hasattr(self._options, "locustfile")
         return is_alone and is_command and prepare_network(events, [sys.executable, *sys.orig_argv[1:]])
@@ -118,14 +126,14 @@ class UnderLoad:
         return f"{self._options.dkv_system}: loading {nodes} of {source}: {', '.join(self.addresses)}"
 
     def stop(self, **_: Any) -> None:
-        """End what was started here."""
+        """Stop any cluster that this object started."""
         if self.foreign is not None:
             self.foreign.stop()
         if self._temporary is not None:
             self._temporary.stop()
 
     def owned(self) -> RunDir:
-        """The run directory, for events. Raises NoCluster if the testbed does not run these nodes."""
+        """Return the cluster's run directory, which events need. Raises NoCluster if the testbed does not run it."""
         if self._run_dir is None:
             raise NoCluster(
                 "--dkv-events: the testbed does not run the nodes of --host or DKV_NODES, so it cannot break them. "
@@ -134,23 +142,23 @@ class UnderLoad:
         return self._run_dir
 
     def operator(self) -> Operator:
-        """What carries out events. Raises NoCluster as ``owned`` does."""
+        """Return the object that applies events, such as kills, to the cluster. Raises NoCluster as ``owned`` does."""
         run_dir = self.owned()
         if self.foreign is not None:
             return self.foreign.operator()
         return ClusterOperator(Cluster(run_dir, random.Random(), lambda _: None))
 
     def names(self) -> dict[str, str]:
-        """The testbed's name for each address that one of its nodes has had. Other nodes are called by address."""
+        """Map every address that a testbed node has had to that node's name. Empty if the testbed runs no nodes."""
         with suppress(HarnessError):
             if (run_dir := self._run_dir) and (roster := run_dir.load()):
                 self._names |= {node.rest: node.name for node in roster.nodes}
         return self._names
 
     def renew_routes(self) -> None:
-        """Fetch the table of slots if replies have shown that it is old. This is no request of the test."""
+        """Fetch the table of slots again if replies have shown that it is stale. This does not count in the results."""
         if source := self.nodes.routes.take_source(time.monotonic()):
-            with suppress(OSError, HTTPException):  # Redirects do its work until the next attempt.
+            with suppress(OSError, HTTPException):  # Until the next attempt, redirects lead to the right nodes.
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
     def follow_health(self) -> None:
@@ -161,7 +169,7 @@ class UnderLoad:
             self.health.watch(self.access)
 
     def follow_members(self) -> None:
-        """Run until killed, and give reads to nodes that join, and none to nodes that have left."""
+        """Run until killed, adding nodes that join to ``nodes`` and removing those that have left."""
         if self._target is None or not self._target.follows:
             return
         for turn in count():
@@ -211,17 +219,17 @@ class UnderLoad:
         )
 
     def harmed(self) -> list[Condition]:
-        """What has happened to the nodes' processes, if the testbed runs them. Unlike ``poll`` it waits for no node."""
+        """Return the paused, stopping or dead processes of a testbed cluster. Unlike ``poll``, it waits for no node."""
         return conditions.of_processes(own) if (own := self._run_dir) else []
 
     def usage(self) -> dict[str, Usage]:
-        """Processor time and memory of each node for which they can be read."""
+        """Return the CPU time and memory of each node for which they can be read."""
         if own := self._run_dir:
             return conditions.used_by_processes(own)
         return {} if self.foreign else conditions.used_by_metrics(self.addresses, self.access)
 
     def version(self) -> str:
-        """The version of the first node that answers, else ""."""
+        """Return the dkv version of the first node that answers, or ""."""
         for address in () if self.foreign else self.addresses:
             with suppress(OSError, HTTPException, KeyError):
                 status = self.access.get(address, "/status", conditions.STATUS_S)
@@ -242,5 +250,5 @@ def _fill_foreign(foreign: Foreign, commands: Iterator[dict[str, Any]]) -> str |
 
 
 def _is_at_terminal() -> bool:
-    """Whether a person has started this. Some CI services give their jobs a terminal, and all of them set ``CI``."""
+    """Return whether a person started this process. Some CI services provide a terminal, but all set ``CI``."""
     return sys.stdin is not None and sys.stdin.isatty() and not os.environ.get("CI")

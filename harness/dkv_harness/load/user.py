@@ -1,6 +1,7 @@
-"""``KvUser`` is the base of dkv's Locust users. It draws a key, sends the operation, and reports the outcome.
+"""``KvUser`` is the base class of dkv's Locust users. It draws a key, sends the operation, and reports the outcome.
 
-A node's death is a failure with a code and a node that is avoided until it is ready, never an exception.
+A dead node never causes an exception. The request is reported as a failure with an error code, and the node is avoided
+until it is ready again. "At a given rate" means an open loop, in which ``Pacer`` decides when each user sends.
 """
 
 from __future__ import annotations
@@ -27,39 +28,41 @@ from dkv_harness.load.run import SEED, run_of
 from dkv_harness.workloads import ycsb
 
 PAGE = 100
-"""Keys of a page."""
+"""The number of keys that one scan reads."""
 UNANSWERED_S = 1.0
-"""An open loop's request that is older when its user is stopped has failed. Else a stall at the end would not show."""
+"""In an open loop, a request that is older than this when its user is stopped counts as failed. Otherwise a stall at
+the end of a test would not show.
+"""
 
 _numbers = count()
 _encode = msgspec.json.Encoder().encode
 
 
 class KvUser(FastHttpUser):
-    """Operations on keys; subclasses are mixes of them.
+    """A Locust user with a task for each key-value operation. Subclasses choose the mix of tasks.
 
-    The operations have connections of their own, for speed. ``self.client`` is Locust's, for a subclass's requests.
+    For speed, the operations use their own connections. ``self.client`` is Locust's, for a subclass's own requests.
     """
 
     abstract = True
-    max_redirects = 0  # followed here, so that the leader is remembered and a dead one forgotten
+    max_redirects = 0  # ``_send_raw`` follows redirects, so that it can track the leader.
     takes_workload = True
-    """Whether ``--dkv-workload`` takes the place of its tasks."""
+    """Whether ``--dkv-workload`` replaces this class's tasks."""
 
     def __init__(self, environment: Any) -> None:
         self.run_of = run = run_of(environment)
         self.network_timeout = self.connection_timeout = run.options.dkv_timeout
         worker = getattr(environment.runner, "worker_index", 0)
-        self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process counts its users from 0
+        self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process numbers its users from 0
         access = run.access
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
         self._connections: dict[str, Connection] = {}
         self._intended_s: float | None = None
         self._rmw_began_s: float | None = None
-        """When the read-modify-write began that the user is in."""
+        """When the current read-modify-write began; None outside of one."""
         self._needs_handshakes = access.tls is not None and not self.proxy_host and run.python_client is None
         if access.tls is not None:
-            self.insecure = False  # Locust would believe any certificate.
+            self.insecure = False  # By default Locust accepts any certificate.
             self.ssl_context_factory = lambda **_: access.tls
         self.host = environment.host
         if run.foreign:
@@ -73,8 +76,7 @@ class KvUser(FastHttpUser):
             PacedEvent(self.client, self._turn)
 
     def start(self, group: Any) -> Any:
-        """Start as Locust does, and close the connections when the user ends, even if a subclass overrides
-        ``on_stop``."""
+        """Start the user, and close its connections when it ends, even if a subclass overrides ``on_stop``."""
         greenlet = super().start(group)
         greenlet.link(self._close_connections)
         return greenlet
@@ -84,21 +86,21 @@ class KvUser(FastHttpUser):
             self._connections.popitem()[1].close()
 
     def on_start(self) -> None:
-        """Stop if there are no nodes; the run has reported why."""
+        """Stop this user if no cluster was found. ``Run`` has already reported why."""
         if not self.run_of.has_nodes:
             raise StopUser
 
     def on_stop(self) -> None:
-        """Close the connections to a foreign system."""
+        """Close the adapter's connections, if the system under test is not dkv."""
         if self.run_of.foreign:
             asyncio_loop.wait(self._store.close())
 
     def wait_time(self) -> float:
-        """Seconds between two requests. At a given rate the schedule decides."""
+        """Return the seconds to wait between two tasks: the think time, or 0 if the pacer decides."""
         return 0.0 if self.run_of.pacer else float(self.run_of.options.dkv_think_time)
 
     def take_turn(self) -> None:
-        """At a given rate, wait now for the time of the next operation. Without this the operation waits itself."""
+        """At a given rate, wait until the next operation is due. Optional: operations otherwise wait by themselves."""
         if self.run_of.pacer and self._intended_s is None:
             self._intended_s = self._turn()
 
@@ -113,8 +115,11 @@ class KvUser(FastHttpUser):
         return pacer.turn(type(self).__name__)
 
     def _connect_to_all(self) -> None:
-        """Open the TLS connections outside any request's time. The question makes a connection read the session tickets
-        that follow a handshake, which it would later take for the node's hanging up."""
+        """Open the TLS connections in advance, so that no request's latency includes a handshake.
+
+        The ``/readyz`` request makes each connection read the session tickets that follow a handshake. Left unread,
+        they would make the idle socket readable, which ``Connection`` takes to mean that the node has closed it.
+        """
         nodes = self.run_of.nodes
         for node in nodes.known:
             if not nodes.is_excluded(node, time.monotonic()):
@@ -142,7 +147,7 @@ class KvUser(FastHttpUser):
 
     @tag("txn", "write")
     def txn(self) -> None:
-        """Write two keys if the first of them is there, else the first alone."""
+        """Run a transaction that writes two keys if the first exists, and otherwise only the first."""
         first, second = self._key(), self._key()
         both = [first] if first == second else [first, second]
         sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
@@ -153,7 +158,7 @@ class KvUser(FastHttpUser):
             self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
     def ycsb(self) -> None:
-        """One operation of ``--dkv-workload``."""
+        """Run one operation of ``--dkv-workload``."""
         known = self.run_of.records
         assert known is not None, "it is a task only where there is a workload"
         match known.workload.operation(self.rng):
@@ -170,7 +175,7 @@ class KvUser(FastHttpUser):
                 self._read_modify_write(known.chosen(self.rng))
 
     def _read_modify_write(self, key: str) -> None:
-        """One operation, as YCSB counts it: it takes one turn, and ends with the update or with a read that fails."""
+        """Read a key and, if that succeeds, write it. As in YCSB, this is paced and reported as one operation."""
         self._rmw_began_s = self._begin()
         try:
             if self._get(key):
@@ -196,7 +201,7 @@ class KvUser(FastHttpUser):
         return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
 
     def _begin(self) -> float:
-        """When the next operation counts as begun, by ``perf_counter``. At a given rate it waits for that time."""
+        """Return the next operation's start time, by ``perf_counter``. At a given rate, first wait until it is due."""
         if self._rmw_began_s is not None:
             return self._rmw_began_s
         intended_s, self._intended_s = self._intended_s, None
@@ -211,7 +216,7 @@ class KvUser(FastHttpUser):
         )
 
     def _do_by_client(self, command: dict[str, Any]) -> bool:
-        """Do an operation through a client that chooses nodes and retries by itself: an adapter's, or dkv's."""
+        """Run an operation through a client that picks nodes and retries by itself: dkv's, or another system's."""
         run, began_s = self.run_of, self._begin()
 
         def on_empty() -> None:
@@ -240,8 +245,10 @@ class KvUser(FastHttpUser):
         mutates: bool,
         key: str | None = None,
     ) -> bool:
-        """Send a raw request, follow redirects, and return whether it succeeded. Locust counts it as ``kv:`` and
-        ``name``. ``key`` decides which node gets it."""
+        """Send a raw HTTP request, follow redirects, and return whether it succeeded.
+
+        Locust counts it as ``kv:<name>``. ``key`` determines the slot, and so the node that gets the request.
+        """
         run = self.run_of
         body = b"" if document is None else _encode(document)
         run.renew_routes()
@@ -279,8 +286,10 @@ class KvUser(FastHttpUser):
         return self._connections[node]
 
     def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
-        """Send through Locust's client, which supports proxies. That client reports no request event for a caught
-        response that is not entered as a context."""
+        """Send through Locust's client, which supports proxies.
+
+        ``catch_response`` without a ``with`` block keeps that client from firing its own request event.
+        """
         url = f"{self.run_of.access.scheme}://{node}{path}"
         got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
         if not got.status_code:
@@ -304,7 +313,7 @@ class KvUser(FastHttpUser):
     def _fire_request(
         self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
     ) -> None:
-        """Fire Locust's ``request`` event, with all that its own clients put into it."""
+        """Fire Locust's ``request`` event, with the same fields as Locust's own clients give it."""
         if self._rmw_began_s is not None:
             if name == "get" and code is None:
                 return
@@ -324,7 +333,7 @@ class KvUser(FastHttpUser):
 
 
 def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
-    """The address that ``node`` has redirected to, which is remembered as the leader."""
+    """Remember the node that ``node`` redirected to as the leader, and return its address."""
     nodes.forget_leader(node, nodes.slot(key))
     leader = document(response.content).get("leader") or {}
     return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))

@@ -1,4 +1,4 @@
-"""Judges a finished test, and makes its tables and exit code. Pure."""
+"""Judges a finished load test, and produces its printed tables and its exit code. Pure."""
 
 from __future__ import annotations
 
@@ -14,29 +14,31 @@ from dkv_harness.load.window import Window
 from dkv_harness.measures import event_costs
 
 LOST_USERS_S_MAX = 1.5
-"""A closed loop may lack so much of its load, or 1 %. That allows for the hand-over from one of two workers."""
+"""The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
+It allows for one of two workers dying and its users being moved to the other.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of a test: of its last window, or of its steps if it searched a limit."""
+    """The result of a test, based on its last measurement window, or on its ``steps`` with ``--dkv-find-limit``."""
 
     plan: Plan
     window: Window
     steps: Sequence[Step] = ()
     lost_workers: bool = False
-    """The test was cut short because its last worker was gone."""
+    """Whether the test was cut short because its last Locust worker was lost."""
     rate_varies: bool = False
     costs: Sequence[event_costs.Cost] = ()
-    """The events' table."""
+    """The table of events."""
     history: Check | None = None
-    """What the checker has made of the recorded clients, if there were any."""
+    """The linearizability verdict on the recorded clients, if there were any."""
     lost_users_s: float = 0
-    """See ``Workers``. It matters in a closed loop, where no rate tells what is missing."""
+    """The load lost to silent workers, in seconds of full load. It is used in a closed loop, which has no rate."""
 
     @property
     def shortfall(self) -> str:
-        """Why the load that was asked for was not made; "" if it was. A search judges each step's load itself."""
+        """Why the requested load was not generated; "" if it was. A search checks the load of each step separately."""
         if self.lost_workers:
             return "the last worker was lost, which ended the test early"
         if not self.plan.rate_per_s and self.lost_users_s > max(LOST_USERS_S_MAX, self.window.seconds / 100):
@@ -61,8 +63,11 @@ class Verdict:
         return has_limit and is_whole and is_valid and all(finding.held for finding in self.findings)
 
     def exit_code(self, *, is_broken: bool) -> int | None:
-        """Locust's exit code. None leaves it to Locust, whose code is 1 after any failure. Events overrule that, and so
-        does a requirement that allows some, unless a task or a listener raised an exception (``is_broken``)."""
+        """Return Locust's exit code, or None to leave it to Locust, which exits with 1 if any request failed.
+
+        Failed requests are acceptable in a search, in a test with events, and if the requirement has a term on all
+        failures. The code is then 0 if the test held, unless a task or a listener raised an exception (``is_broken``).
+        """
         if not self.held:
             return 1
         allows = self.plan.finds_limit or any(term.measure == FAILURES and not term.name for term in self.plan.terms)
@@ -70,8 +75,10 @@ class Verdict:
         return 0 if allows and not is_broken else None
 
     def lines(self, cluster: str, shares: Sequence[str]) -> list[str]:
-        """All that is printed. ``shares`` is the table of the nodes that answered. After a search the first table is of
-        the highest step that held."""
+        """Return all lines of the printed report. ``shares`` is the table of requests by node.
+
+        After a search, the first table shows the highest step that held.
+        """
         window, rate_per_s = self.window, self.plan.rate_per_s
         if self.steps:
             shown = limit.best(self.steps) or self.steps[-1]
@@ -91,7 +98,7 @@ class Verdict:
         return lines + self.conclusion()
 
     def conclusion(self) -> list[str]:
-        """What became of the recorded clients, the requirement and the load."""
+        """Return the verdict lines: on the recorded clients, the requirement, and any shortfall of the load."""
         lines = []
         if self.history is not None:
             validity = self.history.validity

@@ -1,4 +1,4 @@
-"""A user that watches a key while it writes it, so that one clock measures the time from a write to its event."""
+"""A Locust user that writes a key and watches it, so that one clock measures the delay of each write's event."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ from dkv_harness.load.deliveries import Deliveries, Delivery
 from dkv_harness.load.user import KvUser
 
 TTL_S = 600
-"""Each run has new keys, which should not stay in the store."""
+"""The TTL of the watched keys. Each test uses new keys, which should not stay in the store."""
 
 
 class WatchingUser(KvUser):
-    """Writes a key of its own and watches it. The watch is that of ``dkv.client``: it begins at any node, and goes on
-    at another one if that is lost."""
+    """Writes a key of its own and watches it with ``dkv.client``, which moves to another node if one is lost."""
 
     abstract = True
     takes_workload = False
@@ -38,7 +37,7 @@ class WatchingUser(KvUser):
         """Write the key once more, after opening the watch if none is open."""
         if not self._listener and not self._open():
             return
-        self.take_turn()  # An event's delay counts from its write, not from the wait for that.
+        self.take_turn()  # Wait first, so that the event's delay does not include the wait.
         self._report("event", *self._deliveries.overdue(time.monotonic(), self.network_timeout))
         number = next(self._numbers)
         value = str(number).zfill(len(self.run_of.value))
@@ -56,7 +55,7 @@ class WatchingUser(KvUser):
         began_s, access = time.monotonic(), self.run_of.access
         try:
             with Client(self.run_of.nodes.known, self.network_timeout, token=access.token, ca=access.tls) as client:
-                watch = client.watch(self._own_key)  # It has a connection of its own.
+                watch = client.watch(self._own_key)  # The watch has its own connection, and outlives the client.
         except DkvError as error:
             self._report("watch", Delivery(time.monotonic() - began_s, error.code))
             return False
@@ -69,7 +68,7 @@ class WatchingUser(KvUser):
             with watch:
                 for event in watch:
                     if isinstance(event.val, str):
-                        number = int(event.val.lstrip("0") or "0")  # Python refuses to read thousands of digits.
+                        number = int(event.val.lstrip("0") or "0")  # ``int`` refuses thousands of digits.
                         self._report("event", *self._deliveries.heard(number, event.revision, time.monotonic()))
         except DkvError as error:
             self._report("watch", Delivery(0.0, error.code))

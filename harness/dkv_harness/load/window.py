@@ -1,4 +1,8 @@
-"""A window is the part of a test that one table covers: all of it, the time since a reset, or one step. Pure."""
+"""``Window`` holds the measurements of one period of a load test. Pure.
+
+The period is the whole test, the time since a reset, or one step of ``--dkv-find-limit``. "The generator" is the Locust
+process that sends the requests. In an open loop (load at a given rate), each request has a scheduled time.
+"""
 
 from __future__ import annotations
 
@@ -12,33 +16,36 @@ from dkv_harness.measures import statistics, wording
 GENERATOR_SHARE_MAX = 0.8
 """The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
 LATE_MS_MAX = 1.0
-"""Requests of an open loop that leave so soon after their time are punctual, as in ``bench``."""
+"""A request that is sent within this time of its scheduled time is punctual, as in ``bench``."""
 LATE_SHARE_MAX = 0.5
-"""How late a generator may be, as a share of the latency at the same percentile. Beyond it, the figure says more about
-the generator than about the cluster.
+"""How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
+about the generator than about the cluster.
 """
 UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
-"""A test has made its load if no more is missing than this share, or than is due in this time. The time is for a start,
-an end, and the hand-over from a worker that died."""
+"""An open loop may fall short by UNSENT_SHARE_MAX of its requests, or by those due in UNSENT_S_MAX if that is more. The
+latter allows for the test's start and end, and for moving a dead worker's load to the others.
+"""
 
 
 class Window:
-    """The figures of one window. Times are of the wall clock. A worker's window goes to the master by ``encode``, and
-    it begins a new one."""
+    """The measurements of one period. Times are wall-clock times.
+
+    A worker regularly sends its window to the master with ``encode``, and begins a new one.
+    """
 
     def __init__(self, began_s: float) -> None:
         self.began_s = self.ended_s = began_s
         self.latencies = Latencies()
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
-        """The processor time of each process that makes load."""
+        """The CPU time of each process that generates load."""
         self.late_micros: Counter[int] = Counter()
-        """How long after their time the requests of an open loop left, but for those that were queued."""
+        """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
         self.counts: Counter[str] = Counter()
-        """An open loop's counts: requests ``queued`` for want of a user, requests ``unsent``, and users ``added``."""
+        """An open loop's counters: requests ``queued`` for lack of a user, requests ``unsent``, and users ``added``."""
         self.empty: Counter[str] = Counter()
-        """The reads that succeeded and found nothing, by their kind: ``get`` or ``scan``."""
+        """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
         self.due = 0.0
-        """The requests that the rate has asked for. It is known only where the rate is decided."""
+        """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
 
     @property
     def seconds(self) -> float:
@@ -55,7 +62,7 @@ class Window:
 
     @property
     def was_late(self) -> bool:
-        """Whether the generator's own delay decides the median or the p99 of the latencies."""
+        """Whether the generator's own lateness dominates the median or the p99 of the latencies."""
         late, took = statistics.histogram(self.late_micros), self.latencies.histogram()
         return any(
             late.get_value_at_percentile(at) > max(LATE_MS_MAX * 1e3, LATE_SHARE_MAX * took.get_value_at_percentile(at))
@@ -63,23 +70,23 @@ class Window:
         )
 
     def shortfall(self, rate_per_s: float) -> str:
-        """A sentence if an open loop has not made its load, else "". ``rate_per_s`` counts if none was ever offered."""
+        """Return a message if an open loop sent too few requests, else "". ``rate_per_s`` is used if ``due`` is 0."""
         due, made = self.due or rate_per_s * self.seconds, self.late_micros.total() + self.counts["queued"]
         if due - made <= max(1, due * UNSENT_SHARE_MAX, due / self.seconds * UNSENT_S_MAX):
             return ""
         return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"
 
     def sent(self, late_s: float) -> None:
-        """Count a request that leaves ``late_s`` after its intended start."""
+        """Count a request that is sent ``late_s`` after its scheduled time."""
         self.late_micros[rounded(int(late_s * 1e6))] += 1
 
     def encode(self) -> dict[str, Any]:
-        """The figures as plain values, for the master's ``add``."""
+        """Return the measurements as plain values, for the master's ``add``."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
         return self.latencies.encode() | own | {"empty": dict(self.empty)}
 
     def add(self, encoded: dict[str, Any]) -> None:
-        """Count in what a worker measured."""
+        """Add the measurements that a worker's ``encode`` returned."""
         self.latencies.add(encoded)
         for process, cpu_s in encoded["cpu_s"].items():
             self.cpu_s[process] += cpu_s
@@ -88,14 +95,13 @@ class Window:
         self.empty.update(encoded.get("empty", {}))
 
     def empty_lines(self) -> Iterator[str]:
-        """A line for each kind of read that found nothing. Such reads are quicker than others, whatever the values'
-        size."""
+        """Yield a line for each kind of read that found nothing. Such reads are fast whatever the value size."""
         for kind, count in sorted(self.empty.items()):
             reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
             yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
 
     def generator_lines(self) -> Iterator[str]:
-        """What the generator used, and how far the figures are its own."""
+        """Yield a line on the generator's CPU use and punctuality, and warnings if it distorted the results."""
         told = [f"{self.generator_share:.0%} of a core"]
         if self.late_micros:
             told.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")

@@ -1,4 +1,7 @@
-"""What a master tells its workers beyond Locust's own messages: their shares of a rate, and when to report at once."""
+"""dkv's own messages between a Locust master and its workers: shares of the rate, and frequent reports.
+
+``Workers`` runs at the master and represents the workers. ``Master`` runs at each worker and represents the master.
+"""
 
 from __future__ import annotations
 
@@ -13,31 +16,34 @@ from locust.runners import STATE_RUNNING
 
 RATE, ASK, REPORT = "dkv_rate", "dkv_ask", "dkv_report"
 ANSWER_S = 3.0
-"""The timeout for all workers to report. Locust gives up on a worker that is silent for longer."""
+"""The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 POLL_S = 0.01
 REPORT_S = 0.25
-"""The interval of a worker's reports during a test. If it dies, its figures of at most this time are lost."""
+"""How often a worker reports during a test. If it dies, at most this much of its measurements is lost."""
 SILENT_S = 1.0
-"""A worker whose last report is so much older than the newest of any loses its rate and users, until it reports
-again. Locust itself misses a worker only after four seconds."""
+"""A worker counts as silent while its last report is this much older than the newest report of any worker. Its rate and
+users then go to the others. Locust by itself would mark it as missing only after four seconds.
+"""
 
 
 class Workers:
-    """The master's side of these messages. ``receive`` gets each report, besides those that Locust sends every three
-    seconds."""
+    """The master's side of the messages.
+
+    ``receive`` is called with each of these reports, which come in addition to Locust's own every three seconds.
+    """
 
     def __init__(self, runner: Any, receive: Callable[..., None]) -> None:
         self._runner, self._receive = runner, receive
         self._questions = count()
         self._answered: dict[str, int] = {}
         self._ready: dict[str, tuple[float, str]] = {}
-        """When each worker last said that it can send, and the mark of its test."""
+        """For each worker: when it last reported itself ready, and the random id that it chose for the current test."""
         self._orders: dict[str, object] = {}
         self._counted_until_s: dict[str, float] = {}
-        """For each worker, until when its users are accounted for: as running, or as lost."""
+        """For each worker: the time up to which its users are accounted for, as running or in ``lost_users_s``."""
         self._reported_s: dict[str, float] = {}
         self.lost_users_s = 0.0
-        """The users that silent workers took along, as the time that all users would have to stop for that loss."""
+        """The load lost to silent workers, in seconds of full load: each one's silent time × its share of users."""
         runner.register_message(REPORT, self._on_report)
 
     def _active(self) -> list[str]:
@@ -45,12 +51,14 @@ class Workers:
 
     @property
     def are_gone(self) -> bool:
-        """Whether Locust has lost the last worker, upon which it stops the test."""
+        """Whether Locust has lost its last worker, which makes it stop the test."""
         return not self._runner.worker_count
 
     def share(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
-        """Divide the rate among the workers that can send, and tell each whose share has changed. Returns whether there
-        are any."""
+        """Divide the rate among the ready workers, and send each its share if that has changed.
+
+        Return whether any worker is ready.
+        """
         ready = {worker: self._ready[worker] for worker in self._active() if worker in self._ready}
         newest_s = max((heard_s for heard_s, _ in ready.values()), default=0)
         sending = [worker for worker, (heard_s, _) in ready.items() if newest_s - heard_s < SILENT_S]
@@ -58,7 +66,7 @@ class Workers:
             own_per_s = rate_per_s / len(sending) if worker in sending else 0
             if self._orders.get(worker) != (order := (test, own_per_s, dict(users))):
                 self._orders[worker] = order
-                # Each begins one request later than the one before, so that together they send evenly.
+                # Stagger the workers by one request each, so that together they send evenly.
                 delay_s = place / rate_per_s if own_per_s else 0
                 told = {"rate_per_s": own_per_s, "weights": dict(users), "delay_s": delay_s}
                 self._runner.send_message(RATE, told, worker)
@@ -81,7 +89,7 @@ class Workers:
                 runner.start(runner.target_user_count, runner.spawn_rate)
 
     def _give_up_silent(self) -> None:
-        """Count what silent workers' users have not sent, and have Locust miss those workers at its next heartbeat."""
+        """Add silent workers' lost load to ``lost_users_s``, and make Locust's next heartbeat mark them missing."""
         newest_s = max(self._reported_s.values(), default=0)
         for worker in self._runner.clients.running:
             if newest_s - self._reported_s.get(worker.id, newest_s) >= SILENT_S:
@@ -93,7 +101,7 @@ class Workers:
         return {*self._active(), *(worker.id for worker in self._runner.clients.ready)}
 
     def collect(self) -> None:
-        """Returns when all that the workers have measured so far is here."""
+        """Ask every active worker to report now, and wait up to ANSWER_S for the reports."""
         question, until_s = next(self._questions), monotonic() + ANSWER_S
         asked = self._active()
         for worker in asked:
@@ -111,8 +119,11 @@ class Workers:
 
 
 class Master:
-    """A worker's side of these messages. ``send`` puts its figures into a report; ``set_rate`` takes a rate and the
-    weights of users."""
+    """A worker's side of the messages.
+
+    ``send(data)`` adds this worker's measurements to the dict ``data`` before it is sent. ``set_rate(rate, weights)``
+    applies the rate and the weights of the user classes that the master assigned.
+    """
 
     def __init__(self, runner: Any, send: Callable[..., None], set_rate: Callable[..., object]) -> None:
         self._runner, self._send, self._set_rate = runner, send, set_rate
@@ -127,11 +138,13 @@ class Master:
         self._runner.send_message(REPORT, data)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
-        """Report until killed. The master gives a share of the rate only to a worker that has reported itself ready, so
-        no order comes before it can be obeyed."""
+        """Report every REPORT_S until killed.
+
+        The master assigns a rate only to workers that report themselves ready, so none arrives before it can be sent.
+        """
         test = uuid.uuid4().hex
         while True:
-            gevent.sleep(POLL_S)  # Users that have just been made begin to connect.
+            gevent.sleep(POLL_S)  # Let newly spawned users start connecting before ``is_ready`` is asked.
             self.report(ready=test if is_ready() else "")
             gevent.sleep(REPORT_S)
 
