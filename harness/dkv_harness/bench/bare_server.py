@@ -1,6 +1,6 @@
-"""This aiohttp server gives a fixed reply. ``machine`` starts and loads it to learn how fast the machine is.
+"""An aiohttp server with a fixed reply, which ``machine`` puts under load to measure the machine's speed.
 
-What a Python server can do over HTTP at most, on the machine and in the minutes in which it is asked.
+Its rate shows what a Python HTTP server that does no work achieves on this machine at that moment.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ async def _answer(request: web.BaseRequest) -> web.Response:
 
 
 async def main() -> None:
-    """Serve until the process is killed."""
+    """Print the port, and serve until the process is killed."""
     runner = web.ServerRunner(web.Server(_answer, access_log=None))
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -1,4 +1,8 @@
-"""A caveat is a sentence that weakens a run's figures. ``summary`` lists those that the data give rise to. Pure."""
+"""Finds reasons to distrust a benchmark run's results, and words each as a caveat for ``summary``. Pure.
+
+A cell is one workload configuration, a peer is a system that dkv is compared with, and the generator is the process
+that sends the load. Here a ``Block`` holds all samples of one system in one cell.
+"""
 
 from __future__ import annotations
 
@@ -15,31 +19,33 @@ from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_ma
 from dkv_harness.measures.wording import count, number, place
 
 GENERATOR_BUSY_CORES = 0.8
-"""Above this use of its one core, the generator may be what limits the rate."""
+"""If the generator uses more than this share of its one core, it may be what limits the rate."""
 
 GENERATOR_FACTOR = 3.0
-"""A caveat names each peer whose operations cost the generator over so many times the processor time of dkv's."""
+"""A peer gets a caveat if its operations cost the generator more than GENERATOR_FACTOR times the CPU of dkv's."""
 
 SPREAD_WIDE = 0.30
-"""Rates whose range exceeds this share of their median are named: the machine varied more than most systems differ."""
+"""A rate gets a caveat if its range over the rounds exceeds this share of its median. The machine then varied by more
+than most systems differ.
+"""
 
 LOAD_PER_PROCESSOR = 3.0
-"""The load average for each processor above which other work is assumed. A run itself causes about two."""
+"""The load average per processor above which other programs are assumed to run. A benchmark itself causes about 2."""
 
 HUNG_SHARE = 0.5
-"""A request counts as hung if it takes over this share of a block."""
+"""A request counts as hung if it takes more than this share of its sample's duration."""
 
 HUNG_MEDIANS = 5
-"""A hung request must also take so many times the median, since a thousand requests in flight all wait long."""
+"""A hung request must also take HUNG_MEDIANS times the median latency, since with 1,000 in flight all wait long."""
 
 SHOWN_MAX = 6
-"""Cells named in one sentence; the tables have them all."""
+"""The most pairs of cell and system that one caveat names. The summary's tables show them all."""
 
 Block = tuple[Cell, str, Sequence[Sample]]
 
 
 def caveats(recording: Recording) -> tuple[str, ...]:
-    """Sentences, the gravest first; none if nothing stands against the figures."""
+    """Return the run's caveats as sentences, the most serious first."""
     blocks = [
         (cell, system, samples)
         for cell, systems in statistics.by_cell(recording.samples).items()
@@ -77,7 +83,7 @@ def _earlier_ycsb(blocks: Sequence[Block]) -> str:
 
 
 def _generator_costs(blocks: Sequence[Block]) -> str:
-    """Name the peers whose operations cost the generator much more than dkv's. It shares the nodes' cores."""
+    """Name the peers whose operations cost the generator much more CPU than dkv's. It shares cores with the nodes."""
     costs_us = {
         (cell, system): spread(1e6 * each.generator_cores / each.rate_per_s for each in samples).median
         for cell, system, samples in blocks
@@ -114,7 +120,7 @@ def _in_parts(recording: Recording) -> str:
 
 
 def _remarks(recording: Recording) -> Sequence[str]:
-    """What was noticed while it was measured."""
+    """Return the remarks that were recorded during the run, as sentences."""
     remarks = (remark.rstrip(".") for remark in recording.manifest.get("remarks", ()))
     return [f"{remark[0].upper()}{remark[1:]}." for remark in remarks if remark]
 
@@ -233,8 +239,10 @@ def _closed(blocks: Sequence[Block]) -> str:
 
 
 def _unconfirmed(blocks: Sequence[Block]) -> str:
-    """Name the systems without a counter. Runs from before counters were read have no ``connections``, and are
-    skipped."""
+    """Name the systems that have no server-side request counter to confirm the generator's count.
+
+    Samples without ``connections`` are skipped: they are from versions of the testbed that read no counters.
+    """
     systems = {system for _, system, samples in blocks for one in samples if one.connections and one.served is None}
     if not systems:
         return ""
@@ -258,7 +266,7 @@ def _named(blocks: Sequence[Block], say: Callable[[Sequence[Sample]], str]) -> s
 
 
 def _words(blocks: Sequence[Block], say: Callable[[Sequence[Sample]], str]) -> Iterator[str]:
-    """``set at the leader, 64 connections …: dkv 2 rounds, etcd 3 rounds``: systems of one cell stand together."""
+    """Yield one phrase per cell, such as ``set at the leader, 64 in flight: dkv 2 rounds, etcd 3 rounds``."""
     cells: dict[Cell, list[str]] = {}
     for cell, system, samples in blocks:
         cells.setdefault(cell, []).append(f"{wording.style(system).label} {say(samples)}")

@@ -1,6 +1,7 @@
-"""This module chooses the charts that a run's data allow, for ``summary``; ``plots`` draws them. Pure.
+"""Builds the charts that a benchmark run has enough data for. ``summary`` has ``plots`` draw them. Pure.
 
-Which cells stand together is asked of the cells themselves: those that differ in one property make a curve along it.
+A cell is one workload configuration, and a figure is a measurement that is a single number. Cells that differ in only
+one property, such as the number of requests in flight, form a curve along that property.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ Systems = Mapping[str, Sequence[Sample]]
 
 
 def rates(systems: Systems, where: str) -> str:
-    """``64 in flight: dkv does 18,300/s, 2.60 × etcd (JSON), 1.10 × ZooKeeper``; "" without ours."""
+    """Word a subtitle such as ``64 in flight: dkv does 18,300/s, 2.60 × etcd (JSON)``; "" if dkv was not measured."""
     if OURS not in systems:
         return ""
     beside = []
@@ -40,7 +41,10 @@ def rates(systems: Systems, where: str) -> str:
 
 
 def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -> str:
-    """``From 3 to 7 nodes dkv keeps 71% of its rate, etcd (JSON) 65%``; "" if nobody is in both."""
+    """Word a subtitle such as ``From 3 to 7 nodes dkv keeps 71% of its rate, etcd (JSON) 65%``.
+
+    ``began`` and ``ended`` map systems to their rates at the two sizes. Return "" if no system is in both.
+    """
     told = [
         (wording.style(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
         for system in sorted(began.keys() & ended.keys(), key=wording.order)
@@ -52,7 +56,10 @@ def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -
 
 
 def waits(by_rate: Mapping[int, Systems]) -> str:
-    """``p99 at 2,000/s: dkv 9.11 ms, etcd (JSON) 21.3 ms``: at the highest rate of those that most systems have."""
+    """Word a subtitle such as ``p99 at 2,000/s: dkv 9.11 ms, etcd (JSON) 21.3 ms``.
+
+    It uses the rate that was offered to the most systems, and the highest if there are several.
+    """
     rate = max(by_rate, key=lambda place: (len(by_rate[place]), place))
     told = [
         f"{wording.style(system).label} {number(spread(map(statistics.p99, samples)).median)} ms"
@@ -62,7 +69,7 @@ def waits(by_rate: Mapping[int, Systems]) -> str:
 
 
 def ahead(intervals: Sequence[Interval], label: str) -> str:
-    """``dkv is ahead of etcd (JSON) in 18 of 22 cells, behind in 2, no difference seen in 2``."""
+    """Word a subtitle such as ``dkv is ahead of etcd (JSON) in 18 of 22 cells, behind in 2``."""
     won = sum(interval.is_above_one for interval in intervals)
     lost = sum(interval.is_below_one for interval in intervals)
     unclear = len(intervals) - won - lost
@@ -72,7 +79,7 @@ def ahead(intervals: Sequence[Interval], label: str) -> str:
 
 
 BUSY = 64
-"""Requests in flight of the plots that show one number of them; the nearest that was measured, if it was not."""
+"""The number of requests in flight for plots that show only one. Subtitles use the nearest number that was measured."""
 
 FOREST_ROWS_MAX = 60
 """The most rows of a forest plot that fit on a screen. The tables have the rest."""
@@ -81,7 +88,7 @@ Cells = Mapping[Cell, Systems]
 
 
 def charts_of(recording: Recording, rng: Random) -> tuple[Chart, ...]:
-    """All that the run's data allow, in the order in which they are shown."""
+    """Return every chart that the run has data for, in display order."""
     cells = statistics.by_cell(recording.samples)
     closed = {cell: systems for cell, systems in cells.items() if cell.loop is Loop.CLOSED}
     return (
@@ -100,11 +107,11 @@ GROWN = {
     "rate-by-nodes": ("nodes", "as the cluster grows", " nodes"),
     "rate-by-keys": ("keys", "as the keys grow", " keys"),
 }
-"""Figures that were taken at several sizes → which size of theirs it is, how a title says it, and its unit."""
+"""Maps each figure that is measured at several sizes to the field that varies, a phrase for the title, and its unit."""
 
 
 def _by_connections(cells: Cells) -> Iterator[Curves]:
-    """Rates of cells that differ in nothing but their requests in flight, where there are two numbers at least."""
+    """Yield a chart of rate against requests in flight, for each set of two or more cells that differ only in that."""
     groups: dict[Cell, dict[int, Systems]] = {}
     for cell, systems in cells.items():
         groups.setdefault(msgspec.structs.replace(cell, connections=0), {})[cell.connections] = systems
@@ -140,8 +147,10 @@ def _lines(of: Mapping[int, Mapping[str, Sequence[T]]], quantity: Callable[[T], 
 
 
 def _tails(cells: Cells) -> Iterator[Curves]:
-    """Latency distributions: of plain sets and gets under the usual load, and of the open loop that is offered most
-    of those that most systems have."""
+    """Yield charts of latency by percentile: for sets and gets under the default load, and for one open loop.
+
+    The open loop is the one that was offered to the most systems, at the highest rate if there are several.
+    """
     usual = [cell for cell in cells if cell.operation in ("set", "get") and cell.loop is Loop.CLOSED]
     usual = [cell for cell in usual if cell == msgspec.structs.replace(_usual(cell), connections=BUSY)]
     open_ones = [cell for cell in cells if cell.loop is Loop.OPEN]
@@ -178,7 +187,7 @@ def _tail(system: str, samples: Sequence[Sample]) -> Line:
 
 
 def _offered(cells: Cells) -> Iterator[Curves]:
-    """Latency against the rate that an open loop offers, where it offered two at least."""
+    """Yield a chart of p99 against offered rate, for each open loop that was measured at two or more rates."""
     groups: dict[Cell, dict[int, Systems]] = {}
     for cell, systems in cells.items():
         if cell.loop is Loop.OPEN:
@@ -200,7 +209,7 @@ def _offered(cells: Cells) -> Iterator[Curves]:
 
 
 def _grown(recording: Recording) -> Iterator[Curves]:
-    """Rates by size, where all sizes took turns."""
+    """Yield a chart of rate against the number of nodes or keys, for each figure in GROWN that has several sizes."""
     for name, (axis, how, unit) in GROWN.items():
         of = {
             getattr(key, axis): systems
@@ -254,7 +263,7 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
 
 
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
-    """One forest plot for each peer, with every cell's ratio of rates."""
+    """Yield a forest plot for each other system, showing the ratio of dkv's rate to that system's in every cell."""
     peers = sorted({system for systems in cells.values() for system in systems} - {OURS}, key=wording.order)
     for peer in peers:
         rows: list[RatioRow] = []
@@ -275,11 +284,11 @@ def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
 
 
 WORDS = {"s": "seconds", "/s": "operations/s", "B": "bytes"}
-"""Units that are hard to read alone, below an axis."""
+"""Axis labels for units whose symbol alone would be hard to read."""
 
 
 def _strips(recording: Recording) -> Iterator[Strip]:
-    """Box plots of the figures that several systems have, or that were measured often enough for a distribution."""
+    """Yield box plots of the figures that several systems have, or that have enough values for a distribution."""
     for key, systems in statistics.by_figure(recording.figures).items():
         if key.name in GROWN or systems.keys() & wording.SHARDING:
             continue  # They have charts of their own.
@@ -303,7 +312,7 @@ def _strips(recording: Recording) -> Iterator[Strip]:
 
 
 def _usual(cell: Cell) -> Cell:
-    """The same operation under the usual circumstances."""
+    """Return the cell with the default value size, cluster size and key count, as a closed loop."""
     return Cell(operation=cell.operation, target=cell.target, connections=cell.connections, level=cell.level)
 
 
@@ -312,14 +321,14 @@ def _row_label(cell: Cell) -> str:
 
 
 def _rest(cell: Cell, axis: str) -> str:
-    """The circumstances that stay the same along ``axis``."""
+    """Describe the cell's properties other than ``axis``, which are constant in a chart along that axis."""
     told = [("connections", wording.pressure(cell)), ("value_bytes", wording.size(cell.value_bytes))]
     told += [("nodes", f"{cell.nodes} nodes"), ("keys", f"{wording.short(cell.keys)} keys")]
     return ", ".join(words for name, words in told if name != axis)
 
 
 def _stem(cell: Cell) -> str:
-    """The part of a file's name that identifies the cell. Usual properties are omitted."""
+    """Return the part of a chart's file name that identifies the cell. Default properties are omitted."""
     usual = _usual(cell)
     words = [*filter(None, (cell.level, cell.operation, cell.target))]
     words += [f"{cell.connections}c"] if cell.connections not in (0, BUSY) else []

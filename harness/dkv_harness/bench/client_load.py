@@ -1,7 +1,8 @@
-"""This program makes sets with one ``AsyncClient`` and many tasks, as an application does. ``clients`` runs it.
+"""A program that sends sets through one ``AsyncClient`` from many tasks, as an application does.
 
-Any build of dkv runs it by its path, so it imports nothing of the testbed: the library is that of the build.
-Arguments: the nodes, tasks, keys, seconds. It prints a JSON object with fields of a ``LoadResult``.
+``clients`` runs it by its path with the interpreter of the build under test, so that it uses that build's library. It
+therefore imports nothing from the testbed. Its arguments are NODES TASKS KEYS SECONDS, and it prints a JSON object with
+fields of ``LoadResult``.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from dkv.client import AsyncClient
 
 VALUE = "v" * 16
 WARM_S = 0.3
-"""Load before the clock starts, in which the client finds the leader and makes its connections."""
+"""The duration of the unmeasured warm-up, in which the client finds the leader and opens its connections."""
 
 
 async def main(nodes: str, tasks: int, keys: int, duration_s: float) -> dict[str, float]:
-    """A set that fails ends the program with its error."""
+    """Run the load and return its counts. A failed set raises, which ends the program."""
     names = itertools.cycle([f"k{number:07d}" for number in range(keys)])
 
     async def sets(until_s: float) -> int:

@@ -1,7 +1,8 @@
-"""These groups of ``bench --figures`` measure what dkv's clients get, for this build and each ``--build`` in turn.
+"""The groups of ``bench --figures`` that measure the throughput of dkv's clients, for this and other builds.
 
-``pipelining`` holds one connection against many. ``clients`` has a few plain clients, and one ``AsyncClient`` with many
-tasks. ``import`` times the command. Each build is used through its own library and its own command.
+``pipelining`` compares one connection with many. ``clients`` measures 1 and 8 plain HTTP clients, and one
+``AsyncClient`` with many tasks. ``import`` times ``dkv import``. Each ``--build`` is used through its own client
+library and its own command.
 """
 
 from __future__ import annotations
@@ -32,15 +33,17 @@ NODES = 3
 VALUE_BYTES = 16
 TASKS = 256
 IMPORTED_KEYS = 150_000
-"""New keys in each round of ``import``. The command's own start is then at most a tenth of its time."""
+"""The number of new keys in each round of ``import``. The command's start-up is then at most a tenth of its time."""
 IMPORT_S = 120.0
 CLIENT_LOAD = Path(__file__).with_name("client_load.py")
 
 Rate = Callable[[Runner, DkvNodes, int], Awaitable[float]]
-"""Measures one round, by its number. The nodes stand still before and after."""
+"""Measures a cluster's rate in the round with the given number. The nodes are paused before and after."""
 
 COMMANDS_METRIC, KEYS_METRIC = "dkv_server_proposals_applied_total", "dkv_kv_keys"
-"""A transaction is one command, so an import is confirmed by its keys, which are all new."""
+"""The server metrics that confirm a client's count. An import is checked by KEYS_METRIC, because its keys are all new
+and one transaction of many keys counts as one command.
+"""
 
 
 def _plain(operation: str, in_flight: int, connections: int) -> Rate:
@@ -54,20 +57,20 @@ def _plain(operation: str, in_flight: int, connections: int) -> Rate:
 
 
 async def pipelining(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``set-pipelined``, ``set-connected``, and the same of gets; this build alone. Raises HarnessError."""
+    """Measure sets and gets, pipelined on one connection and spread over many, on this build. Raises HarnessError."""
     ways = {"pipelined": 1, "connected": BUSY}
     rates = {f"{what}-{way}": _plain(what, BUSY, count) for what in ("set", "get") for way, count in ways.items()}
     await _measure(runner, [OURS], range(rounds + 1), "pipelining", rates)
 
 
 async def clients(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``set-1-client``, ``set-8-clients`` and ``async-client``. Raises HarnessError."""
+    """Measure the figures ``set-1-client``, ``set-8-clients`` and ``async-client``. Raises HarnessError."""
     rates = {"set-1-client": _plain("set", 1, 1), "set-8-clients": _plain("set", 8, 8), "async-client": _async_client}
     await _measure(runner, systems, range(rounds + 1), "clients", rates)
 
 
 async def imports(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``import``, which takes long enough to need no warm-up. Raises HarnessError."""
+    """Measure the figure ``import``, which takes long enough to need no warm-up round. Raises HarnessError."""
     await _measure(runner, systems, range(1, rounds + 1), "import", {"import": _import})
 
 
@@ -100,7 +103,7 @@ async def _async_client(runner: Runner, nodes: DkvNodes, number: int) -> float:
 
 
 async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
-    """The keys a second of one ``dkv import``, from the start of the command to its end."""
+    """Return the keys per second of one ``dkv import``, timed from the command's start to its exit."""
     values = traffic.Values(VALUE_BYTES, random.Random(runner.seed))
     names = (f"import-{number}/{traffic.key(index)}" for index in range(IMPORTED_KEYS))
 
@@ -123,8 +126,10 @@ async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
 async def _checked(
     nodes: DkvNodes, client: str, metric: str = COMMANDS_METRIC
 ) -> AsyncIterator[tuple[Leader, Callable[[int], None]]]:
-    """Resume the nodes for the block. The leader's ``metric`` must grow by the count that is passed to the yielded
-    check."""
+    """Resume the nodes for the ``with`` block, and verify the client's count of writes afterwards.
+
+    Yields the leader, and a function to call with that count. Raises HarnessError if the leader's ``metric`` grew less.
+    """
     leader, claimed = await nodes.resume_all(), list[int]()
     before = await counted_at([nodes.address(leader.name)], metric, ())
     yield leader, claimed.append

@@ -1,8 +1,8 @@
 """The closed-loop load generator: it keeps a fixed number of requests in flight on a number of connections.
 
-Each answer is followed at once by the next request on its connection, and each request has its own latency. The clock
-starts when every connection has had a reply, and stops at the last answer. The generator runs in its own process. It
-loads every system whose protocol is implemented in ``wires``, and also fills in their keys before a measurement.
+Each reply triggers the next request on its connection at once, and every request is timed. The clock starts when every
+connection has had a reply, and stops at the last reply. The generator runs in its own process. It can drive every
+system whose protocol is implemented in ``wires``, and is also used to preload their keys.
 """
 
 from __future__ import annotations
@@ -29,14 +29,18 @@ NAME = "closed loop of dkv-harness"
 CONNECT_S = 20.0
 """The timeout for all connections and their first replies. It is long because ZooKeeper commits each new session."""
 DIALLING_MAX = 64
-"""Connections that are made at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
+"""The most connections opened at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
 LAST_ANSWERS_S = 10.0
-"""The wait for the requests that are in flight at the end. They have failed after it."""
+"""How long to wait for the requests that are in flight at the end. After that they count as failed."""
 NS_PER_S = 1_000_000_000
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """``wire`` is ``module:Class``. With ``once`` the load ends after one pass, and ``duration_s`` is its limit."""
+    """The input of the generator's process.
+
+    ``wire`` names a ``Wire`` as ``module:Class``, and ``order`` has indices into ``requests``. If ``once`` is true, the
+    load ends after one pass through ``order``, and ``duration_s`` is only a time limit.
+    """
 
     wire: str
     addresses: list[str]
@@ -116,7 +120,7 @@ class ClosedLoop:
         )
 
     async def _connect(self, connections: list[_Connection]) -> None:
-        """Open the connections, and warm each up with a request. With ``once`` there is no request to spare."""
+        """Open the connections, and warm each up with one request, unless ``once`` requires each to be sent once."""
         job, loop = self._job, asyncio.get_running_loop()
         kind: type[Wire[Any]] = pkgutil.resolve_name(job.wire)
         prepared = {address: [kind.prepare(each, address) for each in job.requests] for address in job.addresses}
@@ -136,7 +140,7 @@ async def _wait_idle(connections: Sequence[_Connection]) -> None:
 
 
 class _Connection(asyncio.Protocol):
-    """A connection that is lost or breaks the protocol fails what it has in flight, and is not made again."""
+    """One connection of the generator. After a loss or a protocol error, its requests fail and it is not reopened."""
 
     def __init__(self, closed_loop: ClosedLoop, wire: Wire[Any], prepared: Sequence[Any]) -> None:
         self._loop, self.wire, self._requests = closed_loop, wire, map(prepared.__getitem__, closed_loop.order)
@@ -146,7 +150,7 @@ class _Connection(asyncio.Protocol):
         self.idle.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass of it.
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of it.
 
     def connection_lost(self, error: Exception | None) -> None:
         self._loop.failed += self._in_flight
@@ -167,7 +171,7 @@ class _Connection(asyncio.Protocol):
         self.send(len(answered) if now_ns < loop.deadline_ns else 0, now_ns)
 
     def send(self, count: int, now_ns: int) -> None:
-        """Send the next ``count`` requests, as far as there are any, and the wire's own pending bytes."""
+        """Send up to ``count`` further requests, and any protocol bytes that the wire has pending."""
         if self._transport is None:
             return
         requests = list(itertools.islice(self._requests, count))

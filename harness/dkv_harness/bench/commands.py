@@ -1,6 +1,7 @@
-"""These functions do the work of the verbs ``bench`` and ``compare``, for ``cli/bench.py``.
+"""Implements ``dkv-harness bench`` and ``compare``, whose options are defined in ``cli/bench.py``.
 
-``bench`` makes a ``Plan`` of the options, measures its cells and then its groups of figures, and writes the summary.
+``bench`` turns the options into a ``Plan``. It measures the plan's cells (workload configurations), then its groups of
+figures (single numbers such as failover times), and writes the summary.
 """
 
 from __future__ import annotations
@@ -49,9 +50,9 @@ PACKAGES = ("dkv", "dkv_harness")
 
 
 def compile_bytecode() -> str:
-    """Compile the bytecode, as an installer does. Returns a sentence if that cannot be done, else "".
+    """Compile dkv and the testbed to bytecode, as an installer does. Return a message if that fails, else "".
 
-    A checkout has none where PYTHONDONTWRITEBYTECODE is set, and compiling it is a third of a node's start.
+    A checkout has no bytecode if PYTHONDONTWRITEBYTECODE is set, and compiling takes a third of a node's start-up time.
     """
     for package in PACKAGES:
         spec = find_spec(package)
@@ -63,14 +64,18 @@ def compile_bytecode() -> str:
 
 @dataclass(frozen=True, slots=True)
 class FigureGroup:
-    """Figures that are measured together. ``repetitions`` is the default, and ``minutes`` about what that takes."""
+    """One choice of ``--figures``: figures that are measured together.
+
+    ``repetitions`` is the default number of rounds, ``minutes`` is about how long those take, and ``what`` describes
+    the group.
+    """
 
     measure: Callable[[Runner, Sequence[str], int], Awaitable[None]]
     repetitions: int
     minutes: float
     what: str
     is_of_load: bool = True
-    """False where it makes no difference by which protocol a system is loaded, so that etcd is measured once."""
+    """Whether the result depends on the client protocol. If not, etcd is measured once, not by both JSON and gRPC."""
 
 
 GROUPS: Mapping[str, FigureGroup] = {
@@ -97,7 +102,7 @@ GROUPS: Mapping[str, FigureGroup] = {
 
 
 def chosen_figures(words: str) -> tuple[str, ...]:
-    """Names of groups, with commas; "all" or "none". UsageError for others."""
+    """Parse ``--figures``: comma-separated group names, "all" or "none". Raises UsageError for an unknown name."""
     names = [word.strip() for word in words.split(",") if word.strip() and word.strip() != "none"]
     if names == ["all"]:
         return tuple(GROUPS)
@@ -122,17 +127,17 @@ async def measure_figures(
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What the options ask for."""
+    """What a run will measure, according to the options."""
 
     systems: Sequence[str]
     missing: Sequence[str]
-    """A sentence for each peer that is not installed."""
+    """A message for each system to compare with that is not installed."""
     cells: Sequence[Cell]
     groups: Mapping[str, FigureGroup]
     make: Callable[[str, Path, int], Contender]
-    """Takes a system, its directory and its number of nodes."""
+    """Creates a cluster, not yet started, from a system's name, a directory and a number of nodes."""
     manifest: Mapping[str, Any]
-    """The fields that differ by the kind of run."""
+    """The manifest's fields that depend on the kind of run."""
 
 
 def _peers_plan(options: Mapping[str, Any]) -> Plan:
@@ -200,14 +205,15 @@ def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 
 SEEDS = 2**31
 OTHERS_PER_PROCESSOR = 0.5
-"""The load average for each processor above which the machine counts as busy."""
+"""The load average per processor above which the machine counts as busy before a run."""
 
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
-    """Returns the exit code. ``given`` names the options that were typed. Raises HarnessError."""
+    """Run the benchmark and return the exit code. ``given`` names the options that were typed. Raises HarnessError."""
     plan = _plan(options, given)
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # A thousand connections, and more to shards.
+    # A cell may need a thousand connections, and a sharded cluster more.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     wanted = run.stages(plan.cells, plan.systems, options["rounds"], matrix.is_able)
     files, seed = _files(options, plan)
     if uncompiled := compile_bytecode():
@@ -243,7 +249,7 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
 
 
 def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
-    """A new run's directory, or one more part of the run there; and the seed. Raises HarnessError."""
+    """Create the run's files, or open those of ``--into``. Return them and the random seed. Raises HarnessError."""
     into = options["into"]
     if into is not None and options["out"] is not None:
         raise UsageError("--out begins a run and --into adds to one: choose")
@@ -256,14 +262,14 @@ def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
 
 
 def _already_measured(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
-    """A sentence on the blocks that an earlier part of the run has measured, if there are any."""
+    """Yield a message if ``--into`` skips blocks of load that an earlier part of the run has measured."""
     before, now = (sum(block.counts for stage in stages for block in stage.blocks) for stages in (wanted, left))
     if now < before:
         yield f"{before - now} of {before} blocks belong to rounds that the run has already: they are not taken again"
 
 
 def _load_warning() -> Iterator[str]:
-    """A warning if the machine is busy. It is called before anything starts, so all load is that of other programs."""
+    """Yield a warning if the machine is busy. Call it before any node starts, so that only other programs count."""
     load, processors = os.getloadavg()[0], os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
@@ -287,7 +293,7 @@ def _time_estimates(
 
 
 def _unsupported_cells(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
-    """A sentence for each system that cannot do some cell."""
+    """Return a message for each system that does not support some of the cells."""
     lacks = {system: [matrix.name(cell) for cell in cells if not matrix.is_able(system, cell)] for system in systems}
     return [f"{system} has no {', '.join(names)}: left out there" for system, names in lacks.items() if names]
 
@@ -340,7 +346,7 @@ def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, An
 
 
 def compare(before: Path, after: Path, *, as_json: bool) -> int:
-    """Print what became of the first run's figures in the second. Raises HarnessError."""
+    """Print how run ``after`` differs from run ``before``, and return the exit code. Raises HarnessError."""
     from dkv_harness.bench import comparison
 
     runs = recording.read(before), recording.read(after)

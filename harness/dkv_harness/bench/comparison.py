@@ -1,9 +1,11 @@
-"""``compare`` tells what became faster or slower between two runs. The verb of that name prints it. Pure.
+"""Finds what became faster or slower between two benchmark runs A and B, for ``dkv-harness compare``. Pure.
 
-Two runs were not taken in turn: the machine may have changed between them. So ours is judged by its ratio to a peer
-that stood beside it in both runs, where there is one, and by its bare rate otherwise; peers are shown to tell what the
-machine did, and are never a regression. Closed loops are judged by rate, open ones by p99, figures by what they are.
-Failures and load tests are judged as a whole, by ``whole_runs``.
+The machine's speed may have changed between the runs. So if both runs also measured a peer (another system, such as
+etcd), dkv is judged by its ratio to that peer, and otherwise by its absolute result. Peers are shown as a measure of
+the machine, and never count as a regression.
+
+Closed loops are judged by their rate, open loops by their p99, and figures (single measurements) by their values.
+Failures and Locust load tests are judged over all their requests together; see ``whole_runs``.
 """
 
 from __future__ import annotations
@@ -30,19 +32,22 @@ from dkv_harness.measures.wording import OURS
 from dkv_harness.terminal import table
 
 MATTERS = 0.05
-"""A smaller difference is not reported, however certain it is: two runs of one program differ by as much."""
+"""The smallest relative difference that is reported, however certain: two runs of one program differ by this much."""
 FAILOVER, EVENT = "failover", "event "
-"""How the name of the failover's figures begins, and how that of an event's rows does."""
+"""FAILOVER is the prefix of the failover figures' names, and EVENT is the prefix of the labels of events' rows."""
 EVENT_FACTOR = 2.0
 EVENT_FIGURES = {
     "stall_ms": ("ms stall", 250.0),
     "slow_per_cent": ("% slow", 10.0),
     "recovery_ms": ("ms to recover", 2_000.0),
 }
-"""The figures of an event → their unit and margin. An event happens once in a round, so there is no interval. A figure
-differs if it is ``EVENT_FACTOR`` times the other and greater by the margin. The timeouts of elections are drawn between
-one length and twice that. A busy machine adds a tenth of a second to a stall, and makes a few per cent slow; one such
-hiccup anywhere in a window also ends its recovery, so that margin is half of a usual window."""
+"""Maps each compared result of an event, such as ``kill leader``, to its unit and its margin.
+
+An event happens once per round, so there is no confidence interval. Two values differ if one is more than EVENT_FACTOR
+times the other and also exceeds it by the margin. The factor is 2 because election timeouts are drawn from T to 2T. The
+margins allow for a busy machine, which adds 0.1 s to a stall and makes a few per cent of the requests slow. One such
+hiccup anywhere in an event's window postpones its recovery, so that margin is half of a usual window.
+"""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
@@ -57,12 +62,16 @@ class Change(StrEnum):
 
 
 BETTER_WORSE = {True: (Change.FASTER, Change.SLOWER), False: (Change.SLOWER, Change.FASTER)}
-"""Whether more is better → the verdict on more, on less."""
+"""Maps whether more is better to the verdicts on an increase and on a decrease."""
 
 
 @dataclass(frozen=True, slots=True)
 class ComparedRow:
-    """One system in one cell, or one figure of it. ``ratio`` is B/A; ``beside``: the same of the ratios to ``peer``."""
+    """The comparison of one measurement of one system. ``a`` and ``b`` are its values in the two runs.
+
+    ``ratio`` is the confidence interval of B/A. If there is a ``peer``, ``beside`` and ``beside_median`` are the
+    interval and the value of B/A for the system's ratio to that peer.
+    """
 
     what: str
     system: str
@@ -82,7 +91,7 @@ class ComparedRow:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Rows of what both have; ``warnings`` tell the rest, and what weakens them."""
+    """A row for each measurement that both runs have. ``warnings`` name unmatched cells and reasons for doubt."""
 
     a: Recording
     b: Recording
@@ -93,7 +102,7 @@ class Comparison:
 
     @property
     def exit_code(self) -> int:
-        """The exit code of ``compare``: whether dkv became slower, or that could not be judged."""
+        """The exit code of ``compare``: dkv became slower, that could not be judged, or all is fine."""
         if any(row.is_regression for row in self.rows):
             return CompareExit.SLOWER
         return CompareExit.UNDECIDED if self.undecided else CompareExit.FINE
@@ -104,12 +113,12 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
         return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
     rows = [*_cells(a.samples, b.samples, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]
-    rows.sort(key=lambda row: wording.order(row.system))  # stable: ours in the order of its cells, then the peers
+    rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
     return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), _undecided(a, b, rows))
 
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
-    """Why the comparison decides nothing, or "". Peers count only if neither run has dkv."""
+    """Return why no verdict is possible, or "". The peers' rows count only if neither run has dkv."""
     systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
     systems |= {row.system for row in a.events + b.events}
     if systems.intersection(OUR_SYSTEMS):
@@ -166,7 +175,10 @@ def _limit(run: Recording) -> Figure | None:
 
 
 def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
-    """Whether both searched the limit of one load under one requirement, to the end. None unless both searched."""
+    """Return whether both runs completed ``--dkv-find-limit`` with the same load and requirement.
+
+    Return None unless both runs are such searches.
+    """
     before, after = _limit(a), _limit(b)
     if before is None or after is None:
         return None
@@ -179,7 +191,7 @@ def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
 
 
 def _limits(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """The row of the highest rates that two searches found. Each is as exact as the search's last gap."""
+    """Yield the row that compares two searches' highest rates. Each rate is exact only to a factor of LIMIT_GAP."""
     if (before := _limit(a)) and (after := _limit(b)) and _have_alike_limits(a, b):
         ratio = statistics.ratio(after.value, before.value)
         verdict = Change.FASTER if ratio > LIMIT_GAP else Change.SLOWER if ratio < 1 / LIMIT_GAP else Change.SAME
@@ -209,7 +221,10 @@ def _figures(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
 
 
 def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """The rows of each event that both runs have. Lists are paired by their commands, unless each run has only one."""
+    """Yield the rows of each event that both runs have.
+
+    If each run has one list of events, those two are compared. Otherwise only identical lists are.
+    """
     pairs = list(product(tables_of(a.events), tables_of(b.events)))
     if len(pairs) > 1:
         pairs = [(one, other) for one, other in pairs if one.listed == other.listed]
@@ -227,7 +242,10 @@ Place = tuple[EventTable, int]
 
 
 def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[ComparedRow]:
-    """The row of an event's stall, and one for each further figure that is not 0 in both runs."""
+    """Yield a row for each of an event's EVENT_FIGURES, and one for its failures, unless it is 0 in both runs.
+
+    If a value is missing, or the conditions differ (``are_alike`` is false), end with a row that has no verdict.
+    """
     what = f"{EVENT}{a[1]}, {a[0].commands[a[1]]}"
     for figure, (unit, margin) in EVENT_FIGURES.items():
         before, after = (table.median(number, system, figure) for table, number in (a, b))
@@ -271,7 +289,7 @@ def _row(
 
 
 def _verdict(interval: Interval, more_is_better: bool) -> Change:
-    """Report a change only if the whole interval lies beyond ``MATTERS``."""
+    """Report a change only if the whole interval of B/A is more than MATTERS away from 1."""
     more, less = BETTER_WORSE[more_is_better]
     if interval.low > 1 + MATTERS:
         return more
@@ -311,7 +329,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
 
 
 def _differences(a: Any, b: Any) -> str:
-    """``etcd 3.4.23 → 3.5.1``."""
+    """Describe how two manifest fields differ, such as ``etcd 3.4.23 → 3.5.1``; "" if they do not."""
     if not isinstance(a, dict) or not isinstance(b, dict):
         return "" if a == b else f"{a} → {b}"
     keys = [key for key in {**a, **b} if a.get(key) != b.get(key) and key != "load_average_before"]
@@ -322,7 +340,7 @@ HEAD = ("what", "system", "A", "B", "B/A", "beside a peer, B/A", "verdict")
 
 
 def texts(row: ComparedRow) -> tuple[str, ...]:
-    """A row's texts, under HEAD."""
+    """Format a row as one string per column of HEAD."""
     beside = ""
     if row.beside is not None and row.beside_median is not None:
         label = wording.style(row.peer).label
@@ -339,13 +357,13 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
 
 
 def _verdict_text(row: ComparedRow) -> str:
-    """The verdict in words. A size is better or worse, not faster."""
+    """Word a row's verdict. Anything but a time or a rate is "better" or "worse", not "faster" or "slower"."""
     is_time = row.unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
     return row.verdict if is_time else {Change.FASTER: "better", Change.SLOWER: "worse"}.get(row.verdict, row.verdict)
 
 
 def text(comparison: Comparison) -> str:
-    """The whole of it, in lines for a terminal: the answer first."""
+    """Format the comparison for a terminal: the overall result, then the warnings, then the table."""
     slower = [row for row in comparison.rows if row.is_regression]
     faster = [row for row in comparison.rows if row.system in OUR_SYSTEMS and row.verdict is Change.FASTER]
     ours = sum(row.system in OUR_SYSTEMS for row in comparison.rows)

@@ -1,9 +1,11 @@
-"""A contender is a ``System`` that a benchmark measures: it adds load and a stopwatch to the system's processes.
+"""``Contender`` is a cluster of one system in a benchmark, with methods to put it under load and to time it.
 
-``Runner`` starts the contenders of a comparison at once, and stops all but one by SIGSTOP, because idle clusters would
-take processor time from the one that is measured (three nodes at rest: dkv 0.06 cores, etcd 0.04, PySyncObj 0.02,
-ZooKeeper 0.01; more after a load). A cluster that is resumed may elect anew, so ``resume_all`` waits until it is
-settled. Invariant: no node is polled while it is loaded.
+``Runner`` starts all contenders of a comparison together and pauses all but one with SIGSTOP, because idle clusters
+would take CPU time from the one being measured. (Three idle nodes use 0.06 cores for dkv, 0.04 for etcd, 0.02 for
+PySyncObj and 0.01 for ZooKeeper, and more after a load.) A resumed cluster may hold an election, so ``resume_all``
+waits until it is settled: all nodes follow one leader, which has acknowledged a write.
+
+Invariant: no node is polled while it is under load.
 """
 
 from __future__ import annotations
@@ -37,22 +39,22 @@ from dkv_harness.systems.dkv import DkvSystem
 SERVE_S = 60.0
 """The timeout for the first write of a new cluster, or after a leader's death."""
 CHECK_S = 5.0
-"""The interval of checks for dead nodes during a timing. It exceeds a usual failover, so none disturbs one."""
+"""How often ``first_acknowledged`` checks for dead nodes. A usual failover ends sooner, so no check disturbs it."""
 SETTLE_S = 30.0
 """The timeout for a leader that all nodes follow, after nodes were resumed or restarted."""
 STEADY_S = 0.3
-"""A cluster is settled when its leader has not changed for so long: a few heartbeats of every system."""
+"""A cluster is settled when its leader has not changed for this long, which is a few heartbeats of every system."""
 POLL_S = 0.02
 ATTEMPT_S = 0.25
-"""The timeout of one of the stopwatch's attempts to write."""
+"""The timeout of one write attempt in ``first_acknowledged``."""
 OPEN_S_MAX = 4 * ATTEMPT_S
-"""The stopwatch may start threads for attempts that are open so long: some wait ATTEMPT_S for each of their steps."""
+"""The longest that one write attempt may block, since some apply ATTEMPT_S to each step. It sizes the thread pool."""
 STATUS_S = 1.0
 """The timeout of a single request outside the load. A running node answers within milliseconds."""
 LOG_LINES = 20
 METRICS_S = 10.0
 ONE_EACH = sys.maxsize
-"""The number of connections that stands for one connection per request in flight."""
+"""The value in ``connection_counts`` that means one connection per request in flight."""
 
 
 class Unmeasurable(Refused):
@@ -74,12 +76,12 @@ class Contender(ABC):
     system: DkvSystem | AdaptedSystem
     """Starts, stops, kills and observes the nodes."""
     durability: str
-    """What an acknowledged write survives."""
+    """A description of which failures an acknowledged write survives."""
     dialect: Dialect
     batch_max: ClassVar[int]
-    """Most sets in one request, where many keys are loaded."""
+    """The most sets in one request when keys are preloaded."""
     connection_counts: ClassVar[Sequence[int]] = (ONE_EACH,)
-    """The numbers of connections to a node among which its best is looked for."""
+    """The numbers of connections per node that are tried during the warm-up. The fastest is then measured."""
     first_write_s: float
     """The time from the start of the nodes to the first acknowledged write. ``start`` sets it."""
 
@@ -89,47 +91,47 @@ class Contender(ABC):
 
     @abstractmethod
     def version(self) -> str:
-        """The program's name and version."""
+        """Return the program's name and version."""
 
     @abstractmethod
     def peer_ports(self) -> frozenset[int]:
-        """The ports on which the nodes talk to each other."""
+        """Return the ports on which the nodes talk to each other."""
 
     @abstractmethod
     def role(self, sample: NodeSample) -> str:
-        """``leader`` or ``follower``; anything else for a node that does neither."""
+        """Return a node's role: ``leader``, ``follower``, or any other string if it is neither."""
 
     @abstractmethod
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
-        """Whether a write that is sent to this node is acknowledged. Blocks for so long at most."""
+        """Send one write to this node, and return whether it was acknowledged within ``timeout_s``. Blocks."""
 
     @abstractmethod
     def holds(self, address: str, key: str) -> bool:
-        """Whether the node has the key in its own state, by a read of level none. Blocks for STATUS_S at most."""
+        """Return whether the node has the key in its local state, by a stale read. Blocks for up to STATUS_S."""
 
     @abstractmethod
     async def load(
         self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
     ) -> LoadResult:
-        """Send the cell's load to these nodes, on so many connections in all."""
+        """Send the cell's load to these nodes for ``duration_s``, over ``connections`` connections in total."""
 
     async def served(self, addresses: Sequence[str]) -> int | None:
-        """The replies that these nodes have given so far by their own count; None if the system has no counter."""
+        """Return how many replies these nodes have sent, by their own counters; None if the system has none."""
         return None
 
     @abstractmethod
     async def fill(self, keys: int, values: Values) -> None:
-        """Give the first ``keys`` keys (``traffic.key``) their values."""
+        """Preload the first ``keys`` keys, as named by ``traffic.key``, with their values."""
 
     @abstractmethod
     def generator(self, cell: Cell, connections: int) -> str:
-        """The name of the generator that makes this cell's load."""
+        """Return the name of the load generator that is used for this cell."""
 
     async def first_acknowledged(self, names: Sequence[str], every_s: float) -> float:
-        """The ``time.monotonic()`` at which one of these nodes first acknowledged a write that began from now on.
+        """Keep sending writes to these nodes, and return the ``time.monotonic()`` of the first acknowledgement.
 
-        Each node is tried ``every_s`` on a new connection, however many attempts are still open. So attempts that wait
-        for a dead leader do not hide the moment when another one would be answered.
+        A new attempt starts at each node every ``every_s``, on a new connection, even if earlier ones are still
+        waiting. So attempts that hang on a dead leader do not hide the moment when writes become possible again.
         """
         over, deadline, addresses = threading.Event(), AwakeDeadline(SERVE_S), [*map(self.address, names)]
         attempts: list[Future[float]] = []
@@ -174,7 +176,10 @@ class Contender(ABC):
         return await self.wait_settled()
 
     async def wait_settled(self, *, at_once: bool = False) -> Leader:
-        """Wait until one leader is followed by all nodes and has acknowledged a write: for STEADY_S, or ``at_once``."""
+        """Wait until all nodes follow one leader and it acknowledges a write. Return that leader.
+
+        Unless ``at_once`` is true, the leader must also have been unchanged for STEADY_S.
+        """
         deadline_s, since_s, last = time.monotonic() + SETTLE_S, 0.0, None
         while time.monotonic() < deadline_s:
             leader, now_s = await self.leader(), time.monotonic()
@@ -189,7 +194,7 @@ class Contender(ABC):
         raise Undecided(f"{self.name} has had no steady leader for {SETTLE_S:g} s; {logs}")
 
     async def leader(self) -> Leader | None:
-        """The one node that leads now, if all others follow."""
+        """Return the leader if exactly one node leads and all others follow; otherwise None."""
         others = [sample for sample in await self.system.observe() if self.role(sample) != "follower"]
         return Leader(others[0].node, others[0].term) if [*map(self.role, others)] == ["leader"] else None
 
@@ -199,15 +204,15 @@ class Contender(ABC):
                 raise NodeDied(name, code, self.system.run_dir.log_tail(name, LOG_LINES))
 
     def address(self, name: str) -> str:
-        """``host:port`` where the node serves clients."""
+        """Return the ``host:port`` at which the node serves clients."""
         return str(self.system.facts(name)["rest"])
 
     def pids(self) -> dict[str, int]:
-        """Each node's process id, as of the last ``wait_settled``."""
+        """Return each node's process id, as of the last ``wait_settled``."""
         return {name: int(self.system.facts(name)["pid"]) for name in self.system.nodes}
 
     def targets(self, cell: Cell, leader: Leader) -> list[str]:
-        """The addresses that the cell's load goes to."""
+        """Return the addresses of the nodes that ``cell.target`` selects."""
         others = [name for name in self.system.nodes if name != leader.name]
         names = {"leader": [leader.name], "follower": others[:1] or [leader.name], "spread": list(self.system.nodes)}
         return [self.address(name) for name in names[cell.target]]
@@ -224,7 +229,10 @@ class Contender(ABC):
 async def counted_at(
     addresses: Sequence[str], name: str, labels: Sequence[str], without: Sequence[str] = ()
 ) -> int | None:
-    """See ``fairness.counter``; the sum over these nodes' ``/metrics``. Raises HarnessError."""
+    """Sum a counter over these nodes' ``/metrics``; None if a node lacks it. Raises HarnessError.
+
+    ``labels`` and ``without`` select its series, as in ``fairness.counter``.
+    """
 
     def read(address: str) -> int | None:
         try:

@@ -1,7 +1,9 @@
-"""This module holds each node to a share of a core, by Linux's control groups of version 1 or 2, for ``sharding``.
+"""Limits each node to a share of one core with Linux control groups (cgroups v1 or v2), for ``sharding``.
 
-Nodes on shared cores show only what they cost in all. With an equal share each, the busiest node sets the rate, as it
-does where every node has a machine. Invariant: nothing is written but in the groups that are made here.
+When nodes share cores freely, the rate reflects only their total CPU cost. With an equal quota each, the busiest node
+sets the rate, as it does when every node has its own machine.
+
+Invariant: this module writes only to the cgroups that it creates.
 """
 
 from __future__ import annotations
@@ -16,10 +18,9 @@ from pathlib import Path, PurePosixPath
 from dkv_harness.errors import Refused
 
 PERIOD_US = 10_000
-"""The scheduling period. It is short, so that a node which has used its share delays the others by milliseconds
-only."""
+"""The scheduling period. It is short, so that a node that has used up its quota stalls only for milliseconds."""
 QUOTA_US = 1_600
-"""Nine nodes with so much of each period leave a light generator room on two cores."""
+"""A node's CPU time per period. On two cores, nine such nodes leave room for a light load generator."""
 SHARE = QUOTA_US / PERIOD_US
 MOUNTS, MEMBERSHIPS = Path("/proc/self/mountinfo"), Path("/proc/self/cgroup")
 
@@ -30,16 +31,17 @@ class NoControlGroups(Refused):
 
 @dataclass(frozen=True, slots=True)
 class Parent:
-    """A control group in which ours might be made."""
+    """A cgroup under which ours might be created, and its cgroup version."""
 
     path: Path
     version: int
 
 
 def parents(mounts: str, memberships: str) -> list[Parent]:
-    """The places to try, the best first, by this process's ``mountinfo`` and ``cgroup`` (proc(5)). Pure.
+    """Return the cgroups to try as parents, the best first, given this process's ``mountinfo`` and ``cgroup`` files.
 
-    In version 2 a group that has processes cannot have limited children, so the ancestors of our own are tried too.
+    In version 2 a cgroup that contains processes cannot have children with limits, so our own cgroup's ancestors are
+    tried too. The files are described in proc(5). Pure.
     """
     rows = (line.split(":", 2) for line in memberships.splitlines())
     own = {controller: PurePosixPath(path) for _, names, path in rows for controller in names.split(",")}
@@ -56,16 +58,16 @@ def parents(mounts: str, memberships: str) -> list[Parent]:
 
 
 def settings(version: int, quota_us: int | None) -> dict[str, str]:
-    """The files that set a limit, in the order of writing, and their texts. None lifts the limit. Pure."""
+    """Return the files that set a CPU quota and their contents, in the order of writing. None lifts the quota."""
     if version == 2:
         return {"cpu.max": f"{quota_us or 'max'} {PERIOD_US}"}
     return {"cpu.cfs_period_us": str(PERIOD_US), "cpu.cfs_quota_us": str(quota_us or -1)}
 
 
 class ControlGroups:
-    """A group for each process that it is given. ``close`` removes them, once the processes have ended.
+    """Creates one cgroup per process. Call ``close`` after the processes have ended, to remove the cgroups.
 
-    Raises NoControlGroups, here and in each method.
+    The constructor and ``limited`` raise NoControlGroups.
     """
 
     def __init__(self) -> None:
@@ -75,7 +77,7 @@ class ControlGroups:
 
     @contextmanager
     def limited(self, pids: Iterable[int]) -> Iterator[None]:
-        """Each of these processes, with all its threads, gets SHARE of a core meanwhile."""
+        """Limit each process, with all its threads, to SHARE of a core during the ``with`` block."""
         with ExitStack() as lifting:
             for pid in pids:
                 with _refusing():
@@ -88,7 +90,7 @@ class ControlGroups:
 
     def close(self) -> None:
         while self._made:
-            with suppress(OSError):  # It still has a process, and stays without a limit.
+            with suppress(OSError):  # A cgroup that still has a process stays, without a limit.
                 self._made.pop().rmdir()
 
     def _limit(self, pid: int, quota_us: int | None) -> None:
@@ -100,7 +102,7 @@ class ControlGroups:
         return self._made[-1]
 
     def _find_parent(self) -> Parent:
-        """The first of ``parents`` in which a group can be made and limited."""
+        """Return the first of ``parents`` in which a cgroup can be created and limited."""
         with _refusing():
             places = parents(MOUNTS.read_text(), MEMBERSHIPS.read_text())
         why = "no controller for processor time is mounted"
@@ -117,7 +119,7 @@ class ControlGroups:
 
 def _write(group: Path, texts: dict[str, str]) -> None:
     for name, text in texts.items():
-        with (group / name).open("r+") as file:  # A file that the kernel does not offer is not made.
+        with (group / name).open("r+") as file:  # "r+" does not create a file that the kernel does not offer.
             file.write(text)
 
 

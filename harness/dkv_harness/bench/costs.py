@@ -1,9 +1,8 @@
-"""These groups of ``bench --figures`` measure resources: ``costs`` those of a set, ``keys`` those of a stored key.
+"""The groups of ``bench --figures`` that measure resource use: ``costs`` per set, and ``keys`` per stored key.
 
-For sets at the leader (64 connections, 16 bytes), the figures are differences of the kernel's counters over a block, by
-the sets that were acknowledged. Disk: ``write_bytes`` of /proc/PID/io, which counts pages as they are dirtied. Wire:
-what TCP sent over the nodes' own connections, by ``ss`` (payload, without headers; both directions), the reads of a
-block being none.
+``costs`` sends only sets of 16 bytes to the leader, on 64 connections. It divides the growth of the kernel's counters
+by the number of acknowledged sets. Disk use is ``write_bytes`` of /proc/PID/io, which counts pages as they are dirtied.
+Network use ("wire") is the TCP payload between the nodes in both directions, without headers, as ``ss`` reports it.
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ from dkv_harness.errors import Refused, Undecided
 from dkv_harness.measures.measurements import Cell
 
 Socket = tuple[str, str]
-"""The address of this end and of the other one."""
+"""A TCP socket's local address and peer address."""
 SENT = re.compile(r"\bbytes_sent:(\d+)")
 COLUMNS = 4
 """The columns in a socket's first line from ``ss`` with a state filter: Recv-Q, Send-Q, local address, peer address."""
 
 
 def sockets(ports: Collection[int]) -> dict[Socket, int]:
-    """The bytes sent by each established connection that has one of these ports at either end. Raises Refused."""
+    """Return the bytes sent by each established socket with one of these ports at either end. Raises Refused."""
     if shutil.which("ss") is None:
         raise Refused("no program ss, which tells what the nodes send to each other: Debian has it in iproute2")
     command = ["ss", "-tinH", "state", "established"]
@@ -42,7 +41,7 @@ def sockets(ports: Collection[int]) -> dict[Socket, int]:
 
 
 def parse(told: str) -> dict[Socket, int]:
-    """The bytes sent by each socket, from the output of ``ss -tinH``, which omits the count where it is 0."""
+    """Parse the output of ``ss -tinH`` into the bytes sent by each socket. ``ss`` omits a count of 0."""
     found: dict[Socket, int] = {}
     ends: Socket | None = None
     for line in told.splitlines():
@@ -56,7 +55,7 @@ def parse(told: str) -> dict[Socket, int]:
 
 
 def sent_between(before: Mapping[Socket, int], after: Mapping[Socket, int]) -> int:
-    """The bytes sent between two readings, by the sockets of the later one. A new socket counts in full."""
+    """Return the bytes sent between two readings, by the sockets in the later one. A new socket counts in full."""
     return sum(sent - min(sent, before.get(ends, 0)) for ends, sent in after.items())
 
 
@@ -72,7 +71,7 @@ US_PER_S = 1e6
 
 
 async def costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``cpu-per-operation``, ``disk-per-write``, ``wire-per-write``. Raises HarnessError."""
+    """Measure the figures ``cpu-per-operation``, ``disk-per-write`` and ``wire-per-write``. Raises HarnessError."""
     values = traffic.Values(CELL.value_bytes, random.Random(runner.seed))
     async with runner.all_up(systems, NODES, "costs") as contenders:
         for number in range(rounds + 1):
@@ -103,7 +102,7 @@ async def _block(contender: Contender, rng: random.Random) -> Mapping[str, tuple
 
 
 def _counters(contender: Contender) -> tuple[int, Mapping[Socket, int]]:
-    """Bytes written to disk so far, and bytes sent by each of the sockets between nodes."""
+    """Return the bytes that all nodes have written to disk so far, and those sent by each socket between nodes."""
     written = sum(map(machine.written_bytes, contender.pids().values()))
     return written, sockets(contender.peer_ports())
 
@@ -121,8 +120,8 @@ START_S_MAX = 120.0
 async def key_costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Measure the figures ``memory-per-key``, ``disk-per-key`` and ``restart``. Raises HarnessError.
 
-    Memory and disk are what an idle cluster has grown by through the keys, for each key and node. A restart lasts from
-    the start of a killed follower until it follows a leader and reads the last key from its own state.
+    Memory and disk are the growth of an idle cluster after the keys were stored, per key and per node. A restart lasts
+    from the launch of a killed follower until it follows a leader and serves the last key from its own state.
     """
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
@@ -153,13 +152,16 @@ async def _key_cost(runner: Runner, contender: Contender, keys: int, number: int
 
 
 def _used(contender: Contender) -> tuple[int, int]:
-    """The resident memory and the disk blocks of all nodes together, in bytes."""
+    """Return the resident memory and the disk usage of all nodes together, in bytes."""
     memory = sum(map(machine.memory_bytes, contender.pids().values()))
     return memory, machine.disk_bytes(map(contender.system.run_dir.data, contender.system.nodes))
 
 
 async def _restart(contender: Contender, last_key: str) -> float:
-    """Only the follower is polled until it has the key, so that the stopwatch takes little processor time from it."""
+    """Kill and relaunch a follower, and return the seconds until it has ``last_key`` and follows a leader.
+
+    Until it has the key, only that follower is polled, so that polling takes little CPU time from it.
+    """
     leader, system = await contender.wait_settled(), contender.system
     follower = next(name for name in system.nodes if name != leader.name)
     await system.kill([follower])

@@ -1,7 +1,7 @@
-"""A dialect turns an operation into one system's request. ``traffic`` and the contenders use it. Pure.
+"""A dialect builds one system's request for an operation such as a set. ``traffic`` and the contenders use it. Pure.
 
-All are sent on connections that stay open. Invariant: whatever could cost a client time (base64, JSON) is done here,
-before the load begins.
+All requests are meant for keep-alive connections. Invariant: any encoding that would cost the load generator time
+(base64, JSON) is done here, before the load begins.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 LINEARIZABLE, NONE = "linearizable", "none"
-"""Read levels: the latest value for certain, or what the asked node has."""
+"""The read levels: LINEARIZABLE returns the latest value, and NONE whatever the node that is asked has."""
 
 Pairs = Sequence[tuple[str, str]]
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What is sent, and how many operations it is."""
+    """One prepared request. ``operations`` is how many operations it counts as, such as 100 for a batch of 100."""
 
     path: str
     body: bytes
@@ -29,7 +29,7 @@ class Request:
     token: str = ""
 
     def encoded(self, host: str) -> bytes:
-        """The request as HTTP/1.1 bytes, for a connection that stays open."""
+        """Return the request as HTTP/1.1 bytes, for a keep-alive connection."""
         head = f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
         if self.token:
             head += f"Authorization: Bearer {self.token}\r\n"
@@ -44,7 +44,7 @@ class Dialect(Protocol):
     def get(self, key: str, level: str) -> Request: ...
 
     def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        """One request that sets all pairs."""
+        """Build one request that sets all pairs."""
         ...
 
 
@@ -52,24 +52,24 @@ class FullDialect(Dialect, Protocol):
     """The dialect of a system that also has scans, transactions and watches."""
 
     def scan(self, after: str, limit: int) -> Request:
-        """A page of so many keys with their values, linearizable."""
+        """Build a linearizable read of up to ``limit`` keys after ``after``, with their values."""
         ...
 
     def txn(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        """A transaction that sets all pairs if the first key exists."""
+        """Build a transaction that sets all pairs if the first key exists."""
         ...
 
     def watch(self, prefix: str) -> Request:
-        """Every change from now on, as a stream of lines."""
+        """Build a watch of all future changes under ``prefix``. The reply is a stream of lines."""
         ...
 
     def mark(self, value: str) -> bytes:
-        """The bytes by which a watch's line is recognised as the event of this value."""
+        """Return the bytes that identify, in a watch's stream, the event of a set to ``value``."""
         ...
 
 
 class DkvDialect:
-    """Commands go to ``POST /``. Followers redirect a write unless they are asked to forward it."""
+    """dkv's HTTP API, where commands go to ``POST /``. A follower redirects writes unless asked to forward them."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request(_dkv_path(anywhere), _json(_dkv_set(key, value)))
@@ -97,7 +97,7 @@ class DkvDialect:
 
 
 class EtcdDialect:
-    """The JSON gateway: keys and values in base64, a batch is a transaction, a stale read a serializable one."""
+    """etcd's JSON gateway. Keys and values are base64, a batch is a transaction, and stale reads are "serializable"."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request("/v3/kv/put", _json(_etcd_put(key, value)))
@@ -111,7 +111,7 @@ class EtcdDialect:
         return Request("/v3/kv/txn", _json({"success": puts}), len(pairs))
 
     def scan(self, after: str, limit: int) -> Request:
-        # From the key behind this one to the end, which a range end of one zero byte means.
+        # Start just after this key. A range end of one zero byte means "to the end of the key space".
         everything = {"key": _base64(f"{after}\0"), "range_end": _base64("\0"), "limit": limit}
         return Request("/v3/kv/range", _json(everything))
 
@@ -130,7 +130,7 @@ class EtcdDialect:
 
 
 class ExampleDialect:
-    """``pysyncobj_node``: the commands of dkv, set and get one at a time."""
+    """The API of ``pysyncobj_node``, PySyncObj's example store: dkv's set and get commands, without batches."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request("/", _json(_dkv_set(key, value)))

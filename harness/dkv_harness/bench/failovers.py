@@ -1,7 +1,7 @@
-"""These groups of ``bench --figures`` time what happens to a cluster's members.
+"""The groups of ``bench --figures`` that measure cluster start-up, elections and membership changes.
 
-They are ``first-write`` (a start), ``failover`` (a leader's death), ``calm`` (needless elections) and ``install`` (a
-node joins). Systems take turns, start by start and kill by kill.
+``first-write`` times a cluster's start, and ``failover`` the recovery from a leader's death. ``calm`` counts needless
+elections, and ``install`` measures a node's joining. The systems alternate after every start or kill.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ SIZES = (3, 5)
 async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> None:
     """Measure ``first-write``: from the supervisor's start to the first acknowledged write. Raises HarnessError.
 
-    The supervisor starts all nodes at once, but dkv's founder ahead of the others, as ``dkv-harness up`` does.
+    The supervisor starts all nodes at once, except that the dkv node that founds the cluster is started first, as in
+    ``dkv-harness up``.
     """
     for nodes in SIZES:
         for start in range(1, starts + 1):
@@ -42,7 +43,7 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
 
 NODES = 3
 ATTEMPT_EVERY_S = 0.01
-"""The interval of attempts at one node, and so the measurement's error. More would compete with the election."""
+"""How often a write is tried at each node, which is also the measurement's error. More would slow the election."""
 
 
 async def failovers(runner: Runner, systems: Sequence[str], kills: int) -> None:
@@ -104,15 +105,17 @@ INSTALL_CELL = Cell(
     value_bytes=INSTALL_VALUE_BYTES,
 )
 USUAL_S, INSTALL_BLOCK_S = 6.0, 1.0
-"""The block before the join, and those during it. These are short, since all of the last one counts."""
+"""The duration of the baseline load before the join, and of each block of load during it. The latter are short, because
+the last one counts in full even though the join ends within it.
+"""
 JOIN_S_MAX = 300.0
 
 
 async def installs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Measure ``install-time`` and ``install-p99-ratio``. Raises HarnessError.
 
-    A cluster of a million keys serves sets while a fourth node starts, gets a snapshot and votes. Only dkv is measured,
-    since each peer adds members by a procedure of its own.
+    A cluster with a million keys serves sets while a fourth node starts, installs a snapshot and becomes a voter. Only
+    dkv is measured, since every other system has its own procedure for adding members.
     """
     if OURS not in systems:
         return
@@ -153,7 +156,7 @@ def _join(cluster: Cluster) -> tuple[str, float]:
 async def _latencies_until_joined(
     contender: Contender, leader: Leader, rng: random.Random, joining: asyncio.Task[tuple[str, float]]
 ) -> Counter[int]:
-    """Load the cluster until the node has joined, for one block at least. Returns the latencies."""
+    """Run blocks of load until the node has joined, at least one. Return the counts of the latencies in µs."""
     latencies: Counter[int] = Counter()
     while True:
         latencies.update((await load(contender, leader, INSTALL_CELL, rng, INSTALL_BLOCK_S)).counted.latencies)

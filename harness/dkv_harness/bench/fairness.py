@@ -1,6 +1,7 @@
-"""These rules make the loads of different systems comparable: ``run`` and ``sharding`` apply them. Pure.
+"""Rules that make different systems' results comparable, for ``run`` and ``sharding``. Pure.
 
-They say which numbers of connections a system tries, which of them it gets, and whether a block is believed.
+Each system tries several numbers of connections in short trials, and is measured with its fastest. A block (one period
+of load) counts only if the servers' request counter agrees with the load generator's.
 """
 
 from __future__ import annotations
@@ -8,35 +9,39 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 HOPELESS = 0.4
-"""The share of the best rate below which trials end. It is far below what the noise of a short block explains."""
+"""Trials end when one achieves less than this share of the best rate so far. Noise in a trial explains far less."""
 STRAY_REPLIES_MAX = 16
-"""What a server may count beside the load: the requests that were tried before it, and the questions for its count."""
+"""The extra replies that the servers may count: to the test requests before the load, and to reads of their counter."""
 
 
 def candidates(in_flight: int, counts: Iterable[int], nodes: int) -> tuple[int, ...]:
-    """The numbers of connections to try, the greatest first. ``counts`` are for each loaded node."""
+    """Return the total numbers of connections to try, in descending order.
+
+    ``counts`` are numbers per node, and ``nodes`` is how many nodes get load. No result exceeds ``in_flight``.
+    """
     return tuple(sorted({min(in_flight, count * nodes) for count in counts}, reverse=True))
 
 
 def is_past_best(rates_per_s: Mapping[int, float]) -> bool:
-    """Whether the trials can end, because the last number of connections was already far too small.
+    """Return whether trials can end, because the fewest connections so far were already far slower than the best.
 
-    A server that takes a connection's requests one by one would need seconds to answer a trial's last window.
+    ``rates_per_s`` maps numbers of connections to rates. Trying fewer is costly: a server that handles a connection's
+    requests one by one would need seconds to answer those in flight at the trial's end.
     """
     return rates_per_s[min(rates_per_s)] < HOPELESS * max(rates_per_s.values())
 
 
 def best(rates_per_s: Mapping[int, float]) -> int:
-    """The number of connections with the highest rate; of equals, the smallest."""
+    """Return the number of connections with the highest rate; the smallest if there is a tie."""
     return max(sorted(rates_per_s), key=rates_per_s.__getitem__)
 
 
 def disagreement(served: int, replies: int, unsure: int, *, may_relay: bool = False) -> str:
-    """Why a block does not count, or "".
+    """Return a message if the servers' count of replies contradicts the generator's, else "".
 
-    The servers say that they ``served`` so many, and the generator has seen ``replies``. Of ``unsure`` more it cannot
-    know, because they failed or were in flight at the end. A request that one server relays to another is counted by
-    both.
+    ``served`` is the servers' count, and ``replies`` the generator's. The servers may have counted up to ``unsure``
+    more, for requests that failed or were in flight at the end. With ``may_relay`` they may count each request twice,
+    since one server can relay it to another.
     """
     if replies <= served <= (2 if may_relay else 1) * (replies + unsure + STRAY_REPLIES_MAX):
         return ""
@@ -44,7 +49,7 @@ def disagreement(served: int, replies: int, unsure: int, *, may_relay: bool = Fa
 
 
 def counter(metrics: str, name: str, labels: Sequence[str], without: Sequence[str] = ()) -> int | None:
-    """The sum of a counter's series in Prometheus's text format; None if the page has no such counter.
+    """Sum a counter's series on a page in Prometheus's text format; None if the page has no such counter.
 
     A series counts if it has all ``labels`` and none of ``without``, each written as ``code="200"``.
     """

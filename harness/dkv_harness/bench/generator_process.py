@@ -1,6 +1,7 @@
-"""This module runs a contender's load generator in a process of its own: a job goes in, a result comes out.
+"""Runs a load generator in a separate process, which reads a job on stdin and writes its result to stdout.
 
-The run itself would take the time that a loop needs to send and to read clocks; and a process tells what it used.
+In the benchmark's own process, other work would delay the generator's sending and timing. A separate process can also
+report its own CPU time.
 """
 
 from __future__ import annotations
@@ -22,24 +23,26 @@ from dkv_harness.cluster.process import die_with_parent, module_command, without
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0
-"""The time that a generator gets beyond its load: to start, connect, await the last answers and write its result."""
+"""The time that a generator gets beyond its load: to start, connect, await the last replies and write its result."""
 
 Job = TypeVar("Job", bound=msgspec.Struct)
 
 
 class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What a generator of load counted in one block, whichever it was.
+    """What a load generator measured in one period of load.
 
-    ``completed``, ``failed``: operations. ``cpu_s``: the generator's own. ``latencies``: microseconds → how many
-    requests took so long. ``late``: what an open loop says if it fell behind its own intention, "" otherwise.
-    ``error``: why there was no load at all, "" otherwise; nobody but ``run`` sees one.
+    - ``completed``, ``failed``: numbers of operations.
+    - ``cpu_s``: the generator's own CPU time.
+    - ``latencies``: maps a latency in µs to the number of requests with it.
+    - ``late``: a message if an open loop fell behind its schedule, else "".
+    - ``error``: why no load could be sent, else "". ``run`` raises it, so its callers never see one.
     """
 
     duration_s: float = 0.0
     completed: int = 0
     failed: int = 0
     replies: int = 0
-    """What the servers' own counter must have grown by, at least."""
+    """The replies that the generator received. The servers' own counter must have grown by at least this."""
     cpu_s: float = 0.0
     latencies: dict[int, int] = {}
     late: str = ""
@@ -47,7 +50,7 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def run(module: str, job: msgspec.Struct, duration_s: float) -> LoadResult:
-    """Have ``python -m module`` do the job. Raises HarnessError."""
+    """Run the job in ``python -m module``, and return its result. Raises HarnessError."""
     told = await output_of(module, module_command(module), msgspec.msgpack.encode(job), duration_s)
     counted = msgspec.msgpack.decode(told, type=LoadResult)
     if counted.error:
@@ -56,14 +59,14 @@ async def run(module: str, job: msgspec.Struct, duration_s: float) -> LoadResult
 
 
 async def output_of(name: str, command: Sequence[str], stdin: bytes, duration_s: float) -> bytes:
-    """Run a program that makes load for about so long. Raises HarnessError unless it ends well."""
+    """Run a program that sends load for ``duration_s``, and return its output. Raises HarnessError if it fails."""
     async with started(command) as process:
         return await finish(name, process, stdin, duration_s)
 
 
 @asynccontextmanager
 async def started(command: Sequence[str]) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Start a generator with three pipes. It is killed when the block ends, or when this process dies."""
+    """Start a generator with pipes for its standard streams. It is killed on exit, or when this process dies."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=subprocess.PIPE,
@@ -83,8 +86,10 @@ async def started(command: Sequence[str]) -> AsyncIterator[asyncio.subprocess.Pr
 async def finish(
     name: str, process: asyncio.subprocess.Process, stdin: bytes | None = None, duration_s: float = 0
 ) -> bytes:
-    """Send a generator the rest of its input, and return the rest of its output. Raises HarnessError unless it ends
-    well."""
+    """Send a generator the rest of its input, wait for it to exit, and return the rest of its output.
+
+    Raises HarnessError if it fails, or runs longer than ``duration_s`` plus SLACK_S.
+    """
     try:
         async with asyncio.timeout(duration_s + SLACK_S):
             told, errors = await process.communicate(stdin)
@@ -97,8 +102,10 @@ async def finish(
 
 
 def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None:
-    """Do one job in the generator's process. The garbage collector is off, since it would stall all connections at
-    once."""
+    """In the generator's process: read a job from stdin, run ``work``, and write the result to stdout.
+
+    The garbage collector is disabled, since a collection would stall all connections at once.
+    """
     job = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=kind)
     gc.collect()
     gc.disable()
@@ -114,7 +121,7 @@ async def _working(work: Callable[[Job], Awaitable[LoadResult]], job: Job) -> Lo
 
 
 def cpu_s() -> float:
-    """Processor time that this process has used."""
+    """Return the CPU time that this process has used."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
 

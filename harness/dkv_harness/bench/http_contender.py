@@ -1,4 +1,4 @@
-"""``HttpContender`` is the base of contenders with a JSON API. It has a closed and an open loop."""
+"""``HttpContender`` is the base class for benchmarked systems with a JSON API. It supports closed and open loops."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell, Loop
 
 TRIED_AMONG = 100
-"""Only so many requests from the start of an order are tried, since later ones may depend on earlier ones."""
+"""Only the first TRIED_AMONG requests of a load are checked in advance, since later ones may depend on earlier ones."""
 VERB = re.compile(rb'\{"cmd":"\w+"')
-"""The start of a body that tells dkv's sets from its gets. Other systems' requests differ by their path."""
+"""Matches the start of a body, which distinguishes dkv's sets from its gets. Other systems' requests differ by path."""
 
 
 class HttpContender(Contender):
-    """A contender that is loaded over HTTP/1.1."""
+    """A contender that is put under load over HTTP/1.1."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
-        """Send one set, which any node may take."""
+        """Send one set, in a form that a follower accepts too, and return whether it was acknowledged."""
         reply = ask(address, self.dialect.set(PROBE_KEY, "serving", anywhere=True), timeout_s)
         return reply is not None and reply.status == 200
 
     def holds(self, address: str, key: str) -> bool:
-        """A key that is absent is a 404."""
+        """Return whether a stale read finds the key. A missing key gives a 404."""
         reply = ask(address, self.dialect.get(key, NONE))
         return reply is not None and reply.status == 200
 
@@ -43,7 +43,7 @@ class HttpContender(Contender):
     async def load(
         self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
     ) -> LoadResult:
-        """Each kind of request is tried once before: a load of refusals would be fast, and mean nothing."""
+        """Check that each kind of request succeeds, then run the load. A load of errors is fast, but meaningless."""
         for address in addresses:
             await asyncio.to_thread(self._check_accepted, address, traffic)
         if cell.loop is Loop.OPEN:
@@ -63,7 +63,7 @@ class HttpContender(Contender):
                 )
 
     async def fill(self, keys: int, values: Values) -> None:
-        """Load the keys, in batches if the system has them."""
+        """Preload the keys, in batches if the system has them."""
         leader = await self.wait_settled()
         most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
         names = [key(number) for number in range(keys)]
@@ -82,7 +82,7 @@ def _kind(request: Request) -> tuple[str, bytes]:
 
 
 def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | None:
-    """One exchange; None if there was no answer in time."""
+    """Send one request and return its reply, or None if there was none in time."""
     try:
         body = json.loads(request.body) if request.body else None
         return exchange(address, request.method, request.path, body, timeout_s=timeout_s)
@@ -91,10 +91,11 @@ def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | 
 
 
 CONNECTIONS = 8
-"""The connections that load keys: enough to fill the servers' batches, too few to overload them."""
+"""The number of connections that preload keys: enough to fill the servers' batches, too few to overload them."""
 BATCH_BYTES_MAX = 256 << 10
-"""The most bytes of values in one request. It is below every system's limit; etcd's is the lowest, 1.5 MiB in
-base64."""
+"""The most bytes of values in one request. It is below every system's limit, the lowest of which is etcd's: 1.5 MiB,
+counted in base64.
+"""
 ATTEMPTS = 20
 PAUSE_S = 0.2
 """The pause before a refused request is sent again. Repeating a set does no harm."""
@@ -135,7 +136,7 @@ async def _until_acknowledged(
 
 
 def refusal(status: int, body: bytes) -> str:
-    """The node's own sentence, if it has one."""
+    """Describe a failed reply, using the node's own error message if it has one."""
     if status == 0:
         return "the connection was lost"
     try:

@@ -1,8 +1,8 @@
-"""``results/README.md``: a generated index. What is said of a result comes out of its own directory.
+"""Generates ``results/README.md``, the index of stored results: ``python -m dkv_harness.bench.index results``.
 
-A directory counts if it has one of ENTRIES, tried in this order; the sentence is its first block quote (``> …``), else
-the first sentence of its first paragraph; of a manifest, its ``question``. Links in it are made to work from above.
-``python -m dkv_harness.bench.index results`` writes it.
+Each directory is described by the first of ENTRIES that it has: by that file's first block quote (``> …``), or else by
+the first sentence of its first paragraph. A directory with only a manifest is described by the manifest's ``question``.
+Relative links in a description are rewritten to work from the index.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ LINK = re.compile(r"\]\((?![a-z]+:|#|/)([^)]*)\)")
 
 
 def index(results: Path) -> str:
-    """The text of README. Directories in order of their names, then the pages that stand beside them."""
+    """Return the index's text: the directories sorted by name, then the other Markdown pages in ``results``."""
     rows = [_row(directory) for directory in sorted(results.iterdir()) if directory.is_dir()]
     pages = [
         f"[{page.name}]({page.name}): {sentence(_text(page))}\n"
@@ -40,14 +40,14 @@ def index(results: Path) -> str:
 
 
 def write(results: Path) -> Path:
-    """Returns the path of what was written."""
+    """Write the index, and return its path."""
     path = results / README
     path.write_text(index(results), "utf-8")
     return path
 
 
 def _row(directory: Path) -> str:
-    """ "" for a directory that says nothing of itself."""
+    """Return a directory's row in the index, or "" if it has no file that describes it."""
     name = directory.name
     entry = next((directory / each for each in ENTRIES if (directory / each).is_file()), None)
     if entry:
@@ -72,7 +72,7 @@ def _text(path: Path) -> str:
 
 
 def sentence(page: str) -> str:
-    """What a page says of itself, in one line; "" if it has neither quote nor paragraph."""
+    """Return a page's first block quote, or else its first sentence, as one line; "" if it has neither."""
     blocks = list(_blocks(page))
     quotes = [block for block in blocks if block.startswith("> ")]
     if quotes:

@@ -1,7 +1,7 @@
-"""``dkv_harness.load`` under its released name ``dkv_harness.bench.load``, which users' locustfiles import.
+"""An alias for ``dkv_harness.load`` under its released name ``dkv_harness.bench.load``, which locustfiles import.
 
-The old names give the same modules and not copies, because Locust takes each flag once. A module is imported only when
-it is asked for, because importing Locust patches the standard library for gevent.
+The old names resolve to the same module objects, because copies would register each flag with Locust a second time.
+Modules are imported lazily, because importing Locust patches the standard library for gevent.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""This module measures the machine itself, for the ``Runner`` and the caveats: its stalls, speed and processes.
+"""Measures the machine that a benchmark runs on: its stalls, its speed, and the resource use of node processes.
 
-The speed is that of a server that does nothing, before each cell, since a shared machine changes within minutes.
+The speed is the request rate of an HTTP server that does no work. It is measured before each cell (workload
+configuration), since the speed of a shared machine changes within minutes.
 """
 
 from __future__ import annotations
@@ -31,17 +32,17 @@ from dkv_harness.measures.recording import Recording, RunFiles
 from dkv_harness.measures.statistics import Spread, spread
 
 PAUSES = "pauses_s"
-"""The manifest's field for the length of each stall that made a measurement be repeated."""
+"""The manifest's key for the duration of each stall that caused a measurement to be repeated."""
 FILE = "flushed"
 EVERY_S = 0.25
-"""The interval of the detector's flushes, which then number a hundredth of those of the measured systems."""
+"""How often ``StallDetector`` flushes. That is about a hundredth as often as the measured systems flush."""
 
 
 class StallDetector:
-    """Detects stalls of the machine or its disk, by a thread that regularly flushes a byte in ``directory``.
+    """Detects stalls of the machine or its disk, with a thread that regularly flushes a byte to ``directory``.
 
-    Virtual machines and their disks stop for seconds, and have for 61 s, while the clocks go on. A block that met such
-    a stall measures only the stall.
+    Virtual machines and their disks can stop for seconds (61 s has been seen) while their clocks keep running. A
+    measurement that includes such a stall measures only the stall.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -51,7 +52,7 @@ class StallDetector:
 
     @property
     def longest_s(self) -> float:
-        """The longest delay of a flush so far, including the one that is awaited now."""
+        """The longest delay of a flush so far, including the flush in progress."""
         late_s = 0.0 if self._over.is_set() else time.monotonic() - self._beat - EVERY_S
         return max(self._longest_s, late_s)
 
@@ -61,7 +62,7 @@ class StallDetector:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self._longest_s = self.longest_s
-        self._over.set()  # The thread is not joined, since the disk may stand still.
+        self._over.set()  # The thread is not joined, since it may hang on a stalled disk.
 
     def _work(self) -> None:
         with self._path.open("wb", buffering=0) as file:
@@ -74,11 +75,11 @@ class StallDetector:
 
 
 FIELD = "bare_http_per_s"
-"""The manifest's field for a bare HTTP server's requests a second, measured before each cell."""
+"""The manifest's key for the bare HTTP server's requests per second, measured before each cell."""
 
 
 def bare_rate(recording: Recording) -> Spread | None:
-    """The bare server's requests a second over all parts of the run; None if it was never measured."""
+    """Return the bare server's measured rates from all parts of the run; None if it was never measured."""
     found = list(_measured(recording))
     return spread(found) if found else None
 
@@ -95,7 +96,7 @@ CELL = Cell(operation="set", target="leader", connections=BUSY)
 
 @asynccontextmanager
 async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[None]]]:
-    """Start a bare server, and yield a function that measures it and notes its rate. Raises HarnessError."""
+    """Start the bare server, and yield a function that measures its rate and records it. Raises HarnessError."""
     load, rates = traffic.generate(CELL, DkvDialect(), random.Random(0)), list[float]()
     async with _serving() as address:
 
@@ -136,14 +137,14 @@ async def _port(process: asyncio.subprocess.Process) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Cores:
-    """How many processor cores were busy with the servers: all together, and with the busiest of them."""
+    """CPU use in cores: ``servers`` of all nodes together, and ``busiest`` of the busiest node."""
 
     servers: float
     busiest: float
 
 
 def cpu_s(pids: Mapping[str, int]) -> dict[str, float]:
-    """Node → processor time of its process and of all that it started, so far."""
+    """Return each node's CPU time so far, including that of its child processes."""
     return {name: _cpu_s(pid) for name, pid in pids.items()}
 
 
@@ -157,26 +158,26 @@ def _cpu_s(pid: int) -> float:
 
 
 def own_cpu_s(pid: int) -> float:
-    """One process's processor time, by its own clock (clock_getcpuclockid(3)). Raises OSError if it has ended.
+    """Return one process's CPU time from its CPU clock (clock_getcpuclockid(3)). Raises OSError if it has ended.
 
-    Ticks of 10 ms would be too coarse for a node that gets 160 ms in a block.
+    The 10 ms ticks that ``cpu_s`` reads would be too coarse for a node that gets 160 ms in one measurement.
     """
     return time.clock_gettime(~pid << 3 | 2)
 
 
 def cores(before: Mapping[str, float], after: Mapping[str, float], duration_s: float) -> Cores:
-    """The cores that were busy between two readings of ``cpu_s``."""
+    """Return the average CPU use between two readings of ``cpu_s`` that are ``duration_s`` apart."""
     used = [(after[name] - before[name]) / duration_s for name in before]
     return Cores(sum(used), max(used))
 
 
 def memory_bytes(pid: int) -> int:
-    """A process's resident memory, including mapped files such as etcd's database."""
+    """Return a process's resident memory, including mapped files such as etcd's database."""
     return int(psutil.Process(pid).memory_info().rss)
 
 
 def disk_bytes(paths: Iterable[Path]) -> int:
-    """Blocks in use under these directories: files that were only reserved count by what they hold."""
+    """Return the bytes in allocated blocks under these directories, so that the holes of sparse files do not count."""
     return sum(
         (Path(folder) / name).lstat().st_blocks * 512
         for path in paths
@@ -186,5 +187,5 @@ def disk_bytes(paths: Iterable[Path]) -> int:
 
 
 def written_bytes(pid: int) -> int:
-    """What the process has had written to storage so far (proc(5), io: write_bytes)."""
+    """Return the bytes that a process has caused to be written to storage (``write_bytes`` in /proc/PID/io)."""
     return int(psutil.Process(pid).io_counters().write_bytes)

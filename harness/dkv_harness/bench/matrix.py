@@ -1,6 +1,7 @@
-"""A matrix is a table of cells, each a load to measure. ``bench --matrix`` and ``--only`` choose from it. Pure.
+"""Defines the benchmark matrices. A matrix is a list of cells, and a cell is one workload configuration. Pure.
 
-``ABLE`` lists what each system supports. A cell that a system cannot do is left out for it, and the run says so.
+``bench --matrix`` selects a matrix, and ``--only`` filters its cells. ``ABLE`` lists what each system supports. A
+system skips the cells that it does not support, and the run says so.
 """
 
 from __future__ import annotations
@@ -18,23 +19,23 @@ from dkv_harness.workloads import ycsb
 
 IN_FLIGHT = (1, 64, 256, 1_024)
 BUSY = 64
-"""The requests in flight where only one number is measured. With this many or more, the processor limits the rate, and
-not the disk.
+"""The number of requests in flight where only one number is measured. With this many or more, the rate is limited by
+the CPU and not by the disk.
 """
 KEYS, MANY_KEYS = 1_000, 1_000_000
 KIB = 1_024
 YCSB_RECORD_BYTES = 1_000
-"""YCSB's record: ten fields of 100 bytes. The size is part of a cell's name, so ``compare`` never pairs these cells
-with those of older runs, which had 16 bytes and no skew.
+"""The size of a YCSB record: ten fields of 100 bytes. The size is part of a cell's identity, so ``compare`` never pairs
+these cells with the "YCSB" cells of stored runs that had 16-byte values and another key distribution.
 """
 BATCH = 100
 PAGE = 100
-"""Keys of one page of a scan."""
+"""The number of keys that one scan reads."""
 TXN_KEYS = 2
 OFFERED_PER_S = (500, 2_000, 4_000)
 """The rates of open loops. Every compared system serves them on two cores, so no queue distorts the latencies."""
 READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50}
-"""The percentage of reads in each mixed load. These loads take their keys in turn, without a skew."""
+"""The percentage of reads in each mixed load. These loads cycle through the keys, without a skew."""
 MIXES = (*READS_PER_CENT, *ycsb.WORKLOADS)
 
 _COMMON = (("batch", ""), ("set", ""), ("mix", LINEARIZABLE), ("get", LINEARIZABLE), ("get", NONE))
@@ -44,29 +45,28 @@ ABLE: dict[str, Sequence[tuple[str, str]]] = {
     "etcd": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
     "etcd-grpc": [*_COMMON, ("scan", LINEARIZABLE), ("txn", "")],
     "nats": [("set", "")],
-    # ZooKeeper's nearest to a linearizable read is a sync before each get, though a sync is not committed
-    # (ZOOKEEPER-1675).
+    # ZooKeeper's closest equivalent of a linearizable read is a sync before each get, although a sync does not go
+    # through a quorum (ZOOKEEPER-1675).
     "zookeeper": _COMMON,
     "pysyncobj": [("set", ""), ("get", NONE)],
     "an old build": _COMMON,
 }
-"""System → (kind of operation, level of its reads) that it has."""
+"""For each system, the pairs of (kind of operation, read level) that it supports."""
 CLOSED_ONLY = frozenset({"etcd-grpc", "nats", "zookeeper"})
-"""The open loop speaks HTTP/1.1 alone."""
+"""The systems that get no open loop, because that load generator speaks only HTTP/1.1."""
 WHOLE_SINCE = (0, 5)
 """The first version of dkv that has every operation."""
 
 
 def kind(operation: str) -> str:
-    """set, get, batch, scan, txn or mix."""
+    """Return an operation's kind: set, get, batch, scan, txn or mix."""
     return "mix" if operation in MIXES else operation.partition("-")[0]
 
 
 def is_able(system: str, cell: Cell) -> bool:
-    """Return whether the system has the cell's operation and read level, and can be loaded in its (open or closed)
-    loop.
+    """Return whether the system supports the cell's operation, read level and kind of loop.
 
-    A system without a row in ``ABLE`` is taken for another build of dkv, whose name has its version.
+    A system that is not in ``ABLE`` is assumed to be another build of dkv, with its version in its name.
     """
     version = re.match(r"dkv-(\d+)\.(\d+)", system)
     row = "dkv" if version and (int(version[1]), int(version[2])) >= WHOLE_SINCE else "an old build"
@@ -78,7 +78,7 @@ def is_able(system: str, cell: Cell) -> bool:
 
 
 def quick() -> tuple[Cell, ...]:
-    """The cells that tell most, in about twenty minutes."""
+    """Return the most informative cells, which take about twenty minutes."""
     return (
         *(_set(in_flight) for in_flight in IN_FLIGHT),
         *(_get("leader", in_flight) for in_flight in IN_FLIGHT),

@@ -1,8 +1,8 @@
-"""This generator is an open loop over HTTP, for ``HttpContender``: operations begin at their intended times.
+"""The open-loop HTTP load generator: it starts operations at a constant rate, whether or not replies have come.
 
-Constant rate. Latency counts from the intended start, so a pause of the system is felt by all who came meanwhile. An
-operation whose time has come takes a free connection or waits for one; both are the system's doing. What is the
-generator's own is how much later than it could have it sent: it tells if that was more than LATE_MS_MAX.
+Latency counts from an operation's scheduled start, so a pause of the system shows in every operation that was due
+during it. A due operation takes a free connection or waits for one, and that wait is the system's fault. Any further
+delay before it is sent is the generator's own lag, which is reported if it exceeds LATE_MS_MAX.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from dkv_harness.bench.traffic import Traffic
 from dkv_harness.measures.statistics import p99_ms
 
 TICK_NS_MIN = 200_000
-"""The shortest period. More than 5,000 wake-ups a second only cost time, so what is due is sent together."""
+"""The shortest timer period. Over 5,000 wake-ups per second would only cost CPU; all due requests go in one tick."""
 
 
 class PeriodicTimer:
     """Calls ``tick`` on the running loop every ``period_ns``, or TICK_NS_MIN if that is longer, until ``close``.
 
-    It uses timerfd(2), which is exact to some ten microseconds. uvloop's own timers know only milliseconds.
+    It uses timerfd(2), which is accurate to tens of microseconds. uvloop's own timers have a resolution of 1 ms.
     """
 
     def __init__(self, period_ns: float, tick: Callable[[], None]) -> None:
@@ -69,7 +69,7 @@ class Link(asyncio.Protocol):
         self._body: list[bytes] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass of it.
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of it.
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
@@ -85,12 +85,12 @@ class Link(asyncio.Protocol):
             self._transport.write(request)
 
     def close(self) -> None:
-        """Abort the connection. ``on_reply`` is then told only of the loss."""
+        """Abort the connection. ``on_reply`` is then called once more, with status 0."""
         if self._transport is not None:
             self._transport.abort()
 
     def on_message_begin(self) -> None:
-        """Called by the parser, as are the two below."""
+        """Start a new reply. httptools calls this method, ``on_body`` and ``on_message_complete``."""
         self._body.clear()
 
     def on_body(self, data: bytes) -> None:
@@ -111,16 +111,19 @@ async def connect(address: str, on_reply: OnReply, *, keep_bodies: bool = False)
 
 NAME = "open loop of dkv-harness"
 LATE_MS_MAX = 1.0
-"""If the generator sends over 1 % of the operations later than this, it reports that the latencies are partly its
-own."""
+"""If more than 1 % of the operations are sent with a lag above this, the generator reports that the measured latencies
+include its own delay.
+"""
 LAST_ANSWERS_S = 10.0
-"""The wait for open and queued requests after the end. They have failed after it."""
+"""How long to wait for in-flight and queued requests after the end. After that they count as failed."""
 NS_PER_S = 1_000_000_000
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """The input of the generator's process. ``requests`` has HTTP bytes for each address; ``order`` has indices of
-    them."""
+    """The input of the generator's process.
+
+    ``requests`` has a list of encoded HTTP requests for each address, and ``order`` has indices into each such list.
+    """
 
     addresses: list[str]
     connections: int
@@ -146,7 +149,10 @@ async def load(
 
 
 class OpenLoop:
-    """One job. Connections take turns; ``_due`` are intended starts that no connection was free for."""
+    """Runs one job, using the connections in rotation.
+
+    ``_due`` holds the scheduled start times of the operations that are waiting for a free connection.
+    """
 
     def __init__(self, job: Job) -> None:
         self._job = job
@@ -154,7 +160,7 @@ class OpenLoop:
         self._total = int(job.duration_s * job.offered_per_s)
         self._links: list[Link] = []
         self._started: list[int] = [0] * job.connections
-        """For each connection, the intended start of its open request, in ns."""
+        """For each connection, the scheduled start of its current request, in ns."""
         self._free: deque[tuple[int, int]] = deque()
         """The idle connections, and since when each is idle."""
         self._due: deque[int] = deque()
@@ -165,7 +171,7 @@ class OpenLoop:
         self._over = asyncio.Event()
 
     async def run(self) -> LoadResult:
-        """Make the load. Raises OSError if a node cannot be reached."""
+        """Send the load, and return its result. Raises OSError if a node cannot be reached."""
         for number in range(self._job.connections):
             self._links.append(await self._connect(number))
         cpu_before_s, self._began = cpu_s(), time.monotonic_ns()
@@ -237,7 +243,7 @@ class OpenLoop:
         if self.completed + self.failed >= self._total:
             self._over.set()
         if status == 0:
-            return  # the connection is lost, and so is its share
+            return  # The connection is lost, and is not replaced.
         if self._due:
             self._send(number, now)
         else:

@@ -1,4 +1,4 @@
-"""``Progress`` shows a run while it goes on: as a table on a terminal, else as lines. The ``Runner`` feeds it."""
+"""Shows a benchmark's progress: as a live table on a terminal, and otherwise line by line."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from dkv_harness.measures.wording import order
 
 
 class Progress(Protocol):
-    """Is told of each event of a run as it happens."""
+    """Receives messages and results from the ``Runner`` as they happen."""
 
     def say(self, sentence: str) -> None:
-        """Show a message that is no measurement."""
+        """Show a message that is not a measurement."""
         ...
 
     def begin(self, what: str, left_s: float) -> None:
-        """What is measured from now on, and how long the whole will still take."""
+        """Announce what is measured next. ``left_s`` is the estimated time remaining."""
         ...
 
     def sample(self, sample: Sample) -> None: ...
@@ -34,7 +34,10 @@ class Progress(Protocol):
 
 
 def medians(samples: Sequence[Sample], figures: Sequence[Figure]) -> tuple[list[str], list[tuple[str, ...]]]:
-    """Systems, ours first; and of each cell and figure its name, then what each system has so far, "" for nothing."""
+    """Return the columns (the systems, dkv first) and the rows of the live table.
+
+    Each row has the name of a workload or figure, then each system's median so far, or "" if it has none.
+    """
     cells, once = statistics.by_cell(samples), statistics.by_figure(figures)
     systems = sorted({one.system for one in samples} | {one.system for one in figures}, key=order)
     rows = [(matrix.name(cell), *(_shown(row.get(one, ())) for one in systems)) for cell, row in cells.items()]
@@ -61,7 +64,7 @@ def _shown(samples: Sequence[Sample]) -> str:
 
 
 class LineProgress:
-    """A line for each thing that happens: no terminal, or a program that reads JSON."""
+    """Prints a line for each message or result, as text or as JSON."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
@@ -90,7 +93,7 @@ class LineProgress:
 
 
 class ScreenProgress:
-    """A table of medians that grows, and beneath it what is being done."""
+    """Shows a growing table of medians, with the current activity below it."""
 
     def __init__(self, live: Any) -> None:
         self._live, self._now = live, "starting"
@@ -128,7 +131,7 @@ class ScreenProgress:
 
 @contextmanager
 def showing_progress(*, as_json: bool) -> Iterator[Progress]:
-    """A screen on a terminal, else lines."""
+    """Yield a ``ScreenProgress`` on a terminal, and a ``LineProgress`` otherwise or if ``as_json`` is true."""
     if as_json or not sys.stdout.isatty():
         yield LineProgress(as_json=as_json)
         return

@@ -1,6 +1,6 @@
-"""This generator is a closed loop that sends each key to its slot's leader. ``sharding`` uses it.
+"""A closed-loop load generator for ``sharding``, which sends each key to the leader of the key's slot.
 
-It follows redirects as every HTTP client does, and retries nothing else: any other reply but 200 is a failure. All
+It follows redirects as every HTTP client does, and retries nothing else: any other status but 200 is a failure. All
 clients draw from one sequence of keys, so a slow node gets its full share and holds up the others, as in real use.
 """
 
@@ -28,12 +28,12 @@ KEYS = 100 * SLOTS
 VALUE = "v" * 16
 BATCH = 100
 DRAWN = 200_000
-"""Sets that are drawn beforehand. The sequence then repeats."""
+"""The number of sets that are drawn in advance. The sequence then repeats."""
 
 GREETING = DkvDialect().get(key(0), NONE).encoded("dkv")
 
 Work = Sequence[tuple[int, bytes]]
-"""Requests as they are sent, each with the slot that decides where it goes."""
+"""Encoded requests, each with the slot that decides which node gets it."""
 
 
 def sets(rng: random.Random, zipf_exponent: float = 0.0) -> Work:
@@ -51,7 +51,10 @@ def batches(rng: random.Random, *, atomic: bool = True) -> Work:
 
 @dataclass(slots=True)
 class Counts:
-    """The counts of the requests that ended within some time. ``longest_s`` is by slot, ``failures`` by code."""
+    """The results of the requests that ended within some period.
+
+    ``longest_s`` is the longest latency in each slot, ``answered_by`` counts by address, and ``failures`` by code.
+    """
 
     latencies_s: list[float] = field(default_factory=list)
     longest_s: list[float] = field(default_factory=lambda: [0.0] * SLOTS)
@@ -60,7 +63,10 @@ class Counts:
 
 
 class RoutedLoad:
-    """``leaders`` has an address for each slot. Its owner may replace it, and ``counts``, at any time."""
+    """Sends ``work`` in a closed loop. ``leaders`` has the address of each slot's leader.
+
+    The caller may replace ``leaders`` and ``counts`` at any time.
+    """
 
     def __init__(self, work: Work, leaders: list[str]) -> None:
         self.leaders = leaders
@@ -74,10 +80,10 @@ class RoutedLoad:
         self._ended = asyncio.Event()
 
     async def start(self, clients: int) -> None:
-        """Each client gets a connection to each leader first, so that dialling is not measured.
+        """Connect each of ``clients`` clients to each leader, then start the load. Raises TimeoutError.
 
-        Each connection has had a reply before the load begins: a node that has little processor time would otherwise
-        spend it on accepting them. Raises TimeoutError.
+        Connecting is not measured. Every connection gets one reply before the load begins, because a node with a small
+        CPU quota would otherwise spend it on accepting connections.
         """
         async with asyncio.timeout(CONNECT_S):
             for node in set(self.leaders):
@@ -121,7 +127,7 @@ class RoutedLoad:
         connection.awaited = slot, request, began_s, hops
 
     def on_reply(self, connection: _Connection, status: int, body: bytes) -> None:
-        """Status 0 means that the connection is lost, or never came about."""
+        """Count a reply and send the client's next request. Status 0 means that the connection failed or was lost."""
         awaited, connection.awaited = connection.awaited, None
         idle, counts = self._idle[connection.node], self.counts
         self.replies += status == 200
@@ -152,7 +158,7 @@ class RoutedLoad:
 
 
 class _Connection:
-    """A connection with one request at a time. If a reply is awaited, ``request`` is sent as soon as it connects."""
+    """A connection with one request at a time. If ``awaited`` is set, ``request`` is sent as soon as it connects."""
 
     link: openloop.Link
 
@@ -163,7 +169,7 @@ class _Connection:
         self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))
 
     async def greet(self) -> None:
-        """Wait until a first request has any answer, or the connection is lost."""
+        """Send GREETING, and wait until it gets any reply or the connection is lost."""
         await self.dialling
         if not self.greeted.is_set():
             self.link.send(GREETING)

@@ -1,11 +1,13 @@
-"""``MatrixRun`` measures the cells of a matrix for ``commands``: it loads one contender at a time, block by block.
+"""``MatrixRun`` runs the benchmark matrix for ``bench.commands``.
 
-In each round of a cell every system has its turn, another one first each time. So whatever disturbs the machine for a
-while hits all systems alike, and ratios are taken within a round. Round 0 is a warm-up that does not count: in it each
-system tries several numbers of connections, and keeps the best.
+A cell is one workload configuration, a contender is a running cluster of one system, and a block is one uninterrupted
+period of load on one contender. In each round of a cell every system gets one block, and their order rotates. So a
+temporary disturbance of the machine affects all systems alike, and they are compared within each round. Round 0 is a
+warm-up that is not recorded: in it each system tries several numbers of connections, and keeps the fastest.
 
-For a block the contender is resumed, settles, is loaded, and is paused again. The block is repeated if the leader has
-changed, if the servers' own counter disagrees with the generator's, or if the machine stalled.
+For each block the contender is resumed, left to settle on a leader, put under load, and paused again. The block is
+repeated if the leader changed, if the servers' request counter disagrees with the load generator's, or if the machine
+stalled.
 """
 
 from __future__ import annotations
@@ -33,14 +35,14 @@ PERCENTILES = (50, 90, 99, 99.9, 100)
 
 @dataclass(frozen=True, slots=True)
 class BlockResult:
-    """What the generator counted in one block, what the nodes ``used``, and the machine's load average before."""
+    """The result of one block: the generator's counts, the nodes' CPU use, and the load average before the block."""
 
     counted: LoadResult
     used: Cores
     load_average: float
     connections: int
     served: int | None = None
-    """See ``Sample``."""
+    """The number of replies by the servers' own counter; None if the system has none."""
 
     @property
     def rate_per_s(self) -> float:
@@ -50,9 +52,9 @@ class BlockResult:
 async def measure(
     contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float, connections: int = 0
 ) -> BlockResult:
-    """Run one block of load on a contender that is settled and has its keys. Raises HarnessError.
+    """Run one block of load on a contender that has a stable leader and its keys. Raises HarnessError.
 
-    Without ``connections``, each request in flight has a connection of its own.
+    If ``connections`` is 0, each request in flight gets its own connection.
     """
     load, connections = traffic.generate(cell, contender.dialect, rng), connections or cell.connections
     pids = contender.pids()
@@ -65,7 +67,7 @@ async def measure(
 
 
 def sample(contender: Contender, cell: Cell, number: int, started_s: float, measured: BlockResult) -> Sample:
-    """The sample that is recorded for a block of round ``number``."""
+    """Convert the result of a block in round ``number`` to the ``Sample`` that is stored."""
     counted, used = measured.counted, measured.used
     latencies = histogram(counted.latencies)
     p50, p90, p99, p999, most = (latencies.get_value_at_percentile(place) / US_PER_MS for place in PERCENTILES)
@@ -95,29 +97,33 @@ def sample(contender: Contender, cell: Cell, number: int, started_s: float, meas
 
 WARM_UP = 0
 WARM_UP_S_MAX = 2.0
-"""Longest warm-up of one cell: connections, caches."""
+"""The longest warm-up for one cell, which is enough to open connections and fill caches."""
 WITH_JIT = frozenset({"zookeeper"})
 JIT_FIRST_S, JIT_LATER_S = 40.0, 6.0
-"""The warm-ups of a JVM, before its first cell and before each other operation. It interprets code until that was
-called often enough, and its compilers share the cores: ZooKeeper's rate of sets still doubled after ten seconds."""
+"""The warm-ups of a system on a JVM: JIT_FIRST_S before its first cell, and JIT_LATER_S before each new operation. A
+JVM interprets code until it has run often enough, and its compilers compete for the cores. ZooKeeper's rate of sets
+still doubled after ten seconds.
+"""
 TRIALS = 4
-"""About how many connection counts a system tries, each for half a warm-up. This and the next constants
-serve only to estimate a run's length."""
+"""About how many numbers of connections a system tries, each for half a warm-up.
+
+TRIALS, AROUND_S, START_S, CALIBRATION_S and LOAD_PER_S serve only to estimate a run's duration.
+"""
 CHOICES = "connections_tried"
-"""Field of a manifest: the rate of each system in each cell with each number of connections that it tried."""
+"""The manifest's key for the rate that each system reached in each cell with each number of connections it tried."""
 AROUND_S = 0.9
 """The measured overhead of a block: resuming, finding the leader, and preparing and reading the load."""
 START_S = 4.0
-"""The measured time to start one system and load its keys."""
+"""The measured time to start one system and preload its keys."""
 CALIBRATION_S = 1.3
 """The time that measuring the machine's speed takes before each cell."""
 LOAD_PER_S = 15_000
-"""The keys a second that the slowest system with batches loads."""
+"""Keys per second when preloading a cluster, for the slowest system that has batch writes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """One system under one cell's load, without a pause."""
+    """One planned period of load: one system under one cell's workload in one round."""
 
     system: str
     cell: Cell
@@ -125,13 +131,13 @@ class Block:
 
     @property
     def counts(self) -> bool:
-        """Whether its sample is kept."""
+        """Whether the block's result is recorded, which is false for a warm-up."""
         return self.round != WARM_UP
 
 
 @dataclass(frozen=True, slots=True)
 class MatrixStage:
-    """What is measured while one set of clusters is up: all of so many nodes, with so many keys."""
+    """The blocks measured on one set of clusters, one per system, each with ``nodes`` nodes and ``keys`` keys."""
 
     nodes: int
     keys: int
@@ -140,13 +146,13 @@ class MatrixStage:
 
 
 Taken = tuple[str, Cell, int]
-"""System, cell and round of a sample that is there."""
+"""The system, cell and round of a sample that is already recorded."""
 
 
 def stages(
     cells: Sequence[Cell], systems: Sequence[str], rounds: int, is_able: Callable[[str, Cell], bool]
 ) -> tuple[MatrixStage, ...]:
-    """Plan the whole run. A system that has no cell in a stage is not started for it."""
+    """Plan the whole run, with one stage per cluster size and key count. A stage omits systems that have no block."""
     shapes = list(dict.fromkeys((cell.nodes, cell.keys) for cell in cells))
     found = []
     for nodes, keys in shapes:
@@ -158,8 +164,10 @@ def stages(
 
 
 def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[MatrixStage, ...]:
-    """What is left of them when ``taken`` is there. Systems are compared within a round, so a round that one of them
-    lacks is taken anew by all, under a new number."""
+    """Return the stages still to be measured, given the samples already recorded in ``taken``.
+
+    Systems are compared within a round, so if any system lacks a round, all repeat it under a new number.
+    """
     found = []
     for stage in stages:
         blocks = tuple(
@@ -174,7 +182,7 @@ def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[
 
 
 def _remaining_of_cell(blocks: Sequence[Block], taken: Collection[Taken]) -> Iterable[Block]:
-    """The blocks of one cell that are still to be measured, after a new warm-up."""
+    """Yield the blocks of one cell that are still to be measured, preceded by a new warm-up."""
     cell, systems = blocks[0].cell, [block.system for block in blocks if block.round == WARM_UP]
     there = {number for _, known, number in taken if known == cell}
     whole = [number for number in there if all((system, cell, number) in taken for system in systems)]
@@ -194,12 +202,15 @@ def _turns(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterabl
 
 
 def block_s(block: Block, seconds: float) -> float:
-    """The length of a block's load, unless it is the warm-up of a JVM."""
+    """Return the duration of a block's load. For the warm-up of a JVM, see ``load_of``."""
     return seconds if block.counts else min(seconds, WARM_UP_S_MAX)
 
 
 def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, float]:
-    """The cell and the length of a block's load. ``is_first`` is true for a system's first block since its start."""
+    """Return the cell to run for a block, and for how many seconds. A JVM's warm-up is longer, with more in flight.
+
+    ``is_first`` is true for a system's first block since it was started.
+    """
     if block.counts or block.system not in WITH_JIT:
         return block.cell, block_s(block, seconds)
     busy = msgspec.structs.replace(block.cell, connections=max(block.cell.connections, matrix.BUSY))
@@ -207,7 +218,7 @@ def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, floa
 
 
 def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
-    """About how long these stages take."""
+    """Estimate how many seconds these stages take, with blocks of ``seconds``."""
     total = 0.0
     for stage in stages:
         total += len(stage.systems) * (START_S + stage.keys / LOAD_PER_S)
@@ -218,32 +229,33 @@ def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
 
 
 def blocks_s(blocks: Iterable[Block], seconds: float) -> float:
-    """About how long these blocks take."""
+    """Estimate how many seconds these blocks take, including their overhead."""
     return sum(block_s(block, seconds) * (1 if block.counts else TRIALS / 2) + AROUND_S for block in blocks)
 
 
 def _operation(block: Block) -> tuple[str, str, str, str]:
-    """Blocks that agree in it run the same code, so one warm-up serves them all."""
+    """Return a key that is equal for blocks that exercise the same server code, and so can share one warm-up."""
     return block.system, matrix.kind(block.cell.operation), block.cell.level, block.cell.target
 
 
 ATTEMPTS = 5
 """How often a block is tried before it is given up."""
 BUSY_GENERATOR = 0.9
-"""Above this use of its one core, the generator may be what limits the rate."""
+"""If the load generator uses more than this share of its one core, it may be what limits the rate."""
 
 
 class Unreliable(HarnessError):
-    """No attempt at a block could be counted."""
+    """Every attempt at a block had to be discarded."""
 
 
 async def load_settled(
     runner: Runner, contender: Contender, cell: Cell, number: int, seconds: float, connections: int = 0
 ) -> tuple[BlockResult, float]:
-    """One block under one leader, and when it began; the contender stands still before and after it.
+    """Resume the contender, measure one block, and pause it again. Return the result and its start time.
 
-    ``number``: of its round, by which its requests are drawn. Raises Unreliable, Unmeasurable, and HarnessError for
-    what broke.
+    The block is retried if the leader changed or the counters disagree. ``number`` is the round, which seeds the
+    requests. Raises Unreliable after ATTEMPTS tries, Unmeasurable if the load is refused, and HarnessError for other
+    failures.
     """
 
     async def once() -> tuple[BlockResult, float, str]:
@@ -260,7 +272,8 @@ async def load_settled(
         if before is None or now is None:
             return measured, started_s, ""
         counted = measured.counted
-        # A failed request may be two packets of ZooKeeper, and its farewell is one more on each connection.
+        # The tolerance for the servers' counter. ZooKeeper counts packets: up to two per failed request, and one for
+        # closing each connection.
         unsure = 2 * counted.failed + measured.connections
         flaw = fairness.disagreement(now - before, counted.replies, unsure, may_relay=len(targets) > 1)
         return replace(measured, served=now - before), started_s, flaw
@@ -279,7 +292,10 @@ def _rng_for(runner: Runner, cell: Cell, number: int) -> random.Random:
 
 
 async def choose_connections(runner: Runner, contender: Contender, leader: Leader, cell: Cell, trial_s: float) -> int:
-    """The number of connections that served the cell best in a short block of each. The contender must be settled."""
+    """Try each candidate number of connections for ``trial_s``, and return the fastest.
+
+    The contender must be running and have a stable leader.
+    """
     targets, load = (
         contender.targets(cell, leader),
         traffic.generate(cell, contender.dialect, _rng_for(runner, cell, -1)),
@@ -296,15 +312,17 @@ async def choose_connections(runner: Runner, contender: Contender, leader: Leade
 
 
 class MatrixRun:
-    """Measures the stages of a matrix, in blocks of ``seconds``. ``calibrate`` runs before each cell, while all are
-    paused."""
+    """Measures the stages of a matrix, in blocks of ``seconds``.
+
+    ``calibrate`` measures the machine's speed. It is called before each cell, while all contenders are paused.
+    """
 
     def __init__(
         self, runner: Runner, stages: Sequence[MatrixStage], seconds: float, calibrate: Callable[[], Awaitable[None]]
     ) -> None:
         self._runner, self._stages, self._seconds, self._calibrate = runner, stages, seconds, calibrate
         self._value_bytes: dict[str, int] = {}
-        """System → size of the values that its keys have now."""
+        """For each system, the size of the values that its keys have now."""
         self._unmeasurable: set[tuple[str, Cell]] = set()
         self._connections: dict[tuple[str, Cell], int] = {}
         self._warm: set[tuple[str, str, str, str]] = set()
@@ -349,9 +367,9 @@ class MatrixRun:
             self._runner.remark(str(error))
 
     async def _warm_up(self, contender: Contender, block: Block) -> int:
-        """Warm a contender up for a cell, and return its best number of connections.
+        """Warm a contender up for a cell, and return its fastest number of connections.
 
-        For an operation that it has done before, the trials of connections are warm-up enough.
+        If it has run this operation before, the trials of connections are warm-up enough.
         """
         cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
         await contender.resume_all()
@@ -367,7 +385,7 @@ class MatrixRun:
         return connections
 
     async def _fill(self, contender: Contender, cell: Cell) -> None:
-        """Load the keys, unless they already have values of the cell's size."""
+        """Preload the keys, unless they already have values of the cell's size."""
         if self._value_bytes.get(contender.name) != cell.value_bytes:
             if cell.keys > matrix.KEYS:
                 self._runner.progress.say(f"loading {cell.keys:,} keys into {contender.name}")
@@ -391,5 +409,5 @@ def _described(block: Block) -> str:
 
 
 def described(system: str, cell: Cell, number: int) -> str:
-    """``etcd: set@leader 64c 16B 3n 1000keys, round 2``."""
+    """Describe a block for messages: ``etcd: set@leader 64c 16B 3n 1000keys, round 2``."""
     return f"{system}: {matrix.name(cell)}, " + (f"round {number}" if number != WARM_UP else "warming up")

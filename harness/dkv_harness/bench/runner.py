@@ -1,7 +1,7 @@
-"""The ``Runner`` starts and stops contenders, and records what is measured. The matrix and every figure use it.
+"""``Runner`` starts and stops contenders (the clusters under test), and records the results of a benchmark.
 
-Whatever is measured is kept at once. If a node breaks, that part of the run ends: figures of half a cluster would be
-taken for those of a whole one.
+Every result is written to disk at once. If a node crashes, the measurement that uses its cluster ends, because results
+from half a cluster would be mistaken for those of a whole one.
 """
 
 from __future__ import annotations
@@ -25,36 +25,38 @@ from dkv_harness.measures.recording import RunFiles
 Item = TypeVar("Item")
 
 STALL_S = 1.0
-"""A delay of this length is not caused by load: the machine, or its disk, has stalled."""
+"""A flush that is delayed this long is not explained by load: the machine, or its disk, has stalled."""
 ATTEMPTS = 5
 """How often a measurement is tried if the machine stalls during it."""
 
 Make = Callable[[str, int, str], Contender]
-"""System, number of nodes, name of the directory → a contender that was not started."""
+"""Creates a contender, not yet started, from a system's name, a number of nodes and a directory name."""
 
 
 @dataclass(frozen=True)
 class Runner:
-    """Starts and stops contenders, and records results. ``seed`` is of all random draws; ``broken`` names failed
-    parts."""
+    """Starts and stops contenders, and records results.
+
+    ``seed`` seeds all random draws. ``broken`` names each ``part`` that failed.
+    """
 
     make: Make
     files: RunFiles
     progress: Progress
     seed: int
     block_s: float = 1.0
-    """``--seconds``, for the groups of figures that have no length of their own."""
+    """The value of ``--seconds``, for the groups of figures that do not fix their own duration of load."""
     broken: list[str] = field(default_factory=list)
     began_s: float = field(default_factory=time.monotonic)
 
     @property
     def elapsed_s(self) -> float:
-        """The time since this part of the run began."""
+        """The seconds since this invocation of ``bench`` began measuring."""
         return round(time.monotonic() - self.began_s, 3)
 
     @asynccontextmanager
     async def part(self, what: str) -> AsyncIterator[None]:
-        """Report a HarnessError of the block and note the part as broken, so that the other parts still run."""
+        """Catch a HarnessError in the ``with`` block, report it and add ``what`` to ``broken``, so the run goes on."""
         try:
             yield
         except HarnessError as error:
@@ -79,7 +81,10 @@ class Runner:
 
     @asynccontextmanager
     async def all_up(self, systems: Sequence[str], nodes: int, what: str) -> AsyncIterator[dict[str, Contender]]:
-        """Start these systems, and pause each once it is settled. ``what`` names their folders. Raises HarnessError."""
+        """Start a cluster of each system, and pause each once it has a stable leader. Stop them all on exit.
+
+        ``what`` becomes part of their directories' names. Raises HarnessError.
+        """
         contenders: dict[str, Contender] = {}
         try:
             for system in systems:
@@ -92,7 +97,7 @@ class Runner:
 
     @asynccontextmanager
     async def up(self, system: str, nodes: int, what: str) -> AsyncIterator[Contender]:
-        """Start one system, and wait until it is settled. Raises HarnessError."""
+        """Start a cluster of one system, wait for a stable leader, and stop it on exit. Raises HarnessError."""
         contender = await self._started(system, nodes, what)
         try:
             yield contender
@@ -100,7 +105,7 @@ class Runner:
             await self._end([contender])
 
     async def _started(self, system: str, nodes: int, what: str) -> Contender:
-        """Each attempt gets a new folder, so that the logs of a failed one stay."""
+        """Start a contender, retrying after stalls. Each attempt has its own directory, so no logs are lost."""
 
         async def start() -> Contender:
             names = (f"{system}-{nodes}-{what}{more}" for more in ("", *(f"-{number}" for number in range(2, 100))))
@@ -119,8 +124,10 @@ class Runner:
         return contender
 
     async def _end(self, contenders: Collection[Contender]) -> None:
-        """Stop the contenders; called in a ``finally``. Their folders are kept after an error, but not after an
-        interrupt."""
+        """Stop the contenders and delete their directories, unless a node crashed or a HarnessError is propagating.
+
+        It is called while exceptions propagate. If none does and a node has crashed, it raises HarnessError.
+        """
         ending = sys.exception()
         await asyncio.gather(*(contender.system.stop() for contender in contenders))
         broken = {contender: sentences for contender in contenders if (sentences := contender.system.crashes())}
@@ -154,6 +161,6 @@ class Runner:
 
 
 def in_turn(all_of_them: Sequence[Item], number: int) -> list[Item]:
-    """The items, rotated so that another one is first in each round."""
+    """Return the items rotated by the round ``number``, so that a different one is first in each round."""
     first = number % len(all_of_them) if all_of_them else 0
     return [*all_of_them[first:], *all_of_them[:first]]

@@ -1,7 +1,7 @@
-"""These groups of ``bench --figures`` vary one thing: the number of nodes, that of keys, or the rate offered.
+"""The groups of ``bench --figures`` that vary one thing: the number of nodes, of keys, or the offered rate.
 
-What is compared are sizes of one system, so they must be as near to each other in time as systems are elsewhere: in
-each round every size has its turn. At the leader, 64 connections, values of 16 bytes.
+Here the sizes of one system are compared with each other, so they must be measured close together in time: every size
+is measured in each round. The load is sets of 16 bytes at the leader, on 64 connections.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ NODES = (3, 5, 7)
 SIZES = (KEYS, 100_000, MANY_KEYS)
 SECONDS, WARM_UP_S = 3.0, 2.0
 FILL_S_MAX = 240.0
-"""The timeout for loading one system's keys: four times what the slowest needs for a million on two cores."""
+"""The timeout for preloading one system's keys: four times what the slowest needs for a million on two cores."""
 
 
 async def by_nodes(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``rate-by-nodes``. Raises HarnessError."""
+    """Measure the figure ``rate-by-nodes`` for each cluster size in NODES. Raises HarnessError."""
     await _measure(runner, systems, rounds, "rate-by-nodes", [(nodes, KEYS) for nodes in NODES])
 
 
 async def by_keys(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figures ``rate-by-keys``. Raises HarnessError."""
+    """Measure the figure ``rate-by-keys`` for each number of keys in SIZES. Raises HarnessError."""
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
         runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so it grows by none")
@@ -82,16 +82,16 @@ CLOSED = Cell(operation="set", target="leader", connections=matrix.BUSY, nodes=O
 OPEN = msgspec.structs.replace(CLOSED, loop=Loop.OPEN)
 CLOSED_S, OFFERED_S = 3.0, 4.0
 SHARES = (0.25, 0.5, 0.75)
-"""The shares of a closed loop's rate that are offered. At the full rate the queue would grow without end."""
+"""The offered rates, as shares of the closed-loop rate. At the full rate the queue would grow without bound."""
 APART = 1.2
-"""A system gets a rate of its own only if that is so many times the highest rate that all systems get."""
+"""A faster system gets an extra rate only if that is more than APART times the highest rate that all systems get."""
 
 
 def rates(closed_per_s: Mapping[str, float]) -> dict[str, list[int]]:
-    """The rates to offer to each system, ascending. Pure.
+    """Return the rates to offer to each system, in ascending order, given each system's closed-loop rate. Pure.
 
-    All systems get shares of the slowest system's closed-loop rate, so that latencies can be compared. Faster systems
-    also get shares of their own rate.
+    All systems get SHARES of the slowest system's rate, so that their latencies can be compared. Faster systems also
+    get SHARES of their own rate.
     """
     slowest = min(closed_per_s.values())
     common = [_round(share * slowest) for share in SHARES]
@@ -107,8 +107,7 @@ def _round(rate: float) -> int:
 
 
 async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Measure the latency of sets against the offered rate, for each system that has an open loop. Raises
-    HarnessError."""
+    """Measure set latency against the offered rate, for systems that support an open loop. Raises HarnessError."""
     able = [system for system in systems if matrix.is_able(system, OPEN)]
     async with runner.all_up(able, OFFERED_NODES, "offered") as contenders:
         closed: dict[str, float] = {}
@@ -134,7 +133,7 @@ async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> 
 
 
 async def _offer(runner: Runner, contender: Contender, cell: Cell, number: int) -> bool:
-    """Offer one rate for one block. Returns whether the generator was late."""
+    """Offer one rate for OFFERED_S and record the sample. Return whether the load generator was late."""
     measured, started_s = await load_settled(runner, contender, cell, number, OFFERED_S)
     runner.sample(sample(contender, cell, number, started_s, measured))
     return bool(measured.counted.late)

@@ -1,7 +1,7 @@
-"""These are the parts of ``bench --matrix shards``, which measures what several Raft groups cost and bring.
+"""The parts of ``bench --matrix shards``, which measures the costs and benefits of several Raft groups.
 
-``commands`` runs them as it runs any group of figures. Each part starts clusters of its own and records figures, which
-``wording`` labels.
+Each part starts its own clusters and records figures (single numbers), which ``wording`` labels. ``commands`` runs the
+parts as it runs the groups of ``--figures``. A block is one measured period of load.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from dkv_harness.measures.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, 
 from dkv_harness.report.statistics import percentile
 
 SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
-"""Groups and replicas."""
+"""The number of groups, and of replicas per group, of each system with a fixed layout."""
 PER_NODE_LAYOUT = layout.Layout(layout.PER_NODE, replicas=3)
 QUESTION = "What do several Raft groups cost and bring, beside one?"
 BLOCK_S = 3
@@ -39,16 +39,21 @@ NODES = 5
 FEW_CLIENTS, CLIENTS, MANY_CLIENTS = 8, 64, 256
 MOVED = range(0, SLOTS, 4)
 ZIPF = 1.2
-"""The hottest key then has a fifth of all sets, which is just what one node of five should carry."""
+"""The Zipf exponent of ``hot``. The hottest key gets a fifth of all sets, which is one node's fair share of five."""
 BALANCING_BLOCKS = 11
-"""Blocks of load with balancing on. With blocks of 3 s, a cluster checks for hot slots three times in them."""
+"""How long balancing runs under load before it is measured, in block lengths. By default that is 33 s, in which the
+cluster checks for hot slots three times.
+"""
 SIZES = (3, 6, 9)
 CLIENTS_PER_NODE = 64
 LIMITED_WARM_S = 0.5
-"""The time for the queues to fill after the limit is set. A set then takes up to a fifth of a second."""
+"""The wait between limiting the nodes' CPU in ``growth`` and measuring, so that request queues fill up. Under that
+limit a set takes up to 0.2 s.
+"""
 BUSIEST_MIN = 0.9
-"""The part of its share that the busiest node must use. Below it, the generator, the disk or other work sets the
-rate."""
+"""The fraction of its CPU quota (SHARE) that the busiest node must use for a block of ``growth`` to count. Below that,
+the load generator, the disk or other programs limit the rate.
+"""
 ATTEMPTS = 3
 """How often a block is tried before it is given up."""
 
@@ -58,12 +63,12 @@ def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
 
 
 def shares_used(block: RoutedBlock) -> list[float]:
-    """How much of its share of a core each node has used: 1 is all of it."""
+    """Return the fraction of its CPU quota (SHARE of a core) that each node used in the block."""
     return [used_s / block.duration_s / SHARE for used_s in block.cpu_s.values()]
 
 
 class ShardingBenchmark:
-    """Measures the parts of the matrix. ``block_s`` is the length of one measurement. All parts raise HarnessError."""
+    """Measures the parts of the matrix. ``block_s`` is the duration of a block. All parts raise HarnessError."""
 
     def __init__(self, runner: Runner, systems: Sequence[str], rounds: int, block_s: float) -> None:
         self._runner, self._systems, self._block_s = runner, systems, block_s
@@ -71,7 +76,7 @@ class ShardingBenchmark:
         self._sets = routed_load.sets(random.Random(runner.seed))
 
     async def costs(self) -> None:
-        """Measure sets and batches, at each cluster in turn while the others are paused."""
+        """Measure sets and batches on each cluster in turn, while the others are paused."""
         batches = routed_load.batches(random.Random(self._runner.seed))
         async with self._all_up(
             [(system, NODES) for system in self._systems if system != PER_NODE], "costs"
@@ -97,7 +102,7 @@ class ShardingBenchmark:
             self._note_shares(nodes, "uniform", block)
 
     async def placement(self) -> None:
-        """Measure an idle cluster's cost and evenness, and what moves when a node joins."""
+        """Measure an idle cluster's CPU use and how evenly it is placed, and what moves when a node joins."""
         for system in SHAPES:
             async with self._up(system, "placement") as nodes:
                 before = await nodes.wait_placed()
@@ -128,8 +133,8 @@ class ShardingBenchmark:
                 note("moving-time", moving.duration_s, "s")
             if pauses_s:
                 self._note(nodes, "pause", percentile_ms(pauses_s, 99), "ms")
-            # Under full load a slot's slowest set has also queued for a core. Now few clients write, and only to the
-            # slots that move, so that some of them meet each pause.
+            # Under full load, a slot's slowest set has also waited for a core, which overstates the slot's pause. So
+            # repeat with few clients. They write only to the slots that move, so that some set still hits each pause.
             work, pauses_s = [each for each in self._sets if each[0] in MOVED], []
             for _ in self._rounds:
                 await self._moving(nodes, work, FEW_CLIENTS, pauses_s)
@@ -137,7 +142,10 @@ class ShardingBenchmark:
                 self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
 
     async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> RoutedBlock:
-        """Load while the slots move once. Each slot's slowest set is added to ``pauses_s``."""
+        """Measure one block that lasts while the slots in MOVED each move once.
+
+        Append each of those slots' longest set latency to ``pauses_s``.
+        """
         async with nodes.loaded(work, clients) as load:
             block = await nodes.measure(load, _move_slots(nodes))
         self._tell_failures(nodes, f"while slots moved under {clients} clients", block)
@@ -145,7 +153,7 @@ class ShardingBenchmark:
         return block
 
     async def hot(self) -> None:
-        """Measure skewed keys, before and after the cluster has had time to balance them."""
+        """Measure how a skewed load is spread over nodes and groups, before and after the cluster has balanced it."""
         work = routed_load.sets(random.Random(self._runner.seed), ZIPF)
         async with self._up(SIX_OF_3, "hot") as nodes:
             await nodes.balance(is_on=False)
@@ -164,7 +172,7 @@ class ShardingBenchmark:
                 self._note(nodes, name, 100 * max(by_group.values()) / len(work), "%")
 
     async def per_node(self) -> None:
-        """What a set and a batch cost with a group for each node, beside one group."""
+        """Measure sets and batches with one group per node, compared with a single group."""
         shapes = [(system, NODES) for system in (PER_NODE, ONE_GROUP, BEFORE) if system in self._systems]
         async with self._all_up(shapes, "per-node") as clusters:
             for number in self._rounds:
@@ -180,7 +188,7 @@ class ShardingBenchmark:
                     await nodes.pause_all()
 
     async def growth(self) -> None:
-        """Sets a second by the number of nodes, each of which has the same share of a core."""
+        """Measure sets per second against the number of nodes, with each node limited to the same share of a core."""
         try:
             groups = ControlGroups()
         except NoControlGroups as refusal:
@@ -247,7 +255,11 @@ class ShardingBenchmark:
         measure: Callable[[RoutedLoad], Awaitable[RoutedBlock]],
         flaw_of: Callable[[RoutedBlock], str] = lambda _: "",
     ) -> RoutedBlock:
-        """A block under steady load that the nodes' own counters confirm, and that has no flaw. Raises Unreliable."""
+        """Run ``measure`` under a steady load, and return its block.
+
+        Retry if the nodes' request counters disagree with the generator, or if ``flaw_of`` returns a message. Raises
+        Unreliable after ATTEMPTS tries.
+        """
 
         async def once() -> tuple[RoutedBlock, str]:
             before = await nodes.served_by_all()
@@ -285,7 +297,7 @@ class ShardingBenchmark:
 
 
 async def _move_slots(nodes: ShardedNodes) -> None:
-    """Each of MOVED goes to the next group, so that every group gives and takes."""
+    """Move each slot in MOVED to the next group, so that every group both gives and receives slots."""
     after = before = await nodes.ask(Client.shards)
     groups = sorted(set(before["slots"]))
     for source, target in zip(groups, in_turn(groups, 1), strict=True):
@@ -303,7 +315,7 @@ PARTS: Mapping[str, tuple[Callable[[ShardingBenchmark], Awaitable[None]], float,
     "per-node": (ShardingBenchmark.per_node, 2, "a set and a batch with a group for each node"),
     "growth": (ShardingBenchmark.growth, 5, "sets with 3, 6 and 9 nodes that have equal shares of a core"),
 }
-"""Each part, about the minutes that it takes by default, and what it measures."""
+"""For each part: its method, about how many minutes it takes by default, and a description."""
 
 
 async def measure(part: str, block_s: float, runner: Runner, systems: Sequence[str], rounds: int) -> None:

@@ -1,7 +1,7 @@
-"""A summary is a run's ``summary.md``, ``summary.json`` and plots. ``bench`` writes it at the end of every matrix.
+"""Writes a benchmark run's ``summary.md``, ``summary.json`` and plots. ``bench`` calls it at the end of every run.
 
-It is made of the samples, figures and manifest alone, and the same run gives the same bytes: what is drawn at random is
-drawn from the manifest's seed.
+The summary depends only on the run's stored files, and is reproducible byte for byte: the bootstrap is seeded from the
+manifest. A cell is one workload configuration, and a figure is a measurement that is a single number.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from dkv_harness.measures.wording import OURS
 
 
 def markdown_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """A table; its first column is text, the others numbers if their heads begin with a space."""
+    """Format a Markdown table. A column is right-aligned if its heading begins with a space."""
     align = ["---:" if name.startswith(" ") else "---" for name in head]
     lines = [[name.strip() for name in head], align, *rows]
     return "".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |\n" for line in lines)
 
 
 def operations(recording: Recording, rng: Random) -> Iterator[tuple[str, str]]:
-    """Heading and table of each operation: systems by load."""
+    """Yield a heading and a table for each operation, with one row per load and system."""
     groups: dict[tuple[object, ...], list[tuple[Cell, Mapping[str, Sequence[Sample]]]]] = {}
     for cell, systems in statistics.by_cell(recording.samples).items():
         groups.setdefault(_group(cell), []).append((cell, systems))
@@ -66,7 +66,7 @@ def _heading(first: Cell) -> str:
 
 
 def load(cell: Cell) -> str:
-    """What of the cell is not in the heading: ``64 in flight, 1 KiB``."""
+    """Describe the cell's properties that its table's heading omits: ``64 in flight, 1 KiB``."""
     told = [wording.operation(cell)] if _is_mix(cell) else []
     return ", ".join([*told, wording.pressure(cell), *wording.unusual(cell)])
 
@@ -91,7 +91,7 @@ def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> I
 
 
 def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: Random) -> str:
-    """dkv's ratio to a peer: of rates, or of p99 in an open loop, where all are offered the same rate."""
+    """Format dkv's ratio to another system: of rates, or of p99 in an open loop, where all get the same rate."""
     of = statistics.p99 if cell.loop is Loop.OPEN else statistics.rate
     paired = statistics.pairs(systems.get(OURS, ()), systems[peer], of)
     values = statistics.ratios(paired)
@@ -99,7 +99,7 @@ def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: 
 
 
 def figures_table(recording: Recording, rng: Random) -> str:
-    """The single figures with their distributions; "" without figures."""
+    """Format the table of the figures and their distributions; "" if the run has no figures."""
     in_parts = len(recording.parts) > 1
     head = (
         *("what", "system", " measurements", " median", " p90", " least–greatest", f" {OURS} / system"),
@@ -132,7 +132,7 @@ def figures_table(recording: Recording, rng: Random) -> str:
 
 
 def figure_label(key: FigureKey) -> str:
-    """``restart: exec → ready, 3 nodes, 1,000,000 keys``."""
+    """Label a figure: ``restart of a node → it serves again, 3 nodes, 1,000,000 keys``."""
     keys = f", {key.keys:,} keys" if key.keys else ""
     return f"{wording.figure_name(key.name).label}, {wording.count(key.nodes, 'node')}{keys}"
 
@@ -144,7 +144,7 @@ INTERVALS = "In brackets stands a ratio's bootstrap interval: 95 %, or what the 
 
 
 def write(run_directory: Path) -> None:
-    """Write MARKDOWN, JSON and PLOTS/*.svg into the run's directory. Raises Refused if it is no benchmark's."""
+    """Write MARKDOWN, JSON and PLOTS/*.svg into the run's directory. Raises Refused if it holds no benchmark run."""
     run = recording.read(run_directory)
     drawn = charts_of(run, Random(run.seed))
     why_not = _draw(run_directory / PLOTS, drawn)
@@ -168,7 +168,7 @@ def _draw(directory: Path, drawn: Sequence[Chart]) -> str:
 
 
 def markdown(run: Recording, drawn: Sequence[Chart], why_no_plots: str = "") -> str:
-    """Question, answer, tables, caveats, plots, set-up: in the order in which a reader asks."""
+    """Render ``summary.md``: abstract, question, tables, caveats, plots and set-up."""
     sections = [
         f"# {run.manifest.get('title') or f'Side by side: {_systems(run)}'}\n",
         f"> {abstract(run)}\n",
@@ -244,7 +244,7 @@ def _usual() -> str:
 
 
 def abstract(run: Recording) -> str:
-    """What was measured, in a sentence or two; the index of all results shows it."""
+    """Summarise the run in a sentence or two, for the summary and for the index of all results."""
     cells, figures = statistics.by_cell(run.samples), statistics.by_figure(run.figures)
     counts = {"cell": len(cells), "single figure": len(figures)}
     lists = tables.tables_of(run.events)
@@ -263,7 +263,7 @@ def abstract(run: Recording) -> str:
 
 
 def _beside_builds(run: Recording) -> str:
-    """The range of dkv's ratios to other builds; "" unless all other systems are such builds."""
+    """Describe the range of dkv's ratios to other builds of dkv; "" unless all other systems are such builds."""
     others = {sample.system for sample in run.samples} - {OURS}
     if not others or not all(map(wording.is_other_build, others)):
         return ""
@@ -280,7 +280,7 @@ def _beside_builds(run: Recording) -> str:
 
 
 def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:
-    """The one measurement that stands for all."""
+    """Format the abstract's one example measurement, with each system's median and range."""
     told = (
         f"{wording.style(system).label} {wording.spread(values[system], unit)}"
         for system in sorted(values, key=wording.order)
@@ -303,7 +303,7 @@ def _rounds(run: Recording) -> str:
 
 
 def setup(run: Recording) -> Iterator[str]:
-    """Lines on where, with what and how, from the manifest and from the samples."""
+    """Yield the lines of the Set-up section: host, versions, command, configurations and method."""
     manifest = run.manifest
     host = manifest.get("host")
     told = {
@@ -335,7 +335,7 @@ def setup(run: Recording) -> Iterator[str]:
 
 
 def _versions(manifest: Mapping[str, Any]) -> Any:
-    """The manifest's versions, without those of systems, which are shown with their configurations."""
+    """Return the manifest's versions, except those of measured systems, which are shown with their configurations."""
     told, measured = manifest.get("versions"), manifest.get("configurations", {})
     if not isinstance(told, Mapping):
         return told
@@ -343,7 +343,7 @@ def _versions(manifest: Mapping[str, Any]) -> Any:
 
 
 def _host(host: Mapping[str, Any]) -> dict[str, Any]:
-    """The host's facts, with readable units."""
+    """Return the manifest's description of the host, with readable units."""
     told = dict(host)
     if isinstance(memory := told.pop("memory_bytes", None), int):
         told["memory"] = f"{memory / 2**30:.0f} GiB"
@@ -359,11 +359,11 @@ def _flat(value: Any) -> str:
 
 
 def as_data(run: Recording) -> dict[str, Any]:
-    """What the page says, for programs; infinite is null."""
+    """Return the contents of ``summary.json``. Infinite values of cells and figures are encoded as null."""
     return {
         "schema_version": 1,
         "abstract": abstract(run),
-        "targets": [],  # Released programs read the field.
+        "targets": [],  # Always empty; kept for programs written against earlier releases.
         "cells": [
             {
                 "cell": cell,

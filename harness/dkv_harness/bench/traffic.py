@@ -1,7 +1,7 @@
-"""``Traffic`` is a block's requests and their order, made beforehand for a load generator to repeat. Pure.
+"""Builds a workload's requests and their order in advance, as a ``Traffic`` that a load generator repeats. Pure.
 
-Keys go in turn, so that no system is helped by a cache line that is always warm; YCSB's are drawn as ``ycsb`` says.
-Every draw is of the ``random.Random`` that is given.
+Requests cycle through the keys, so that no system benefits from one key that is always cached. Only YCSB workloads draw
+keys from a skewed distribution. All randomness comes from the given ``random.Random``. A block is one period of load.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ if TYPE_CHECKING:
     import random
 
 DRAWS = 50_000
-"""The length of an order that is drawn. A block of four seconds repeats it once or twice."""
+"""The number of operations in a randomly drawn order. A block of four seconds repeats it once or twice."""
 DISTINCT_MAX = 50_000
-"""The most distinct requests that a generator holds. Of more keys, so many are drawn."""
+"""The most keys that requests cycle through. If the store has more, this many are sampled at random."""
 RECENT_AFTER = 1_000
-"""A key is read at the earliest so many requests after its insert was sent, so that it exists."""
+"""An inserted key is used no earlier than this many operations after its insert, so that it exists by then."""
 PLACES = 65_521
-"""The number of offsets at which a value may begin in the text: a prime, so that a checksum spreads over all."""
+"""The number of offsets in the random text of ``Values``. It is prime, so that checksums spread over all offsets."""
 _LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
 
 
 @dataclass(frozen=True)
 class Traffic:
-    """The requests of one block. ``order`` has indices of ``requests``, and a generator repeats it."""
+    """The requests of one block. ``order`` has indices into ``requests``, and a generator cycles through it."""
 
     requests: tuple[Request, ...]
     order: tuple[int, ...]
     counted_share: float = 1.0
-    """The share of the requests that count as operations. As in YCSB, a read-modify-write is two and counts once."""
+    """Operations per request. It is below 1 with read-modify-writes, which are two requests but count once (YCSB)."""
 
 
 class _TrafficBuilder:
@@ -62,26 +62,25 @@ class _TrafficBuilder:
 
 
 def key(number: int) -> str:
-    """The name of a key that is loaded before a block: k0000000 and so on."""
+    """Return the name of a preloaded key: k0000000 and so on."""
     return f"k{number:07d}"
 
 
 class Values:
-    """Gives each key a value of ``size_bytes``. Values are slices of one random text, so they differ and cost no
-    time."""
+    """Gives each key a value of ``size_bytes``: a slice of one random text, so values differ and are cheap to make."""
 
     def __init__(self, size_bytes: int, rng: random.Random) -> None:
         self.size_bytes = size_bytes
         self._text = "".join(rng.choices(_LETTERS, k=size_bytes + PLACES))
 
     def of(self, name: str) -> str:
-        """The key's value, which is always the same."""
+        """Return the key's value, which is the same on every call."""
         place = zlib.crc32(name.encode()) % PLACES
         return self._text[place : place + self.size_bytes]
 
 
 def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
-    """The requests of one block of this cell."""
+    """Build the requests for one block of this cell, in the given system's dialect."""
     operation, writer = cell.operation, _TrafficBuilder()
     anywhere = cell.target != "leader"
     values = Values(cell.value_bytes, rng)
@@ -125,10 +124,10 @@ def _batches(cell: Cell, dialect: Dialect, values: Values, rng: random.Random) -
 
 
 def _multi_key(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
-    """The traffic of scans or transactions, which touch several keys each."""
+    """Build the traffic of scans or transactions, which touch several keys each."""
     keys = [key(number) for number in _in_turn(cell.keys, rng)]
     if kind(cell.operation) == "scan":
-        requests = [dialect.scan(name, PAGE) for name in keys[: -PAGE or None]]  # behind each are enough for a page
+        requests = [dialect.scan(name, PAGE) for name in keys[: -PAGE or None]]  # each is followed by a full page
     else:
         chunks = [keys[start : start + TXN_KEYS] for start in range(0, len(keys) - TXN_KEYS + 1, TXN_KEYS)]
         anywhere = cell.target != "leader"
@@ -137,20 +136,21 @@ def _multi_key(cell: Cell, dialect: FullDialect, values: Values, rng: random.Ran
 
 
 def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tuple[Operation, str, int]]:
-    """Each request's operation, its key, and the length of a scan. A read-modify-write is two requests."""
-    mark = f"-new{rng.randrange(10**6):06d}-"  # An earlier block has inserted others.
+    """Yield each request's operation, key and scan length (0 if no scan). A read-modify-write yields two requests."""
+    mark = f"-new{rng.randrange(10**6):06d}-"  # so that inserts differ from those of earlier blocks
     inserted_at: list[int] = []
-    room = keys + 2 * DRAWS * workload.per_cent.get(Operation.INSERT, 0) // 100  # YCSB's: twice the expected inserts
+    # as in YCSB: twice the expected inserts
+    room = keys + 2 * DRAWS * workload.per_cent.get(Operation.INSERT, 0) // 100
 
     def name(record: int) -> str:
-        """An inserted record lies anywhere among the others, where scans meet it."""
+        """Return a record's key. An inserted one sorts randomly among the others, so that scans find it."""
         return key(record) if record < keys else f"{key(zipfian.scrambled(record) % keys)}{mark}{record}"
 
     def drawn(there: int) -> int:
         if workload.distribution is Distribution.LATEST:
             return there - 1 - zipfian.rank(there, rng)
         while (record := zipfian.scrambled(zipfian.rank(zipfian.SCRAMBLED_RANKS, rng)) % room) >= there:
-            pass  # As YCSB does. At least ``keys`` of ``room`` records are there, so this ends after a few draws.
+            pass  # Draw again, as YCSB does. At least ``keys`` of the ``room`` records exist, so few draws are needed.
         return record
 
     for place in range(DRAWS):

@@ -1,8 +1,8 @@
-"""This is the group ``watches`` of ``bench --figures``: the time from sending a set until all watchers have it.
+"""The group ``watches`` of ``bench --figures``: the time from sending a set until all watchers have its event.
 
-WATCHERS connections at the leader watch the keys of one prefix, and one client sets one of them, again and again with
-pauses: a delay of an idle system. All connections stay open. A figure is the median over the sets of a round, of the
-last watcher each time.
+WATCHERS connections to the leader watch one prefix, and one client sets a key under it SETS times. It pauses between
+the sets, so the delay is that of an idle system. All connections stay open. A round's result is the median, over its
+sets, of the slowest watcher's delay.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ PAUSE_S = 0.02
 """The pause between two sets. It is longer than an event takes, so that no event waits for the one before."""
 PREFIX = "watched/"
 SETTLED_S = 0.5
-"""The wait after the last watcher's request, since etcd's gateway confirms a watch only with its first event."""
+"""The wait for the watches to be registered, since etcd's gateway confirms a watch only with its first event."""
 EVENT_S = 10.0
 """The timeout for one event."""
 NODES = 3
 
 
 class _Countdown:
-    """Counts down the watchers that have not heard ``mark`` yet."""
+    """Counts down the watchers that have not yet received ``mark``, the bytes that identify the current event."""
 
     def __init__(self) -> None:
         self.expect(b"", 0)
@@ -45,7 +45,7 @@ class _Countdown:
 
 
 class _Watcher(asyncio.Protocol):
-    """One watch stream. It has no task, since a hundred tasks would take longer than the system that is measured."""
+    """One watch stream. It is a protocol, because a hundred asyncio tasks would add more delay than the system has."""
 
     def __init__(self, countdown: _Countdown) -> None:
         self._countdown, self._unread, self._heard = countdown, b"", b""
@@ -61,7 +61,7 @@ class _Watcher(asyncio.Protocol):
 
 
 async def delays(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Figure ``watch-delay``. Raises HarnessError."""
+    """Measure the figure ``watch-delay`` for each system that supports watches. Raises HarnessError."""
     async with runner.all_up(systems, NODES, "watches") as contenders:
         able = [system for system in systems if hasattr(contenders[system].dialect, "watch")]
         for system in sorted({*systems} - {*able}):
@@ -74,7 +74,7 @@ async def delays(runner: Runner, systems: Sequence[str], rounds: int) -> None:
 
 
 async def _round(contender: Contender) -> float:
-    """One round's median delay, in milliseconds."""
+    """Measure one round, and return its median delay in milliseconds."""
     leader = await contender.resume_all()
     address, dialect = contender.address(leader.name), cast("FullDialect", contender.dialect)
     host, port = address.rsplit(":", 1)

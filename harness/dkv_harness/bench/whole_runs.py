@@ -1,7 +1,7 @@
-"""What ``compare`` judges of a cell as a whole: its failures, and a load test's rate and percentiles. Pure.
+"""Statistics that ``compare`` computes over all requests together, and not round by round. Pure.
 
-The samples of a load test are stretches of one test. Their median would hide an outage that fills fewer than half of
-them, so each figure here is computed from all requests together.
+They are the share of failures, and a Locust load test's rate and percentiles. The samples of a load test are
+consecutive stretches of that one test, so their median would hide an outage that covers fewer than half of them.
 """
 
 from __future__ import annotations
@@ -20,15 +20,18 @@ from dkv_harness.measures.measurements import Sample
 
 PERCENTILES = (50, 99, 99.9)
 TAIL_FACTOR = 2.0
-"""A percentile of one test that is so many times that of the other's worst stretch is worse, even if one stall alone
-has made it so, which a bootstrap leaves out of a third of its draws. Tails of equal tests differ by less."""
+"""A test's percentile is worse if it exceeds TAIL_FACTOR times that of the other test's worst stretch. This catches a
+single stall, which a bootstrap misses because a third of its resamples omit it. Equal tests differ by less.
+"""
 FAILURES_FACTOR, FAILURES_POINTS, FAILURES_SIGMAS = 2.0, 0.05, 3.0
-"""A share of failures is greater if it is so many times the other or so much above it, and if chance does not explain
-that. Failures come in bursts: one kill costs now 15 and now 25."""
+"""One share of failures is clearly greater if it exceeds the other by FAILURES_SIGMAS standard errors, and is also
+FAILURES_FACTOR times the other or FAILURES_POINTS above it. The second test is needed because failures come in bursts:
+the same kill may fail 15 requests in one run and 25 in the next.
+"""
 
 
 class Failures(NamedTuple):
-    """How many requests failed, of all that ended."""
+    """The number of failed requests, and of all requests that ended."""
 
     failed: int
     ended: int
@@ -38,7 +41,7 @@ class Failures(NamedTuple):
         return self.failed / max(1, self.ended)
 
     def exceed(self, other: Failures) -> bool:
-        """Whether this share is clearly the greater, by a test of two proportions."""
+        """Return whether this share is clearly greater than the other's: a two-proportion test, plus a margin."""
         more, less = self.share, other.share
         together = Failures(self.failed + other.failed, self.ended + other.ended).share
         sigma = math.sqrt(together * (1 - together) * (1 / max(1, self.ended) + 1 / max(1, other.ended)))
@@ -63,17 +66,17 @@ class Stretch:
         self._below = [0, *accumulate(counts[micros] for micros in self.micros)]
 
     def within(self, micros: int) -> int:
-        """How many requests succeeded in that time or less."""
+        """Return how many requests succeeded with a latency of at most ``micros``."""
         return self._below[bisect_left(self.micros, micros + 1)]
 
 
 def rate(stretches: Sequence[Stretch]) -> float:
-    """Successes a second."""
+    """Return the successful requests per second over all stretches."""
     return sum(each.sample.completed for each in stretches) / sum(each.sample.duration_s for each in stretches)
 
 
 def percentile_ms(per_cent: float, stretches: Sequence[Stretch]) -> float:
-    """Of all requests. A request that failed counts as slower than any, so the result is infinite if too many did."""
+    """Return a latency percentile of all stretches together. Failures rank slowest, so the result may be infinite."""
     rank = max(1, math.ceil(round(_ended([each.sample for each in stretches]) * per_cent / 100, 6)))
     times = range(max((each.micros[-1] + 1 for each in stretches if each.micros), default=0))
     micros = bisect_left(times, rank, key=lambda micros: sum(each.within(micros) for each in stretches))
@@ -82,7 +85,7 @@ def percentile_ms(per_cent: float, stretches: Sequence[Stretch]) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """One figure of a whole test. ``factor``: by which it must lie beyond the other test's stretches to differ."""
+    """One quantity of a whole test, which ``of`` computes. ``factor`` is the threshold of ``is_beyond``."""
 
     unit: str
     of: Callable[[Sequence[Stretch]], float]
@@ -96,7 +99,7 @@ class Measure:
 
 
 def measures(a: Sequence[Sample], b: Sequence[Sample], rate_factor: float) -> Iterator[Measure]:
-    """The rate, and each percentile that leaves enough requests of both tests above itself."""
+    """Yield the measures to compare: the rate, and each percentile with BEHIND_MIN requests above it in both tests."""
     yield Measure("/s", rate, True, rate_factor)
     for per_cent in PERCENTILES:
         if round(min(_ended(a), _ended(b)) * (100 - per_cent) / 100) >= statistics.BEHIND_MIN:

@@ -1,1 +1,1 @@
-"""``bench --matrix events``: what each event of a list costs dkv and its peers under one steady load."""
+"""``bench --matrix events``: how events such as ``kill leader`` affect a steady load on dkv and on other systems."""

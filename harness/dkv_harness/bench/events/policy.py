@@ -1,7 +1,7 @@
-"""``CommonPolicy`` is the one way of trying nodes that ``bench --matrix events`` uses for every system.
+"""``CommonPolicy`` chooses nodes and retries requests in the same way for every system in ``--matrix events``.
 
 Each system's own client hides or prolongs a fault in its own way. With one policy for all, a difference between two
-columns of the table is a difference between the servers. ``DESCRIPTION`` states the policy for a run's summary.
+systems' results is a difference between their servers. ``DESCRIPTION`` states the policy for a run's summary.
 """
 
 from __future__ import annotations
@@ -21,13 +21,17 @@ TIMEOUT_S = 5.0
 ATTEMPT_S = 1.0
 """The timeout of one attempt. A set that waits for three flushes of the slow disk, at 200 ms each, still succeeds."""
 PROBE_EVERY_S = 0.05
-"""The interval of probes of a node that has failed. A stall is measured too long by at most this."""
+"""How often a node that has failed is probed. A measured stall is too long by at most this."""
 CONNECTIONS_MIN = 32
-"""Connections to each node that are opened before the load, since a new session of ZooKeeper is a transaction."""
+"""The connections opened to each node before the load, since a new ZooKeeper session costs a transaction."""
 ATTEMPTS_MAX = 256
-"""Open at one node: a little more than a third of the load begins within ``ATTEMPT_S``. Further requests wait."""
+"""The most concurrent attempts at one node; further requests wait. It is a little more than the requests that one of
+three nodes gets within ATTEMPT_S.
+"""
 DIALLING_MAX = 32
-"""Connections that are being opened to one node. ZooKeeper's listen backlog is 50, and TCP retries after a second."""
+"""The most connections being opened to one node at a time. ZooKeeper's listen backlog is 50, and after an overflow TCP
+retries only a second later.
+"""
 
 DESCRIPTION = (
     f"Requests go to the nodes in turn, and each node passes them on to its leader. A node that fails a request, or "
@@ -40,7 +44,7 @@ Operation = Callable[[Connection], Awaitable[object]]
 
 
 class CommonPolicy:
-    """Sends operations that may be repeated to ``nodes``. ``connect`` opens a connection to one of them."""
+    """Sends idempotent operations to ``nodes``, with retries. ``connect`` opens a connection to one node."""
 
     def __init__(self, nodes: Sequence[Node], connect: Callable[[Node], Awaitable[Connection]]) -> None:
         self._connect = connect
@@ -58,12 +62,12 @@ class CommonPolicy:
             idle += await asyncio.gather(*(self._connect(node) for _ in range(CONNECTIONS_MIN)))
 
     def add(self, node: Node) -> None:
-        """Learn of a node that joins. It gets requests once it has acknowledged a probe."""
+        """Add a node that has joined. It gets requests once it has acknowledged a probe."""
         self._idle[node] = deque()
         self._spawn(self._probe_until_healthy(node))
 
     async def close(self) -> None:
-        """End the probes and late exchanges, and close every connection."""
+        """Cancel the probes and the timed-out attempts that still run, and close every connection."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -91,7 +95,11 @@ class CommonPolicy:
             raise Unknown(code) from None
 
     async def _next_node(self, is_write: bool) -> Node:
-        """Writes and reads take turns of their own. They alternate, so of two nodes one would else get every write."""
+        """Wait for a healthy node, and return the next one in round-robin order.
+
+        Writes and reads rotate separately. The load alternates between them, so with two healthy nodes and one
+        rotation, one node would get every write.
+        """
         while not self._healthy:
             self._has_healthy.clear()
             await self._has_healthy.wait()
@@ -99,10 +107,10 @@ class CommonPolicy:
         return self._healthy[(self._turns[is_write] - 1) % len(self._healthy)]
 
     async def _attempt(self, node: Node, operation: Operation) -> str:
-        """Returns the code of the failure, or "" for success.
+        """Try the operation once, for up to ATTEMPT_S. Return its error code, or "" for success.
 
-        An exchange that is late goes on in the background, so that its connection can be used again. Closing it would
-        make each hiccup a storm of new connections, from which ZooKeeper does not recover under this load.
+        An attempt that times out continues in the background, so that its connection can be reused. Closing it would
+        turn each hiccup into a storm of new connections, from which ZooKeeper does not recover under this load.
         """
         until_s = asyncio.get_running_loop().time() + ATTEMPT_S
         exchange = self._spawn(self._exchange(node, operation, until_s))
@@ -110,7 +118,7 @@ class CommonPolicy:
         return exchange.result() if done else "TIMEOUT"
 
     async def _exchange(self, node: Node, operation: Operation, until_s: float) -> str:
-        """Send the operation, unless no connection is there before ``until_s``. Returns as ``_attempt`` does."""
+        """Send the operation, unless no connection is available by ``until_s``. Return its error code, or ""."""
         now = asyncio.get_running_loop().time
         try:
             async with asyncio.timeout(TIMEOUT_S):
@@ -133,7 +141,7 @@ class CommonPolicy:
         return "" if is_in_time else "TIMEOUT"
 
     def _idle_connection(self, node: Node) -> Connection | None:
-        """The open connection that has been idle longest, so that no session expires."""
+        """Take the node's open connection that has been idle longest, so that no session expires; None if none."""
         idle = self._idle[node]
         while idle:
             if (connection := idle.popleft()).is_open:
@@ -142,7 +150,10 @@ class CommonPolicy:
         return None
 
     async def _probe_until_healthy(self, node: Node) -> None:
-        """Probes begin however many are still open, so that one that hangs does not hide the node's return."""
+        """Probe the node every PROBE_EVERY_S until it acknowledges one probe, then mark it healthy.
+
+        Probes overlap, so that one that hangs does not hide the node's return.
+        """
         answered = asyncio.Event()
 
         async def probe() -> None:

@@ -1,8 +1,8 @@
-"""Runs a list of events on each system in turn, round by round, and records a row for each event.
+"""Runs a list of events, such as ``kill leader``, on each system in turn, and records each event's effect.
 
-Each system gets a new cluster for each round, with its default timeouts. All systems of a run suffer a fault by the
-same means: the kernel's network for links, and FUSE for disks. Such a means is there from the start if any event of the
-list needs it, so the quiet window pays for it too.
+Each system gets a new cluster for each round, with its default timeouts. A fault is injected in the same way for all
+systems: in the kernel's network for links, and through FUSE for disks. If any event of the list needs one of these, it
+is in place from the start, so its overhead is also in the quiet window, the baseline before the first event.
 """
 
 from __future__ import annotations
@@ -44,26 +44,29 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 
 QUESTION = "What does each event cost the programs that use dkv and its peers?"
 NODES, ROUNDS, WINDOW_S = 3, 3, 8
-"""A window of 8 s outlasts the default election timeouts of dkv and etcd several times."""
+"""WINDOW_S is how long an event's effect is measured: several times the default election timeouts of dkv and etcd."""
 HEALED_S = 4.0
 """The longest window after ``heal`` and ``resume``, which need to show only a node's return."""
 WARM_S, JIT_WARM_S = 1.0, 30.0
-"""Load before the quiet window. After 10 s on a busy machine, a tenth of ZooKeeper's requests were still slow."""
+"""The warm-up load before the quiet window; JIT_WARM_S is for a JVM. After only 10 s on a busy machine, a tenth of
+ZooKeeper's requests were still slow.
+"""
 START_S = 8.0
-"""The estimated time for a cluster's start, its keys, its warm-up and its end."""
+"""The estimated time to start a cluster, preload its keys, warm it up and stop it."""
 SYSTEM_OF: Mapping[Via, str] = {
     Via.COMMON: OURS,
     Via.ASYNC_CLIENT: wording.ASYNC_CLIENT,
     Via.CLIENT: wording.CLIENT,
 }
-"""What a run calls this build of dkv under each client."""
+"""The system name under which this build of dkv is recorded, for each choice of client."""
 CONNECTIONS_OF = {"zookeeper": "dkv_harness.systems.zookeeper:SyncReads"}
-"""Adapters that replace a system's usual one for the load. ZooKeeper's usual read sends a write before it, whereas
-programs and the other matrices send a sync."""
+"""Adapters that replace a system's usual one for the load. ZooKeeper's usual adapter sends a write before each read,
+whereas real programs and the other matrices send a sync.
+"""
 
 
 def parse(text: str) -> tuple[Event, ...]:
-    """The events of ``--events``. Raises UsageError."""
+    """Parse ``--events``. Raises UsageError."""
     try:
         events = event_list.parse_events(text)
         event_list.check_names(events, [f"n{number}" for number in range(1, NODES + 1)])
@@ -73,9 +76,9 @@ def parse(text: str) -> tuple[Event, ...]:
 
 
 def chosen(clients: str, systems: Sequence[str]) -> tuple[str, ...]:
-    """The columns of the table: dkv once for each word of ``--clients``, then the others. Raises UsageError.
+    """Return the systems to measure: dkv once for each client in ``--clients``, then the others. Raises UsageError.
 
-    etcd has one column, because its adapter speaks JSON only.
+    etcd appears only once, because its adapter speaks only JSON.
     """
     words = [word.strip() for word in clients.split(",") if word.strip() not in ("", "none")]
     if unknown := [word for word in words if word not in SYSTEM_OF]:
@@ -87,7 +90,7 @@ def chosen(clients: str, systems: Sequence[str]) -> tuple[str, ...]:
 
 
 def minutes(events: Sequence[Event], window_s: float, systems: int, rounds: int) -> float:
-    """About how long a run takes if no event is left out."""
+    """Estimate a run's duration in minutes, assuming that no event is skipped."""
     lengths_s = (min(window_s, HEALED_S) if event.ends_a_fault else window_s + event_driver.LEAD_S for event in events)
     windows_s = window_s + sum(lengths_s) + max(event.at_s or 0 for event in events)
     return systems * rounds * (START_S + windows_s) / 60
@@ -95,7 +98,7 @@ def minutes(events: Sequence[Event], window_s: float, systems: int, rounds: int)
 
 @dataclass(frozen=True)
 class EventRounds:
-    """One list on several systems. ``title`` is the list as it was typed."""
+    """Runs one list of events on several systems. ``title`` is the list as it was typed."""
 
     title: str
     events: Sequence[Event]
@@ -104,7 +107,7 @@ class EventRounds:
     has_kernel: bool
 
     async def measure(self, runner: Runner, systems: Sequence[str], rounds: int) -> None:
-        """Measure the rounds that the run does not have yet. A system that breaks does not end the others' rounds."""
+        """Measure the rounds that the run does not have yet. If one system fails, the others still get their rounds."""
         has_fuse = uses_fuse(self.events)
         commands = tuple(map(str, self.events))
         listed = EventList(self.title, commands, self.window_s, self.has_kernel, has_fuse)
@@ -129,7 +132,7 @@ class EventRounds:
                         raise HarnessError(f"{wording.count(len(missed), 'event')} did not happen: {missed[0]}")
 
     async def _round(self, runner: Runner, name: str, kernel: KernelNetwork | None, has_fuse: bool) -> list[Cost]:
-        """Start a cluster, run the list under load, and stop it. Its folder is kept if something went wrong."""
+        """Start a cluster, run the events under load, and stop it. Its directory is kept if something went wrong."""
         runner.files.nodes.mkdir(exist_ok=True)
         folder = Path(tempfile.mkdtemp(prefix=f"{name.replace(' ', '-')}-", dir=runner.files.nodes))
         target, configuration = self._target(name, RunDir(folder), kernel, has_fuse)
@@ -151,7 +154,7 @@ class EventRounds:
     def _target(
         self, name: str, run_dir: RunDir, kernel: KernelNetwork | None, has_fuse: bool
     ) -> tuple[Target, dict[str, str]]:
-        """The cluster, not yet started, and its version and durability for the manifest."""
+        """Create the cluster without starting it. Return it, and its version and durability for the manifest."""
         means: dict[str, Any] = {"kernel": kernel, "fuse": has_fuse, "port_offset": self.programs.port_offset}
         if (build := self._build(name)) is None:
             adapter = lineup.adapter_of(name, self.programs)

@@ -1,8 +1,8 @@
-"""The load of ``bench --matrix events``: sets and gets at a constant rate, each timed from its intended start.
+"""The load generator of ``bench --matrix events``: sets and gets at a constant rate, timed from their due times.
 
-It runs in a process of its own, so that the threads that carry out events and relay packets do not delay it. The
-process reads a ``Job`` as one line of JSON, prints a line when it is warm, and makes load until its standard input
-closes. Each further line is a ``Node`` that joins. At the end the process prints every request.
+It runs in its own process, so that the threads that carry out events and relay packets do not delay it. The process
+reads a ``Job`` as one line of JSON, prints a line after its warm-up, and sends load until its standard input closes.
+Each further input line is a ``Node`` that has joined. At the end it prints every request's result.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from dkv_harness.systems.connections import HttpConnection
 
 NAME = "the load generator"
 RATE_PER_S = 300
-"""Of sets, and of gets: so little that no system is busy, and enough for a request every few milliseconds."""
+"""The rate of sets, and also of gets. No system is busy at this rate, yet a request starts every few milliseconds."""
 VALUE = "v" * 16
 FILLERS = 16
-"""Sets in flight while the keys are written before the load."""
+"""The number of concurrent sets while the keys are preloaded."""
 THREADS_MAX = 1_024
-"""That share one ``Client``. Further calls wait for a thread, which their latency contains."""
+"""The most threads that share one ``Client``. Further calls wait for a thread, and the wait counts in their latency."""
 MEMBERS_POLL_S = 0.25
-"""How often the testbed's nodes are compared with those that the generator knows."""
+"""How often the cluster is checked for new nodes to announce to the generator."""
 
 
 class Via(StrEnum):
@@ -56,7 +56,10 @@ class Via(StrEnum):
 
 
 class Job(msgspec.Struct, frozen=True):
-    """``adapter`` is a name for ``registry.find``, or dkv. The load runs for ``warm_s`` before it is reported warm."""
+    """The input of the generator's process. ``adapter`` is dkv or a name for ``registry.find``.
+
+    ``warm_s`` is the duration of the warm-up.
+    """
 
     adapter: str
     nodes: Sequence[Node]
@@ -66,9 +69,10 @@ class Job(msgspec.Struct, frozen=True):
 
 @asynccontextmanager
 async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncIterator[list[Request]]:
-    """Make the load during the block. The list that is yielded is filled when the block ends. Raises HarnessError.
+    """Run the load during the ``with`` block. The yielded list is filled when the block ends. Raises HarnessError.
 
-    ``members`` returns the nodes of the moment. Without a node that has joined, the load would miss that node's faults.
+    ``members`` returns the current nodes. Nodes that join must get load too, or their faults would have no effect on
+    it.
     """
     async with started(module_command(__name__)) as process:
         assert process.stdin is not None, "the pipe was asked for"
@@ -79,7 +83,7 @@ async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncItera
         except TimeoutError:
             raise HarnessError(f"{NAME} was not warm within {job.warm_s + SLACK_S:g} s") from None
         if not is_warm:
-            await finish(NAME, process)  # It has died, and this raises with its last words.
+            await finish(NAME, process)  # The process has died, so this raises with its error output.
         requests: list[Request] = []
         announcing = asyncio.create_task(_announce_joins(process.stdin, set(job.nodes), members))
         try:
@@ -99,7 +103,7 @@ async def _announce_joins(to: asyncio.StreamWriter, known: set[Node], members: C
 
 
 class DkvConnection(HttpConnection):
-    """A connection to one node of dkv, as an adapter has it. A follower is asked to forward writes."""
+    """An adapter-style connection to one dkv node. A follower is asked to forward writes."""
 
     async def read(self, key: str) -> Version:
         return await self._call(dialects.DkvDialect().get(key, dialects.LINEARIZABLE))
@@ -115,12 +119,15 @@ class DkvConnection(HttpConnection):
 
 
 Send = Callable[[str, bool], Awaitable[object]]
-"""Takes a key and whether to set it. Raises DkvError, NotApplied or Unknown."""
+"""Takes a key and ``is_write``, and sends a set or a get. Raises DkvError, NotApplied or Unknown."""
 
 
 @asynccontextmanager
 async def _sender(job: Job, on_join: list[Callable[[Node], None]]) -> AsyncIterator[Send]:
-    """The common policy adds itself to ``on_join``. dkv's clients learn the members by themselves."""
+    """Yield the ``Send`` function for ``job.via``.
+
+    The common policy adds a callback for new nodes to ``on_join``. dkv's clients discover the members by themselves.
+    """
     addresses = [node.address for node in job.nodes]
     if job.via is Via.ASYNC_CLIENT:
         async with AsyncClient(addresses) as client:
@@ -147,7 +154,7 @@ async def _sender(job: Job, on_join: list[Callable[[Node], None]]) -> AsyncItera
 
 
 async def offer(send: Send, until: Awaitable[object]) -> list[Request]:
-    """Begin a set and a get in turn at their intended times, until ``until`` is done. Every request is awaited."""
+    """Start sets and gets alternately on schedule until ``until`` is done. Wait for all, and return their results."""
     log, period_s, began_s, begun = RequestLog(), 1 / (2 * RATE_PER_S), time.time(), 0
 
     async def request(number: int) -> None:
@@ -190,7 +197,7 @@ async def _work(job: Job) -> list[Request]:
 
     async with _sender(job, on_join) as send:
         await asyncio.gather(*(fill() for _ in range(FILLERS)))
-        gc.freeze()  # A full collection over the imported modules would be a stall of the generator's own.
+        gc.freeze()  # A full collection of the imported modules' objects would stall the generator.
         return await offer(send, until_input_closes())
 
 

@@ -1,4 +1,7 @@
-"""The tables and charts of a run's events, for ``summary`` and ``compare``: medians of the rounds. Pure."""
+"""Tables and charts of how events such as ``kill leader`` affected each system, as medians over the rounds. Pure.
+
+``summary`` and ``compare`` use them. The quiet window is the baseline before the first event.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +27,15 @@ FIGURES = {
 }
 """The fields of ``event_costs.KindCost`` that get a table, and their headings."""
 QUIET_SLOW_PER_CENT_MAX = 1.0
-"""On an idle machine no request of a quiet window is slow. One hiccup of a tenth of a second stays below this."""
+"""The percentage of slow requests in the quiet window above which a system gets a caveat. On an idle machine there are
+none, and one hiccup of 0.1 s stays below this.
+"""
 LEFT_OUT, MISSED = "left out", "missed"
 
 
 @dataclass(frozen=True)
 class EventTable:
-    """All rounds of one list. An event is known by its number in the list, where 0 is the quiet window."""
+    """All rounds of one list of events. An event is identified by its number in the list; 0 is the quiet window."""
 
     listed: EventList
     rows: Sequence[EventRow]
@@ -47,11 +52,11 @@ class EventTable:
         return len({row.round for row in self.rows if row.system == system})
 
     def costs(self, number: int, system: str) -> list[dict[str, Any]]:
-        """The event's cost in each round."""
+        """Return the event's results for this system, one dict per round."""
         return [row.cost for row in self.rows if row.system == system and row.cost["number"] == number]
 
     def numbers(self, system: str) -> dict[tuple[str, int], int]:
-        """The number of each event that was not left out, by its command and how often that came before."""
+        """Map (command, count of its earlier occurrences) to the event's number, for events that were not skipped."""
         commands = self.listed.commands
         return {
             (command, commands[: number - 1].count(command)): number
@@ -60,18 +65,21 @@ class EventTable:
         }
 
     def failures(self, number: int, system: str) -> Failures:
-        """Of all rounds together."""
+        """Return the event's failed and total requests, summed over all rounds."""
         costs = self.costs(number, system)
         return Failures(sum(sum(cost["failures"].values()) for cost in costs), sum(cost["requests"] for cost in costs))
 
     def median(self, number: int, system: str, figure: str, kind: str | None = None) -> float | None:
-        """The median over the rounds that have the figure: of one kind of requests, or else of all."""
+        """Return the median of the field ``figure`` over the rounds that have it, or None if none does.
+
+        ``kind`` is "writes" or "reads", or None for all requests.
+        """
         parts = (cost[kind] if kind else cost for cost in self.costs(number, system))
         values = [part[figure] for part in parts if part and part[figure] is not None]
         return median(math.inf if value == "never" else value for value in values) if values else None
 
     def text(self, number: int, system: str, figure: str) -> str:
-        """One cell of a table: ``sets; gets``, or why there is no figure."""
+        """Format one table entry as ``sets; gets``, or say why there is no value."""
         costs = self.costs(number, system)
         if all(cost["left_out"] for cost in costs):
             return LEFT_OUT
@@ -80,7 +88,7 @@ class EventTable:
         return "; ".join(_text(self.median(number, system, figure, kind)) for kind in KINDS)
 
     def grid(self, figure: str) -> tuple[list[str], list[list[str]]]:
-        """The head and the rows of one figure's table, for ``markdown_table``."""
+        """Return the headings and the rows of the table for one field of FIGURES, for ``markdown_table``."""
         head = ["event", *(f" {wording.style(system).label}" for system in self.systems)]
         return head, [
             [command, *(self.text(number, system, figure) for system in self.systems)]
@@ -88,7 +96,7 @@ class EventTable:
         ]
 
     def left_out(self) -> Iterator[str]:
-        """A sentence for each system and reason, which names the events that the system did not get."""
+        """Yield a sentence for each system and reason, naming the events that were skipped for that reason."""
         commands: dict[tuple[str, str], dict[str, None]] = {}
         for row in self.rows:
             if reason := row.cost["left_out"]:
@@ -97,7 +105,7 @@ class EventTable:
             yield f"Left out for {wording.style(system).label}: {', '.join(those)} ({reason})."
 
     def caveats(self) -> Iterator[str]:
-        """A sentence for each system whose quiet window was slow already."""
+        """Yield a caveat for each system that was already slow in the quiet window."""
         for system in self.systems:
             if (slow := self.median(0, system, "slow_per_cent") or 0) > QUIET_SLOW_PER_CENT_MAX:
                 yield (
@@ -106,7 +114,7 @@ class EventTable:
                 )
 
     def worst(self) -> str:
-        """Each system's longest stall, among the events that all systems have."""
+        """Describe each system's longest stall, among the events that were measured on all systems."""
         stalls = [
             [self.median(number, system, "stall_ms") for system in self.systems]
             for number in range(1, len(self.commands))
@@ -119,7 +127,7 @@ class EventTable:
         return f"Longest stall in ms: {', '.join(told)}" if common else "No event was measured on all systems"
 
     def data(self) -> Iterator[dict[str, Any]]:
-        """The medians for programs, one object for each event and system. An infinite figure is "never"."""
+        """Yield the medians for ``summary.json``, one dict per event and system. Infinity is written as "never"."""
         for number, command in enumerate(self.commands):
             for system in self.systems:
                 medians = {kind: {name: self.median(number, system, name, kind) for name in FIGURES} for kind in KINDS}
@@ -136,7 +144,7 @@ def _text(value: float | None) -> str:
 
 
 def tables_of(rows: Iterable[EventRow]) -> list[EventTable]:
-    """A table for each list, in the order in which the lists were first run."""
+    """Group rows into one table per list of events, in the order in which the lists were first run."""
     by_list: dict[EventList, list[EventRow]] = {}
     for row in rows:
         by_list.setdefault(row.events, []).append(row)

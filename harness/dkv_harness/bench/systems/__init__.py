@@ -1,1 +1,1 @@
-"""Each system that ``bench`` measures has its contender here, and its load generator if it needs its own."""
+"""The ``Contender`` classes of the systems that ``bench`` measures, and the load generator for adapters."""

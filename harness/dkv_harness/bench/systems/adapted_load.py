@@ -1,4 +1,4 @@
-"""This generator is a closed loop through an adapter's connections. ``AdaptedNodes`` runs it in a process."""
+"""A closed-loop load generator that works through any system's adapter. ``AdaptedNodes`` runs it in a process."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TIMEOUT_S = 10.0
 
 
 class AdapterDialect:
-    """See ``dialects.Dialect``. A request's path is the key, and its body the value."""
+    """A ``dialects.Dialect`` for adapters: a request's path is the key, and its body is the value."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request(key, value.encode(), method="write")
@@ -41,7 +41,10 @@ class AdapterDialect:
 
 
 class Job(msgspec.Struct, frozen=True):
-    """``targets`` has a node for each connection. With ``once`` the load ends after one pass through the traffic."""
+    """The input of the generator's process.
+
+    ``targets`` has the node of each connection. If ``once`` is true, the load ends after one pass through the traffic.
+    """
 
     system: str
     nodes: Sequence[Node]

@@ -1,6 +1,6 @@
-"""``AdaptedNodes`` is the contender for any system that has an adapter.
+"""``AdaptedNodes`` is the benchmark's ``Contender`` for any system that has an adapter.
 
-Its load goes through the adapter's connections, unless a subclass has a wire or speaks HTTP.
+The load goes through the adapter's connections, unless a subclass sets ``wire`` or inherits from ``HttpContender``.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ T = TypeVar("T")
 
 FILL_CONNECTIONS = 32
 PORTION = 100_000
-"""Keys that are sent to the generator's process at once."""
+"""The number of keys that one generator process preloads."""
 FILL_S = 600.0
-"""The timeout for loading one portion. A busy machine has taken a tenth of it."""
+"""The timeout for preloading one PORTION. It is ten times what a busy machine has needed."""
 
 
 class AdaptedNodes(Contender):
@@ -42,7 +42,7 @@ class AdaptedNodes(Contender):
     batch_max: ClassVar[int] = 1
     dialect: Dialect = adapted_load.AdapterDialect()
     wire: ClassVar[type[Wire[Any]] | None] = None
-    """The system's protocol, if implemented. ``closed_loop`` then makes the loads that ``matrix.ABLE`` lists."""
+    """The system's protocol, if ``wires`` implements it. The faster ``closed_loop`` then generates the load."""
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
         self.name, self.durability, self._adapter = name, adapter.durability, adapter
@@ -61,7 +61,7 @@ class AdaptedNodes(Contender):
         return frozenset(port for node in self.system.layout for port in (node.peer_port, node.spare_port))
 
     def role(self, sample: NodeSample) -> str:
-        """In a system without a leader, the first node takes the leader's part."""
+        """Return the node's role. In a leaderless system, the first node is treated as the leader."""
         if sample.role == Role.MEMBER:
             return Role.LEADER if sample.node == self.system.nodes[0] else Role.FOLLOWER
         return sample.role
@@ -99,7 +99,7 @@ class AdaptedNodes(Contender):
                 raise HarnessError(f"{self.name} acknowledged only {taken} of {len(requests)} requests that load keys")
 
     def _fill_requests(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
-        """The requests that store the keys from number ``first`` on, with so many in each at most."""
+        """Build the requests that store ``pairs``, at most ``most`` in each. ``first`` is the first key's number."""
         if self.batch_max == 1:
             return itertools.starmap(self.dialect.set, pairs)
         return map(self.dialect.batch, chunks(pairs, most))
@@ -124,7 +124,7 @@ class AdaptedNodes(Contender):
         return next(node for node in self.system.layout if node.address == address)
 
     def _once(self, address: str, act: Callable[[Connection], Awaitable[T]], timeout_s: float) -> T | None:
-        """One attempt on a connection of its own. It blocks, and so is called in a thread."""
+        """Run ``act`` on a new connection; return its result, or None on failure. Blocks, so call it in a thread."""
 
         async def attempt() -> T:
             with closing(await self._adapter.connect(self._node_at(address), self.system.layout)) as connection:

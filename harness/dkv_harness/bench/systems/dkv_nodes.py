@@ -1,4 +1,4 @@
-"""``DkvNodes`` is the contender for any build of dkv. Its nodes have no fault ports, whose hooks cost time."""
+"""``DkvNodes`` is the benchmark's ``Contender`` for any build of dkv. Fault injection is off, since it costs time."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dkv_harness.history.records import NodeSample
 from dkv_harness.systems.dkv import DkvSystem
 
 OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')
-"""What the benchmark asks to observe a cluster."""
+"""The routes that the benchmark itself polls. Their requests are not counted as load."""
 
 
 class DkvNodes(HttpContender):
@@ -35,7 +35,7 @@ class DkvNodes(HttpContender):
         return await counted_at(addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED)
 
     async def start(self) -> None:
-        """The stopwatch is that of ``dkv-harness up``, which starts the founder ahead of the others."""
+        """Start the cluster, and time its first write as ``dkv-harness up`` does, with the founding node first."""
         await self.system.start()
         self.first_write_s = self.system.first_write_s
 
@@ -46,5 +46,5 @@ class DkvNodes(HttpContender):
         return frozenset(int(self.system.facts(name)["raft"].rpartition(":")[2]) for name in self.system.nodes)
 
     def role(self, sample: NodeSample) -> str:
-        """A node that was just started calls itself a follower before it knows a leader."""
+        """Return the node's role, or "" while it knows no leader: a new node calls itself a follower before that."""
         return sample.role if sample.leader else ""

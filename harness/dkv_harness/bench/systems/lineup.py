@@ -1,4 +1,4 @@
-"""This module makes a contender of a system's name, for ``commands``, and tells which peers are not installed."""
+"""Maps system names to ``Contender`` objects for ``commands``, and finds out which systems are installed."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.etcd import Etcd
 
 QUOTA_BYTES = 8 << 30
-"""etcd keeps every revision until it is told to forget; its default of 2 GiB would end a run with large values."""
+"""etcd's storage quota. It keeps all revisions until compacted, so its default 2 GiB would fill with large values."""
 
 
 class EtcdGrpcNodes(AdaptedNodes):
-    """etcd, loaded by gRPC, as its own clients do it."""
+    """etcd, put under load over gRPC, the protocol of its own clients."""
 
     batch_max: ClassVar[int] = 100
     dialect: Dialect = EtcdGrpcDialect()
@@ -37,7 +37,7 @@ class EtcdGrpcNodes(AdaptedNodes):
     connection_counts: ClassVar[Sequence[int]] = (1, 4, 16)
 
     def holds(self, address: str, key: str) -> bool:
-        """A key that is absent is a 200 without any."""
+        """Return whether a stale read finds the key. For a missing key, etcd answers 200 without ``kvs``."""
         reply = ask(address, EtcdDialect().get(key, NONE))
         return reply is not None and reply.status == 200 and bool(reply.body.get("kvs"))
 
@@ -47,7 +47,7 @@ class EtcdGrpcNodes(AdaptedNodes):
 
 
 class EtcdNodes(HttpContender, EtcdGrpcNodes):
-    """etcd, loaded over its JSON gateway, which makes a gRPC call of each request, one at a time on a connection."""
+    """etcd, put under load over its JSON gateway, which turns a connection's requests into gRPC calls one by one."""
 
     dialect = EtcdDialect()
     connection_counts = (64, ONE_EACH)
@@ -55,20 +55,20 @@ class EtcdNodes(HttpContender, EtcdGrpcNodes):
 
 
 class NatsNodes(AdaptedNodes):
-    """NATS JetStream, loaded with sets."""
+    """NATS JetStream, which is measured with sets only."""
 
     dialect = NatsDialect(nats.STREAM)
     wire = NatsWire
     connection_counts = (1, 4, 16)
 
     async def served(self, addresses: Sequence[str]) -> int:
-        """The stream's last sequence number, by the replica that is furthest."""
+        """Return the number of stored sets: the stream's last sequence number on the most advanced replica."""
         streams = await asyncio.gather(*(answer_of(nats.stream_at(node), METRICS_S) for node in self.system.layout))
         return max((int(stream["state"]["last_seq"]) for stream in streams if stream), default=0)
 
 
 class PySyncObjNodes(HttpContender, AdaptedNodes):
-    """The library that dkv is built on, loaded over HTTP: what dkv adds and costs is seen beside it."""
+    """The example store of PySyncObj, the library that dkv is built on. It shows what dkv itself adds and costs."""
 
     dialect = ExampleDialect()
 
@@ -90,17 +90,17 @@ TUNED: Mapping[str, type[AdaptedNodes]] = {
     "zookeeper": ZooKeeperNodes,
     "pysyncobj": PySyncObjNodes,
 }
-"""Systems that have a faster load generator than their adapter's connections."""
+"""The systems that have a faster load generator than their adapter's connections, and their classes."""
 ROWS: Mapping[str, Sequence[str]] = {
     "etcd": (ETCD_GRPC, ETCD_JSON),
     "etcd-grpc": (ETCD_GRPC,),
     "etcd-json": (ETCD_JSON,),
 }
-"""A word of ``--against`` → the systems of a run that it stands for."""
+"""Maps a name in ``--against`` to the systems that it stands for."""
 
 
 def adapter_of(system: str, programs: Programs) -> Adapter:
-    """The adapter with its default timeouts. Raises Refused if the system is missing, or cannot flush each write."""
+    """Create a system's adapter, with default timeouts. Raises Refused if it is missing or cannot flush each write."""
     if system in ROWS["etcd"]:
         adapter: Adapter = Etcd([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES})
     else:
@@ -115,7 +115,7 @@ def adapter_of(system: str, programs: Programs) -> Adapter:
 
 
 def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
-    """The contender of this name, not yet started. Raises Refused."""
+    """Create the contender for a system, with ``count`` nodes, without starting it. Raises Refused."""
     for build in programs.builds:
         if build.name == system:
             return DkvNodes(path, count, build, programs.port_offset)
@@ -125,8 +125,7 @@ def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
-    """The systems of a run: dkv, its other builds, and the peers of ``--against``. Raises UsageError for an unknown
-    name."""
+    """Return a run's systems: dkv, its other builds, and those of ``--against``. Raises UsageError for unknown ones."""
     words = [word.strip() for word in against.split(",") if word.strip() and word.strip() != "none"]
     for word in words:
         if word != OURS and word not in ROWS:
@@ -136,7 +135,7 @@ def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
 
 
 def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """The systems that this machine has, and a sentence about each of the others."""
+    """Return those of ``systems`` that can run on this machine, and a message for each of the others."""
     here, missing = [], []
     for system in systems:
         try:

@@ -1,6 +1,7 @@
-"""``ShardedNodes`` is the contender of ``--matrix shards``: dkv, sharded by its API and loaded by ``routed_load``.
+"""``ShardedNodes`` is the ``Contender`` of ``--matrix shards``: dkv with several groups, under ``routed_load``.
 
-The pure functions below it read documents of ``/v1/shards``: how even a placement is, and what has moved.
+A table is a reply of ``/v1/shards``, which maps slots to groups and groups to nodes. The pure functions at the end of
+this module compute from tables how even a placement is, and what has moved.
 """
 
 from __future__ import annotations
@@ -24,16 +25,16 @@ from dkv_harness.errors import HarnessError, Undecided
 SETTLE_S = 90.0
 """The timeout for replicas and leaderships to be placed, on a machine with fewer cores than nodes."""
 POLL_S = 0.25
-"""The interval of reads of the table of slots. The Python client uses the same while slots move."""
+"""How often the table is read. The Python client uses the same interval while slots move."""
 WARM_S = 0.3
-"""Load before anything is counted, in which nodes accept the connections and their queues fill."""
+"""The duration of the unmeasured warm-up, in which nodes accept the connections and their queues fill."""
 
 Table = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class RoutedBlock:
-    """The counts of one block of routed load. ``cpu_s`` is by node."""
+    """The result of one measured period of load. ``cpu_s`` is the CPU time that each node used in it."""
 
     counts: Counts
     duration_s: float
@@ -42,7 +43,7 @@ class RoutedBlock:
 
     @property
     def count(self) -> int:
-        """The number of requests that succeeded, and at least 1."""
+        """The number of successful requests. It is at least 1, since ``measure`` raises otherwise."""
         return len(self.counts.latencies_s)
 
 
@@ -111,27 +112,30 @@ class ShardedNodes(DkvNodes):
             await generator.stop()
 
     async def _follow(self, generator: RoutedLoad) -> None:
-        """Keep the generator's leaders current. Redirects are not enough, since the home group's leader relays
-        instead."""
+        """Keep updating the generator's leaders from the table.
+
+        Redirects are not enough, because the leader of the home group (group 1) relays requests without redirecting.
+        """
         while self._is_sharded:
             await asyncio.sleep(POLL_S)
-            with suppress(HarnessError):  # The generator counts the failures of a cluster that does not answer.
+            with suppress(HarnessError):  # If the cluster does not answer, the generator counts failures.
                 table = await self.ask(Client.shards)
                 if all(group["leader"] for group in table["groups"]):
                     generator.leaders = _leaders(table)
 
     def cpu_s(self) -> dict[str, float]:
-        """Each node's processor time, without children: searching for those would delay the generator by
-        milliseconds."""
+        """Return each node's CPU time. Child processes are ignored: finding them would delay the load by some ms."""
         try:
             return {name: machine.own_cpu_s(pid) for name, pid in self.pids().items()}
         except OSError as error:
             raise HarnessError(f"a node of {self.name} has ended; its log is in {self.system.run_dir.path}") from error
 
     async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object], *, ends: bool = True) -> RoutedBlock:
-        """Count until ``meanwhile`` is done. If the load ``ends`` then, no slow request is left out.
+        """Count the generator's requests until ``meanwhile`` is done, and return the result.
 
-        Otherwise every client is busy from the first moment to the last, which a rate needs where requests take long.
+        If ``ends`` is true, the load is then stopped and the outstanding replies are counted, so that no slow request
+        is missed. Otherwise the load continues, so every client is busy for the whole period. That is needed for an
+        accurate rate when requests take long.
         """
         before_s, own_s, began_s = self.cpu_s(), time.process_time(), time.monotonic()
         counts = generator.counts = Counts(failures=generator.counts.failures)
@@ -163,7 +167,7 @@ def _leaderships(table: Table) -> set[tuple[int, str]]:
 
 
 def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
-    """Most minus fewest: of slots in a group, and of replicas and leaderships at a node."""
+    """Return the maximum minus the minimum of slots per group, of replicas per node, and of leaderships per node."""
 
     def at_nodes(pairs: Iterable[tuple[int, str]]) -> list[int]:
         counts = Counter(name for _, name in pairs)
@@ -178,12 +182,12 @@ def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
 
 
 def moved_slots(before: Table, after: Table) -> list[int]:
-    """The slots that have moved. They are found by their epochs, so that a slot counts even if it came back."""
+    """Return the slots that have moved. Their epochs are compared, so a slot that moved back also counts."""
     return [slot for slot, epoch in enumerate(before["epochs"]) if after["epochs"][slot] != epoch]
 
 
 def moves(before: Table, after: Table, newcomer: str) -> dict[str, int]:
-    """How many replicas and leaderships the newcomer has taken, and how much else has moved."""
+    """Count the replicas and leaderships that ``newcomer`` took over, and all other moves between the tables."""
     replicas = [name for _, name in _replicas(after) - _replicas(before)]
     leaderships = [name for _, name in _leaderships(after) - _leaderships(before)]
     others = sum(name != newcomer for name in replicas + leaderships) + len(moved_slots(before, after))

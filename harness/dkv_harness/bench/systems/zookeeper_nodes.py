@@ -1,4 +1,4 @@
-"""``ZooKeeperNodes`` is ZooKeeper's contender. Its requests are made beforehand, so the servers set the pace."""
+"""ZooKeeper's ``Contender``. Its requests are encoded in advance, so the client does not limit the rate."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ SESSION_MS = 10_000
 
 
 class ZooKeeperNodes(AdaptedNodes):
-    """A ZooKeeper ensemble, loaded over its own protocol."""
+    """A ZooKeeper ensemble, put under load over its own protocol."""
 
     batch_max: ClassVar[int] = 100
     dialect = ZooKeeperDialect()
     wire = ZooKeeperWire
     connection_counts = (1, 4, 16, 64)
     _created = 0
-    """How many of the keys have been created."""
+    """The number of keys whose znodes ``fill`` has created."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
-        """Open a session, which is a transaction, and write in it."""
+        """Open a session, which is itself a transaction, and return whether a write in it is acknowledged."""
         try:
             return _ask(address, create(PROBE_KEY, "serving"), timeout_s) in (OK, NODE_EXISTS)
         except (OSError, ValueError):
@@ -44,7 +44,7 @@ class ZooKeeperNodes(AdaptedNodes):
             return False
 
     async def served(self, addresses: Sequence[str]) -> int:
-        """The packets that they have sent to clients."""
+        """Return the number of packets that these servers have sent to clients."""
         return sum(await asyncio.gather(*(asyncio.to_thread(_sent, address) for address in addresses)))
 
     async def fill(self, keys: int, values: Values) -> None:
@@ -52,7 +52,7 @@ class ZooKeeperNodes(AdaptedNodes):
         self._created = max(self._created, keys)
 
     def _fill_requests(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
-        """A znode must be created before it can be set: those that an earlier call made are there."""
+        """Build the preloading requests: sets for the znodes that an earlier ``fill`` created, creates for the rest."""
         there = max(0, self._created - first)
         return [*super()._fill_requests(first, pairs[:there], most), *map(creations, chunks(pairs[there:], most))]
 
@@ -72,7 +72,7 @@ def _connection(address: str, timeout_s: float) -> socket.socket:
 
 
 def _ask(address: str, request: bytes, timeout_s: float) -> int:
-    """One request in a session of its own → its error. Raises OSError, ValueError."""
+    """Send one request in a new session, and return ZooKeeper's error code. Raises OSError and ValueError."""
     replies, told = Replies(), list[tuple[int, int]]()
     with _connection(address, timeout_s) as link:
         link.sendall(connect(SESSION_MS) + request + close())

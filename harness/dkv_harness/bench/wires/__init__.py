@@ -1,1 +1,1 @@
-"""The protocols that ``closed_loop`` speaks, one a file. Pure: requests and bytes in, bytes and outcomes out."""
+"""The client protocols of ``closed_loop``, one per module. Pure: they only encode requests and parse replies."""

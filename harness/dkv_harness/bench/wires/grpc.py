@@ -1,8 +1,9 @@
 """Unary gRPC calls over HTTP/2 without TLS (RFC 9113), and the requests of etcd's service ``KV``. Pure.
 
-A call is a stream: headers and one message go out, and headers, one message and trailers come back. A call that fails
-has no message, so its outcome is known without decoding any header. Ours are compressed as every client does it: a
-field goes into HPACK's dynamic table once (RFC 7541 §6.2.1), and is one byte from then on.
+Each call is one stream: the client sends headers and one message, and the server replies with headers, one message and
+trailers. A failed call has no message, so the outcome is known without decoding any header. Request headers are
+compressed as in every client: a field is added to HPACK's dynamic table once (RFC 7541 §6.2.1), and then takes one
+byte.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dkv_harness.bench.wires.wire import FAILED, Wire
 
 
 def varint(number: int) -> bytes:
-    """Seven bits a byte, the lowest first."""
+    """Encode a protobuf varint: seven bits per byte, the lowest first."""
     encoded = bytearray()
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)
@@ -35,7 +36,7 @@ def _field(number: int, value: int | str | bytes) -> bytes:
 
 
 class EtcdGrpcDialect:
-    """See ``dialects.EtcdDialect``, whose requests these are. A path is the method, and a body the message."""
+    """The requests of ``dialects.EtcdDialect`` for gRPC. The path is the gRPC method, and the body its message."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request("/etcdserverpb.KV/Put", _field(1, key) + _field(2, value))
@@ -66,15 +67,15 @@ DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 
 END_STREAM = ACK = 1
 END_HEADERS = 4
 HEAD = struct.Struct(">IBI")
-"""A frame's header: its length shifted above its type, its flags, its stream."""
+"""A frame's header: ``length << 8 | type``, the flags, and the stream id."""
 INITIAL_WINDOW_SIZE = 4
-"""The number of that setting."""
+"""The identifier of the HTTP/2 setting SETTINGS_INITIAL_WINDOW_SIZE."""
 WINDOW_BYTES, FRAME_BYTES_MAX = 65_535, 16_384
-"""What every server takes unless it says more."""
+"""HTTP/2's default flow-control window and maximum frame size, which apply unless the server raises them."""
 OUR_WINDOW_BYTES = 1 << 30
 """Our flow-control window, so large that no reply ever waits for it."""
 POST_OVER_HTTP = b"\x83\x86"
-"""Two fields of HPACK's static table."""
+"""The headers ``:method: POST`` and ``:scheme: http``, as indices into HPACK's static table."""
 FIRST_DYNAMIC_INDEX = 62
 
 
@@ -84,7 +85,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 @dataclass(slots=True)
 class _Unsent:
-    """What flow control holds back of a message, and the window of its stream."""
+    """The rest of a message that flow control is holding back, and the remaining window of its stream."""
 
     stream: int
     rest: bytes
@@ -92,7 +93,7 @@ class _Unsent:
 
 
 class GrpcWire(Wire[tuple[str, bytes]]):
-    """A request is prepared as its path and its message with the length before it. Answers come in any order."""
+    """A gRPC connection. A prepared request is its path and its length-prefixed message. Replies come in any order."""
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
@@ -103,7 +104,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         """HPACK's dynamic table, the newest field first. A few paths never fill it, so nothing is evicted."""
         self._headers: dict[str, bytes] = {}
         self._calls: dict[int, int] = {}
-        """Stream → when it was sent."""
+        """Maps the stream id of each call in flight to when it was sent, in ns."""
         self._with_message: set[int] = set()
         self._unsent: deque[_Unsent] = deque()
         self._window_bytes = self._stream_window_bytes = WINDOW_BYTES
@@ -143,11 +144,11 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         if len(self._table) == known:
             self._headers[path] = block
         else:
-            self._headers.clear()  # Every index has moved.
+            self._headers.clear()  # A new field shifts every index, so the cached header blocks are stale.
         return block
 
     def _released(self) -> list[bytes]:
-        """The frames of the held-back messages that the windows now allow."""
+        """Return the DATA frames of held-back messages that the flow-control windows now allow."""
         frames = []
         for unsent in self._unsent:
             while size_bytes := max(0, min(len(unsent.rest), unsent.window_bytes, self._window_bytes, FRAME_BYTES_MAX)):
@@ -183,7 +184,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return answered
 
     def _ended(self, stream: int, *, is_reset: bool) -> tuple[int, ...]:
-        """Nothing for a reset that follows the trailers."""
+        """End a stream, and return its entry for the result of ``feed``; empty for a reset after the trailers."""
         if (sent_ns := self._calls.pop(stream, None)) is None:
             return ()
         is_good = stream in self._with_message and not is_reset

@@ -11,7 +11,7 @@ from dkv_harness.bench.wires.wire import Wire
 
 
 class Http1Wire(Wire[bytes]):
-    """Any status but 200 is a failure, a redirect too."""
+    """A pipelined HTTP/1.1 connection. Any status but 200 is a failure, including a redirect."""
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)

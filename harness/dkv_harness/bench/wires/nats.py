@@ -1,7 +1,7 @@
-"""NATS's client protocol, as far as sets go: a ``PUB`` with a reply subject, and JetStream's acknowledgement. Pure.
+"""The part of NATS's client protocol that sets need: a ``PUB``, and JetStream's acknowledgement. Pure.
 
-A connection has one reply subject, which spares the servers a look-up for each new one. A stream acknowledges in the
-order of the messages.
+All requests of a connection share one reply subject, which saves the servers a lookup per new subject. Replies can
+still be matched to requests, because a stream acknowledges messages in order.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dkv_harness.bench.wires.wire import Wire
 
 
 class NatsDialect:
-    """See ``dialects.Dialect``. A request's path is the subject; the keys of ``traffic`` need no escaping."""
+    """A ``dialects.Dialect`` for NATS. A request's path is the subject; the keys of ``traffic`` need no escaping."""
 
     def __init__(self, stream: str) -> None:
         self._stream = stream
@@ -29,7 +29,7 @@ class NatsDialect:
 
 
 class NatsWire(Wire[tuple[bytes, bytes]]):
-    """A request is prepared as what stands before the reply subject, and what after it."""
+    """A NATS connection. A prepared request is the bytes before the reply subject, and the bytes after it."""
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
@@ -44,7 +44,7 @@ class NatsWire(Wire[tuple[bytes, bytes]]):
         return self._with_pending(b"".join(map(self._inbox.join, requests)), len(requests), now_ns)
 
     def feed(self, data: bytes) -> list[int]:
-        """An acknowledgement is one line of JSON, and no line of the protocol itself begins with a brace."""
+        """See ``Wire.feed``. An acknowledgement is one line of JSON, and no other line begins with a brace."""
         *lines, self._rest = (self._rest + data).split(b"\r\n")
         successes = []
         for line in lines:

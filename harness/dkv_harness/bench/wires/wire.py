@@ -1,7 +1,8 @@
-"""A wire is the client's side of one connection with many requests in flight. ``closed_loop`` drives it. Pure.
+"""A wire is the client-side protocol state of one connection with many requests in flight. Pure.
 
-Invariant: whatever costs time is done by ``prepare``, before the load, and the rest takes a whole read or write of the
-socket at a time. So a generator in Python spends about a microsecond on a request beside the system calls.
+``closed_loop`` does its I/O. Invariant: all costly encoding is done by ``prepare``, before the load, and ``send`` and
+``feed`` handle a whole socket write or read per call. So even in Python, a request costs about a microsecond plus the
+system calls.
 """
 
 from __future__ import annotations
@@ -16,31 +17,31 @@ from dkv_harness.bench.dialects import Request
 Prepared = TypeVar("Prepared")
 
 FAILED = -1
-"""Stands for the time of sending where the answer was an error."""
+"""Replaces a request's send time in the result of ``feed`` if the request failed."""
 
 
 class Wire(ABC, Generic[Prepared]):
-    """Takes ``host:port`` of the server, and a number that no other connection to this cluster has."""
+    """One connection's protocol. ``address`` is the server's ``host:port``, and ``number`` a unique connection id."""
 
     farewell = b""
-    """Is sent before the connection is closed."""
+    """The bytes to send before the connection is closed."""
 
     def __init__(self, address: str, number: int) -> None:
         self.replies = 0
-        """The number of replies that the server's own counter must have counted too."""
+        """The number of replies received that the server's own counter must also include."""
         self._pending = b""
-        """Is sent with the next requests: a greeting, or the answer to a ping."""
+        """Bytes to send with the next requests: the handshake, or the answer to a ping."""
         self._sent_ns: deque[int] = deque()
         """When each request in flight was sent, for protocols that answer in order."""
 
     @staticmethod
     @abstractmethod
     def prepare(request: Request, address: str) -> Prepared:
-        """The request as any wire of this kind takes it."""
+        """Encode a request in advance, in the form that ``send`` takes on any connection to ``address``."""
 
     @abstractmethod
     def send(self, requests: Sequence[Prepared], now_ns: int) -> bytes:
-        """The bytes to write now. Call it after every ``feed``, also without requests."""
+        """Return the bytes to write for these requests. Call it after every ``feed``, even with no requests."""
 
     @abstractmethod
     def feed(self, data: bytes) -> list[int]:
@@ -56,7 +57,7 @@ class Wire(ABC, Generic[Prepared]):
         return owed + requests
 
     def _answered(self, successes: Sequence[bool]) -> list[int]:
-        """The result of ``feed`` for these answers, for protocols that answer in order."""
+        """Match replies to the oldest requests in flight, and return ``feed``'s result. For in-order protocols."""
         if len(successes) > len(self._sent_ns):
             raise ValueError("an answer that nobody asked for")
         oldest = self._sent_ns.popleft

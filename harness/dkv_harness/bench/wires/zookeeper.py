@@ -13,11 +13,11 @@ from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK
 
 SESSION_MS = 30_000
 EXISTING = re.compile(r"k\d+")
-"""The keys that are loaded before a block (``traffic.key``). A write of any other key creates it."""
+"""Matches the preloaded keys (``traffic.key``). A write to any other key creates its znode."""
 
 
 class ZooKeeperDialect:
-    """See ``dialects.Dialect``: bodies are packets, and a linearizable read is a sync and a getData, two of them."""
+    """A ``dialects.Dialect`` whose bodies are ZooKeeper packets. A linearizable read is two: a sync and a getData."""
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request("", jute.set_data(key, value) if EXISTING.fullmatch(key) else jute.create(key, value))
@@ -30,12 +30,12 @@ class ZooKeeperDialect:
 
 
 def creations(pairs: Pairs) -> Request:
-    """All of them created, or none if any is there."""
+    """Build one request that creates all these znodes, or none of them if any exists."""
     return Request("", jute.create_all(pairs), len(pairs))
 
 
 class ZooKeeperWire(Wire[tuple[bytes, int]]):
-    """A request is prepared as its packets and their number. ``replies`` counts packets, as the server does."""
+    """One session. A prepared request is its packets and their number. ``replies`` counts packets, like the server."""
 
     farewell = jute.close()
 
@@ -63,7 +63,7 @@ class ZooKeeperWire(Wire[tuple[bytes, int]]):
                 continue
             if not packets:
                 raise ValueError("an answer that nobody asked for")
-            self._is_good &= error in (OK, NODE_EXISTS)  # An insert of a pass before finds its key.
+            self._is_good &= error in (OK, NODE_EXISTS)  # The traffic repeats, so an insert may find its key.
             packets[0] -= 1
             if not packets[0]:
                 packets.popleft()
