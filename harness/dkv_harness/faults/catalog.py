@@ -1,4 +1,8 @@
-"""The catalog of all kinds of faults by name, and the parsing of ``--faults``."""
+"""The catalog of all kinds of faults by name, and the parsing of ``--faults``.
+
+A kind (such as ``kill-all``) belongs to a family (such as ``kill``), and ``--faults`` accepts both names. Each kind
+needs certain abilities, which are the means of injecting faults that a system has on this machine.
+"""
 
 from __future__ import annotations
 
@@ -122,11 +126,13 @@ that it gets only on request.
 BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})
 """The families that ``all`` never includes, whatever the system."""
 ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER}
-"""The only families that may use a system's on-request abilities, so all others behave the same with and without
-them.
+"""The only families that may use a system's on-request abilities, which are those that ``all`` does not use. All other
+families behave the same with and without these abilities.
 """
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
-"""Kinds that only their own name selects: two special cases of ``kill``, and one fault that cannot be undone."""
+"""The kinds that no family, ``all`` or ``everything`` selects, so they must be named. Two are special cases of
+``kill``, and ``add-group`` cannot be undone.
+"""
 
 
 def asked(
@@ -143,9 +149,9 @@ def asked(
 
     Raises UsageError for a word that selects no such kind, because the user would believe that the fault was tested.
 
-    ``on_request`` holds further abilities, which ``all`` does not use. ``reasons`` says why this machine lacks an
-    ability, and any reason makes ``everything`` an error. ``limits`` says the same of abilities that ``everything`` may
-    do without.
+    ``on_request`` holds further abilities, which ``all`` does not use. ``reasons`` and ``limits`` both map a missing
+    ability to the reason why it is missing. ``everything`` is an error if ``reasons`` has any entry, whereas it
+    silently skips the abilities in ``limits``.
     """
     able = {name: {*abilities, *(on_request if kind.family in ON_REQUEST else ())} for name, kind in KINDS.items()}
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]
@@ -171,7 +177,7 @@ def asked(
 
 
 def _why_not(kinds: Collection[str], able: Mapping[str, set[Ability]], reasons: Mapping[Ability, str]) -> str:
-    """Explain why none of ``kinds`` can be injected, going by the kind that lacks the fewest abilities."""
+    """Explain why none of ``kinds`` can be injected, using the kind that lacks the fewest abilities as the example."""
     missing = min((sorted(KINDS[kind].needs - able[kind]) for kind in kinds), key=len)
     if not missing:
         return f"it takes {min(KINDS[kind].nodes_min for kind in kinds if KINDS[kind].needs <= able[kind])} nodes"
@@ -205,12 +211,12 @@ def possible(
 
 
 def needs_disks(kinds: Iterable[str]) -> bool:
-    """Whether one of these kinds acts on a node's disk. A controller's own kinds do not."""
+    """Whether one of these kinds acts on a node's disk. Kinds that are not in the catalog are taken not to."""
     return any(Ability.DISK in KINDS[kind].needs for kind in kinds if kind in KINDS)
 
 
 def _lack(kind: str, nodes: int, layout: Layout) -> str:
-    """Return why the kind cannot be used with this layout of groups, or "" if it can."""
+    """Return why the kind cannot be used with these numbers of Raft groups and replicas, or "" if it can."""
     if KINDS[kind].family is Family.SHARDS and layout.groups_min == 1:
         return "it takes dkv with several groups (--groups)"
     if KINDS[kind].family is Family.CORRUPTION and layout.groups_min > 1 and (layout.replicas or REPLICAS) < 3:

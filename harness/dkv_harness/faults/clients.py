@@ -21,7 +21,7 @@ CUT_S = (0.8, 3.5)
 
 
 class ClientShaping(Shaping):
-    """Base of the faults that shape the traffic between all clients and the target nodes, in both directions."""
+    """Base of the faults that delay or drop the traffic between all clients and the target nodes, both ways."""
 
     family, needs, nodes_min = Family.CLIENTS, frozenset({Ability.CLIENTS}), 1
 

@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 SKEWED_S = (1.0, 8.0)
 HASTE, LATE_S, HASTY_S = (2.0, 3.0), (0.07, 0.14), (2.0, 4.0)
-"""Ranges of the clock rate, the link delay and the duration of ``hasty-leader``.
+"""The ranges from which ``hasty-leader`` draws its clock rate (HASTE), link delay (LATE_S) and duration (HASTY_S).
 
-On such a clock, a request that takes two link delays misses a short client deadline (0.3 s) and completes soon after.
-The leader still hears from a majority within 1.2 s by its own clock.
+Measured by so fast a clock, a request that takes two link delays exceeds a short client deadline (0.3 s), and it
+completes soon after. The leader still hears from a majority within 1.2 s by its own clock, so it does not step down.
 """
 ROUNDED_S = 0.05
 """Tolerance between the jump that was requested and the change of offset that the node reports."""
@@ -59,7 +59,7 @@ class ClockKind(Kind):
         return bool(words) and all(words)
 
     def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
-        """Whether the fault is in effect, by the ``rate`` and ``offset_s`` that the node reported before it and now."""
+        """Whether the fault is in effect, given the node's ``rate`` and ``offset_s`` before the fault and now."""
         return bool(now.get("rate") == fault.parameters["rate"])
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -94,7 +94,7 @@ class ClockJump(ClockKind):
 
 
 class ClockRate(ClockKind):
-    """Runs the monotonic clock slow, so that the node's leases last too long, or fast."""
+    """Runs the monotonic clock either fast or slow. On a slow clock the node's leases last too long."""
 
     name, which, setting = "clock-rate", "monotonic", "rate"
 
@@ -115,7 +115,10 @@ class HastyLeader(ClockRate):
         return Draft(milli(rng.uniform(*HASTY_S)), ("leader",), parameters)
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
-        """Count all spare voters as lost: summed delays and several fast clocks would prevent every election."""
+        """Count the fault as using up all spare voters, so that a plan never overlaps two of them.
+
+        Their delays would add up, and together with several fast clocks that would prevent every election.
+        """
         return cluster.spare
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:

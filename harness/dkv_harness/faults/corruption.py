@@ -1,7 +1,8 @@
 """Faults that damage flushed data: a node is stopped, one of its files is changed, and it is started again.
 
-Healing only starts the node. It then repairs itself while later faults run, or refuses to start and is replaced as its
-manual says (``World.tend_damaged``). Until then it counts as damaged (``dkv_harness.faults.damaged``).
+Healing only starts the node. The node then either repairs itself while later faults run, or refuses to start and is
+replaced as the system's manual prescribes (``World.tend_damaged``). Until then it counts as damaged
+(``dkv_harness.faults.damaged``).
 """
 
 from __future__ import annotations
@@ -21,19 +22,22 @@ if TYPE_CHECKING:
 
 DOWN_S = (0.2, 1.0)
 STOPPED_SHARE = 0.25
-"""The share of these faults that stop their nodes gracefully, which leaves other files behind than a kill does."""
+"""The share of these faults that stop their nodes gracefully. A graceful stop leaves different files than a kill."""
 UNDECIDED_S = 5.0
-"""How long after its fault an unanswered removal may take effect. A node that still votes then is taken to stay."""
+"""How long after its fault has ended a node's removal may still take effect, if the request got no reply. A node that
+is still a voter after that is assumed to remain one.
+"""
 SPARE_S, POLL_S = UNDECIDED_S + 1.0, 0.2
-"""How long to wait for the groups to have a spare voter while a membership change is under way or undecided, and how
-often to poll meanwhile.
+"""SPARE_S is how long ``victims`` waits until every Raft group can spare a voter, since a membership change may be
+under way or have an unknown outcome. POLL_S is the poll interval during that wait.
 """
 
 
 async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
-    """Claim and return those of ``wanted`` that may be damaged, or else one of ``others``.
+    """Choose the nodes to damage, and reserve them for this fault.
 
-    Raises Refused if no node qualifies within SPARE_S.
+    Returns those of ``wanted`` that may be damaged or, if there are none, one of ``others``. Raises Refused if no node
+    qualifies within SPARE_S.
     """
     give_up = world.clock() + SPARE_S
     while True:
@@ -69,10 +73,10 @@ async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Rando
 
 
 class Corruption(Kind):
-    """Base of the faults that end nodes and damage one file of each. A subclass's name is its kind of damage.
+    """Base of the faults that stop nodes and damage one file of each. A subclass's ``name`` is its ``DamageKind``.
 
     With the parameter ``stopped`` the nodes get SIGTERM instead of SIGKILL. The parameters ``file`` and ``offset`` are
-    never drawn; only a user gives them.
+    never drawn from the seed; only a user sets them.
     """
 
     family, needs = Family.CORRUPTION, frozenset({Ability.PROCESS})

@@ -1,8 +1,8 @@
-"""Keeps count of the nodes whose files were damaged, so that they stay a minority in every group.
+"""Tracks the nodes whose files were damaged, so that they stay a minority in every Raft group.
 
-Invariant: twice the number of nodes that count as damaged is less than the voters of the smallest group. That holds
-wherever replicas move meanwhile. A node counts from its damage until it votes again and has caught up; one of a system
-that does not check its files when it starts counts for good.
+Invariant: the nodes that count as damaged are fewer than half of the voters of the smallest group. They are then a
+minority wherever replicas move in the meantime. A node counts as damaged until it votes again and has caught up. If the
+system does not check its files on start, the node counts as damaged for the rest of the run.
 """
 
 from __future__ import annotations
@@ -38,21 +38,24 @@ class Damaged:
         return set(self.unmended if self.is_checked else self.hit)
 
     def note(self, name: str, what: str, at_s: float, samples: Iterable[NodeSample]) -> None:
-        """Record that a node was damaged. ``samples`` is the last observation before the damage."""
+        """Record that a node was damaged, as ``what`` describes. ``samples`` is the last poll before the damage."""
         groups = by_group(samples)
         commits = {group: max(replica.commit for replica in its.values()) for group, its in groups.items()}
         self.hit.add(name)
         self.unmended[name] = Unmended(what, at_s, commits)
 
     def see(self, samples: Mapping[str, NodeSample], at_s: float) -> None:
-        """Forget the nodes that are repaired or no longer members, by an observation that began at ``at_s``."""
+        """Forget the nodes that are repaired or no longer members, according to a poll that began at ``at_s``."""
         groups = by_group(samples.values())
         for name, unmended in list(self.unmended.items()):
             if at_s > unmended.at_s and (name not in samples or self._is_mended(samples[name], unmended, groups)):
                 del self.unmended[name]
 
     def allowed(self, wanted: Sequence[str], samples: Mapping[str, NodeSample], leaving: Collection[str]) -> list[str]:
-        """Return those of ``wanted`` that may be damaged now. ``leaving`` may lose their votes at any moment."""
+        """Return those of ``wanted`` that may be damaged now.
+
+        The nodes in ``leaving`` may lose their votes at any moment, so they are neither chosen nor counted as voters.
+        """
         present = (samples.keys() | self.counted) - set(leaving)
         spare = (voters_min(by_group(samples.values()), present) - 1) // 2
         allowed: list[str] = []
@@ -71,7 +74,8 @@ class Damaged:
                 continue
             its = replicas.get(sample.node)
             if its is None or its.role not in VOTING or leader.voters.count(sample.node) != 1:
-                return False  # Voters are listed by name: twice means its old and its new identity.
+                # Voters are listed by name, so a node that is listed twice has both its old and its new identity there.
+                return False
             if its.applied < unmended.commits.get(group, 0):
                 return False
         return bool(groups)
@@ -87,7 +91,7 @@ class Unmended:
 
 
 def by_group(samples: Iterable[NodeSample]) -> Groups:
-    """Arrange the samples of the answering nodes by group. A cluster that is not sharded counts as group 1."""
+    """Arrange the samples of the nodes that answered by Raft group. A cluster that is not sharded counts as group 1."""
     groups: dict[int, dict[str, NodeSample | ReplicaSample]] = {}
     for sample in samples:
         if sample.role:

@@ -17,7 +17,7 @@ DISK_FAULT_S = (0.5, 3.0)
 
 
 class DiskKind(Kind):
-    """Base of the disk faults. ``state`` returns the settings that the node's disk is given."""
+    """Base of the disk faults. ``state`` returns the fault settings that are sent to the node's disk."""
 
     family, needs = Family.DISK, frozenset({Ability.DISK})
 
@@ -47,7 +47,7 @@ class DiskKind(Kind):
         for name in injection.nodes:
             if not await world.tell(name, ask):
                 return True  # The node has exited because of the fault.
-        return None if None in counts else any(counts)  # Older versions' hooks report no count.
+        return None if None in counts else any(counts)  # The fault hooks of older dkv versions report no count.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if world.disks is None:
@@ -62,7 +62,10 @@ class DiskKind(Kind):
         await world.launch(await world.dead(injection.nodes))
 
     def needs_restart(self, world: World) -> bool:
-        """Whether a node that has met this fault may be about to end, or may refuse to work until it is restarted."""
+        """Whether healing must restart a node that this fault has affected.
+
+        Such a node may be about to exit, or may refuse to work until it is restarted.
+        """
         return False
 
 
@@ -75,7 +78,7 @@ class DiskFull(DiskKind):
         return {"full": True}
 
     def needs_restart(self, world: World) -> bool:
-        return world.hooks is None  # dkv promises to go on by itself.
+        return world.hooks is None  # Only dkv has fault hooks, and it promises to recover without a restart.
 
 
 class SlowFsync(DiskKind):

@@ -3,7 +3,7 @@
 A kind draws its parameters from a seed, knowing only the number of nodes. Its targets are roles ("leader", "follower",
 "any", "all", or a node's name), which are resolved to nodes only when the fault is injected.
 
-Invariant: a plan holds no run-time fact, and a record holds nothing else.
+Invariant: a plan holds nothing that depends on how the run went. The records in faults.jsonl hold only such facts.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ class Family(StrEnum):
 
 
 FAILOVER_S = "failover_s"
-"""A parameter that any fault may have: it then outlasts its duration until another node leads, but lasts this many
-seconds at most.
+"""The name of a parameter that any fault may have. Such a fault stays active beyond its planned duration until another
+node leads. The parameter's value limits that wait, in seconds from the fault's planned start.
 """
 
 
@@ -107,19 +107,25 @@ class Injection:
 
 
 class Kind(ABC):
-    """One kind of fault: how it is drawn, injected, probed and healed. ``needs``: the abilities a system must have."""
+    """One kind of fault: how it is drawn, injected, probed and healed.
+
+    ``needs`` lists the abilities that a system must have for it, and ``nodes_min`` is the smallest cluster it works in.
+    """
 
     name: ClassVar[str]
     family: ClassVar[Family]
     needs: ClassVar[frozenset[Ability]]
     nodes_min: ClassVar[int] = 1
     claims: ClassVar[bool] = True
-    """Whether the fault reserves its nodes: no other claiming fault is injected there until it is healed."""
+    """Whether the fault reserves its nodes until it is healed. No other fault with ``claims`` is injected into them."""
     changes_voters: ClassVar[bool] = False
-    """Whether a group may have fewer voters while it lasts, so that a damaged node would be no minority there."""
+    """Whether a Raft group may have fewer voters during the fault, so that damaged nodes might not be a minority."""
 
     def excludes(self, other: Kind) -> bool:
-        """Whether the two kinds must not overlap: damage needs stable voters, and is done by one fault at a time."""
+        """Whether faults of the two kinds must not overlap.
+
+        A fault that damages files excludes every other such fault, and every fault that changes the voters.
+        """
         damaging = [kind.family is Family.CORRUPTION for kind in (self, other)]
         return all(damaging) or (any(damaging) and (self.changes_voters or other.changes_voters))
 
@@ -141,12 +147,13 @@ class Kind(ABC):
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
         """Return whether the fault has had an effect, or None if that is unknown. Called just before ``heal``.
 
-        Only True counts as fired. A fault that is merely set, such as a rule that no packet has matched, has no effect.
+        Only on True is the fault recorded as having fired. Being configured is not enough: a rule that no packet has
+        matched has had no effect.
         """
 
     @abstractmethod
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
-        """Undo the fault. Returns when nothing is left to do, which may be before the nodes serve again."""
+        """Undo the fault. This may return before the nodes serve again."""
 
 
 def milli(value: float) -> float:

@@ -1,6 +1,7 @@
 """Combines the link faults that are active at the same time, and gives the network the whole resulting state.
 
-The cuts are the union of all faults' cuts. Shapes are combined as if a message passed through one after the other.
+A link is one direction between two nodes. A fault either cuts it, or gives it a shape (delay, loss, duplication and so
+on). The cuts are the union of all faults' cuts. Shapes are combined as if a message passed through one after the other.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ CHANGED_S = (0.5, 3.0)
 SLOW_S = (0.08, 0.2)
 """Range of link delays for ``slow-remove``: a change takes several delays, and heartbeats still arrive in time."""
 UNDER_WAY_S = 0.6
-"""Time for the slowest link to fill with messages before the removal."""
+"""The wait between delaying the links and removing the node, so that even the slowest link has messages in flight."""
 RETRY_TIMEOUT_S = 8.0
 """How long a refused change is retried: time for several elections."""
 AGAIN_S = 0.3
@@ -56,14 +56,14 @@ async def take_out_member(world: World, name: str, change: Callable[[str], Await
 
 
 def agreed_voters(world: World) -> tuple[str, ...]:
-    """Return the voters as the leader reports them; none if there is no leader or a node is in a later term."""
+    """Return the voters as the leader reports them, or () if there is no leader or a node is in a later term."""
     view = world.view
     leader = view.samples.get(view.leader)
     return leader.voters if leader is not None and leader.term == view.term else ()
 
 
 async def replace_removed(world: World, names: Iterable[str]) -> None:
-    """Settle removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
+    """Clean up after removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
     await poll_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
     voters = agreed_voters(world)
     for name in names:
@@ -159,7 +159,7 @@ class SlowRemove(Remove):
         return injection
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
-        await world.links.release(fault.number)  # the removal may have been refused
+        await world.links.release(fault.number)  # The delays are still in place if the removal was refused.
         await super().heal(world, fault, injection)
 
 

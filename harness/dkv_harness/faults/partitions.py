@@ -1,4 +1,7 @@
-"""Network partitions, each a set of cut directed links. Sides are given by role, so the leader may be on either."""
+"""Network partitions, each of which cuts a set of directed links.
+
+The sides of a partition are planned as roles ("leader", "any"), so the leader may end up on either side.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ class Halves(Partition):
 
 
 class MinorityLeader(Partition):
-    """Cuts off the leader in a minority of as many nodes as the cluster can spare."""
+    """Cuts off a minority that includes the leader, and has as many nodes as the cluster can lose."""
 
     name = "partition-minority-leader"
 
@@ -79,7 +82,7 @@ class MinorityLeader(Partition):
 
 
 class Ring(Partition):
-    """Links each node only to its neighbours in a ring, so that every node sees a majority and no two the same one."""
+    """Links each node only to its neighbours in a ring, so that every node reaches a different majority."""
 
     name = "partition-ring"
     nodes_min = 4
@@ -95,7 +98,8 @@ class Ring(Partition):
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:
         count = len(side)
-        reach = (count // 2 + 1) // 2  # Neighbours on each side: with the node itself, at least a majority.
+        # The number of neighbours kept on each side. Together with the node itself they are at least a majority.
+        reach = (count // 2 + 1) // 2
         for i, a in enumerate(side):
             for j, b in enumerate(side):
                 if min((i - j) % count, (j - i) % count) > reach:

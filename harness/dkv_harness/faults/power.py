@@ -2,8 +2,9 @@
 
 Neither may lose an acknowledged write or make a node vote twice in a term.
 
-With dkv's fault hook, the node keeps its writes in memory for a while, until they are synced, and is then killed. On
-the testbed's own disks (``World.disks``) everything unflushed is undone, unless it is older than ``Disks.writeback_s``.
+A power loss is simulated in one of two ways. With the fault hook that is built into dkv, the node is told to keep its
+writes in memory until they are synced ("volatile"), and is killed a while later. On the testbed's own FUSE disks
+(``World.disks``) everything unflushed is undone, unless it is older than ``Disks.writeback_s``.
 """
 
 from __future__ import annotations
@@ -27,30 +28,36 @@ if TYPE_CHECKING:
 VOLATILE_S = (0.3, 2.0)
 """How long unsynced writes are kept volatile before the power fails: enough for hundreds of writes to be at stake."""
 VOTING_S = (0.6, 2.2)
-"""Time from the leader's kill to the power loss: an election timeout and some delays, so that votes are at stake."""
+"""Range of the time from killing the leader to the power loss. It covers an election timeout and some link delays, so
+that the power fails while votes are being cast.
+"""
 VOTE_DELAY_S = 0.3
-"""The link delay during that election: half of the shortest election timeout."""
+"""The link delay during the election that precedes a power loss: half of the shortest election timeout."""
 FSYNC_DELAY_S = (0.05, 0.3)
-"""Range of fsync delays: many round trips, but under half an election timeout, so that the followers keep following."""
+"""Range of the followers' fsync delay in ``power-loss-slow-disks``. It is many round trips long, but under half an
+election timeout, so that no election starts.
+"""
 LAST_S, POLL_S = 12.0, 0.1
-"""How long to wait for the restarted followers to elect a leader, and how often to poll. They need some seconds of
-processor time to start, and an election.
+"""LAST_S is how long ``power-loss-slow-disks`` waits for the restarted followers to elect a leader, and POLL_S is the
+poll interval. The followers need some seconds of processor time to start, and then an election.
 """
 ALONE_S = 2.5
-"""The time that this restart and election usually take."""
+"""The time that the followers usually need to restart and elect a leader. It is part of the planned duration."""
 SHORT_S, BLINK_S = (0.3, 1.2), (0.1, 0.4)
-"""Ranges of the time before the power loss of ``power-loss-slow-disks`` and of the downtime after it. With the restart,
-the fault then takes as long as an outage may.
+"""The ranges of the time before the power loss (SHORT_S) and of the downtime after it (BLINK_S), in
+``power-loss-slow-disks``. Together with the restart they add up to about the longest outage that a plan allows.
 """
 ALL_SHARE = 0.5
 UNEVEN_SHARE = 0.5
 ELECTION_SHARE = 0.6
 STALL_S = 0.2
-"""How long all flushes are stalled before the power fails. A node that replies while its flush is under way is then
-caught every time, and not only if the kill falls into that millisecond.
+"""How long all flushes are stalled before the power fails. Without the stall, a node that replies before its flush has
+finished would be caught only if the kill fell into that millisecond. With it, such a node is caught every time.
 """
 STALLED = Faults(fsync_delay_s=5.0)
-"""The stall, which is long because a busy testbed may kill late. If it is later still, the flushes finish and count."""
+"""The disk fault that stalls the flushes. Its delay is long because a busy testbed may kill the nodes late. If the kill
+comes later still, the flushes finish and their data survives.
+"""
 
 
 async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random | None = None) -> Injection:
@@ -80,7 +87,10 @@ def _with_detail(injection: Injection, detail: str) -> Injection:
 
 
 def _were_used(injection: Injection) -> bool:
-    """Whether a node ever wrote to the testbed's disks, if they are in use. If not, the power loss was a plain kill."""
+    """Whether any of the nodes ever wrote to the testbed's disks; if none did, the power loss was a plain kill.
+
+    Always true if the fault hook was used instead of these disks.
+    """
     return not injection.facts or any(facts["is_used"] for facts in injection.facts.values())
 
 
@@ -114,14 +124,17 @@ class PowerLoss(Kind):
         return _with_detail(await cut_power(world, nodes, rng if fault.parameters["torn"] else None), detail)
 
     async def _vote(self, world: World, fault: Fault, leader: str, rng: random.Random) -> None:
-        """Kill the leader and slow the election, so that votes are seen before any entry of the new term backs them."""
+        """Kill the leader, and watch the election for ``voting_s``.
+
+        The links are delayed, so that the nodes' votes can be observed before any entry of the new term is written.
+        """
         if Ability.SHAPE in world.system.abilities:
             await slow_down(world, fault, VOTE_DELAY_S, rng)
         await world.system.kill([leader])
         await poll_for(world, fault.parameters["voting_s"])
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """Whether the nodes lost power. That counts even if nothing was torn; the detail says what was."""
+        """Whether the nodes lost power, even if no write was torn. The record's detail lists what was lost."""
         return await all_dead(world, injection) and _were_used(injection)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -138,9 +151,9 @@ class TornWrite(PowerLoss):
 class SlowDiskPowerLoss(PowerLoss):
     """Cuts the power of all nodes while the followers' disks are slow, and restarts the old leader last.
 
-    Without it, the others must still have everything that they acknowledged. With the parameter ``uneven`` one follower
-    keeps its fast disk, so that it is the only follower with all committed entries. The slow followers restart before
-    it, and so stand for election first.
+    The followers then elect a leader among themselves, so they must still have everything that they acknowledged. With
+    the parameter ``uneven`` one follower keeps its fast disk, so that it is the only follower with all committed
+    entries. The slow followers restart before that one, and so stand for election first.
     """
 
     name, nodes_min = "power-loss-slow-disks", 3
@@ -193,7 +206,9 @@ class SlowDiskPowerLoss(PowerLoss):
         return False
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return _were_used(injection)  # The kill is complete when it returns, and the followers are back already.
+        # ``all_dead`` cannot be used, because the followers have restarted already. The kill was complete when it
+        # returned.
+        return _were_used(injection)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.launch(await world.dead(injection.nodes))
@@ -225,7 +240,7 @@ class CrashPoint(Kind):
         return Injection(nodes, detail=detail, at_s=at_s)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """Whether a node has died, as it does if it reached the point in time."""
+        """Whether a node has died, which shows that it reached the crash point during the fault."""
         return bool(await world.dead(injection.nodes))
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
@@ -285,17 +300,22 @@ POINTS = (
 """The points at which a node can be told to crash."""
 INSTALL = tuple(point for point in POINTS if point.startswith("snapshot."))
 AWAY_S, INSTALL_S = (1.0, 4.0), (1.0, 2.5)
-"""How long ``kill-at-install`` cuts the follower off, so that the others trim the entries it lacks; and the time that
-it then has to reconnect and receive the snapshot.
+"""The ranges for ``kill-at-install``. AWAY_S is how long the follower is cut off, so that the others trim the log
+entries that it lacks. INSTALL_S is the time that it then has to reconnect and receive the snapshot.
 """
 OFTEN = ("vote.before_commit", "vote.after_commit", "answer.before", "answer.before", "answer.before", "send.after")
-"""Points that are drawn more often: a crash there leaves votes behind, or writes that were done but never answered."""
+"""Points that are added to POINTS so that they are drawn more often. A crash there happens during a vote, or leaves
+writes that were applied but never answered.
+"""
 FREQUENT = ("append.", "send.", "answer.", "apply.")
 """Prefixes of the points that are reached hundreds of times a second. The others are reached rarely, or once."""
 
 
 class KillAtPoint(CrashPoint):
-    """Crashes a node at a point drawn from POINTS. For a point in voting, it also asks for a leadership transfer."""
+    """Crashes a node at a point drawn from POINTS.
+
+    For a ``vote.`` point it also requests a leadership transfer, so that there is an election to vote in.
+    """
 
     name = "kill-at-point"
 

@@ -17,8 +17,8 @@ DOWN_S = (0.2, 2.5)
 OUTAGE_S = (0.1, 2.0)
 """Range of downtimes for all nodes at once. Restarting them together adds some seconds on two cores."""
 PAUSE_S = ((0.6, 1.4), (1.4, 3.5))
-"""Two ranges of pauses. The first is around the election timeout, so that a paused leader is replaced but may still
-believe that it leads. The second is so long that it must notice when it resumes.
+"""Two ranges of pause lengths. The first is around the election timeout, so that a paused leader is replaced but may
+still believe that it leads. After a pause from the second range, the leader must notice that it was deposed.
 """
 FOLLOWERS_PAUSE_S = (0.4, 1.8)
 """Range of durations of ``pause-followers``: around the time in which a leader must hear from a majority (1.2 s), and
@@ -28,7 +28,9 @@ WAITING_READS_S = 0.05
 """Time for reads to queue in a paused node's sockets, so that they are the first thing it sees when it resumes."""
 LEADER_SHARE = 0.5
 SKEW = (0.1, 2.0)
-"""Range of the factor on each link's delay. Uneven delays let a dying node's message reach one peer and not another."""
+"""Range of the factor by which ``slow_down`` multiplies each link's delay. With uneven delays, a dying node's message
+can reach one peer and not another.
+"""
 ELECTION_POLL_S = 0.05
 """The poll interval while an election is watched. A round of voting over slow links takes some hundred milliseconds."""
 ELECTED_S = 5.0
@@ -36,14 +38,14 @@ ELECTED_S = 5.0
 
 
 def draw_targets(rng: random.Random, cluster: ClusterShape) -> tuple[str, ...]:
-    """Draw the roles of one or more nodes, as many as the cluster can spare at most. Half the draws name the leader."""
+    """Draw the roles of the nodes to hit: at least one, and at most a minority. Half the draws include the leader."""
     count = rng.randint(1, max(1, cluster.spare))
     first = "leader" if rng.random() < LEADER_SHARE else "follower"
     return (first, *["any"] * (count - 1))
 
 
 async def all_dead(world: World, injection: Injection) -> bool:
-    """Whether an observation newer than the fault shows each of its nodes without a process."""
+    """Whether a poll that began after the injection shows all of the injection's nodes as dead."""
     return await _all_are("dead", world, injection.nodes, injection.at_s)
 
 
@@ -99,7 +101,7 @@ class KillAll(Kill):
 
 
 class SlowElection(Kill):
-    """Kills the leader while all links are slow, so that several nodes become candidates at the same time."""
+    """Kills the leader while all links are delayed, so that several nodes become candidates at the same time."""
 
     name = "slow-election"
     needs = frozenset({Ability.PROCESS, Ability.SHAPE})
@@ -175,7 +177,7 @@ async def poll_until(world: World, seconds: float, condition: Callable[[], bool]
 
 
 async def leader_among(world: World, names: Sequence[str], before: int) -> str | None:
-    """Wait until one of ``names`` leads in a term after ``before``, and return it; None after ELECTED_S."""
+    """Wait until one of ``names`` leads in a term after ``before``, and return its name, or None after ELECTED_S."""
 
     def leads() -> bool:
         return world.view.leader in names and world.view.term > before
@@ -227,7 +229,10 @@ class Pause(Kind):
 
 
 class PauseFollowers(Pause):
-    """Pauses all followers for about as long as the leader needs to notice. Its new writes commit later, or never."""
+    """Pauses all followers for about as long as the leader needs to notice that it has no majority.
+
+    The writes that the leader accepts meanwhile commit later, or never.
+    """
 
     name = "pause-followers"
     nodes_min = 2

@@ -1,4 +1,4 @@
-"""Faults that shape links: messages are delayed, reordered, duplicated, lost or throttled."""
+"""Faults that shape the links between nodes: messages are delayed, reordered, duplicated, lost or throttled."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Shaping(Kind):
         return {name: milli(rng.uniform(*bounds)) for name, bounds in self.bounds.items()}
 
     def strongest(self) -> dict[str, Any]:
-        """Return the fields of the shape whose effect shows soonest."""
+        """Return the fields of this kind's most extreme Shape, which ``doctor`` uses to see an effect quickly."""
         return {name: most for name, (_, most) in self.bounds.items()}
 
     def links(self, node: str, nodes: Sequence[str]) -> list[Link]:
@@ -114,7 +114,7 @@ class SomeMessages(Shaping):
 
 
 class LateEntries(Shaping):
-    """Delays only the AppendEntries on a follower's links, as when bulk data travels by a connection of its own.
+    """Delays only the AppendEntries on a follower's links, as if bulk data travelled over a separate connection.
 
     The follower then learns where the leader's log ends before it has received those entries.
     """

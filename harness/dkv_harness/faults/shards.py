@@ -1,6 +1,7 @@
-"""Faults of a sharded cluster: slots, replicas and leaderships move, and the leader of one group fails.
+"""Faults of a sharded cluster: slots, replicas and leaderships move, and the leader of one Raft group fails.
 
-Healing undoes no move. The cluster rebalances by itself, which causes more moves during the faults that follow.
+Keys are hashed into 256 slots, and the shard table assigns each slot to a group. Healing undoes no move. The cluster
+rebalances by itself, which causes more moves during the faults that follow.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ if TYPE_CHECKING:
 
 MOVING_S = (0.5, 3.0)
 IDLE_SLOTS = (0, 1, 4, 16)
-"""Choices for how many other slots move along with one that is in use."""
+"""The choices for how many further slots are moved together with the slot that clients are using."""
 UNSEEN = "(it was not seen to finish)"
 REST_S = 0.1
-"""The pause between two moves, so that clients write at the new owner."""
+"""The pause between two moves, so that clients get to write to the new owner."""
 UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
-"""Choices for the time from requesting a move to the kill. A move takes some rounds of Raft, each of a millisecond on
-an idle machine and of tens on a busy one.
+"""The choices for the time from requesting a move to killing a leader, in ``kill-in-move``. A move takes several Raft
+round trips, each of a millisecond on an idle machine and of tens of milliseconds on a busy one.
 """
 
 
@@ -60,7 +61,10 @@ async def _sharded_table(world: World) -> Table:
 
 
 def _slots_order(world: World, table: Table, rng: random.Random) -> MoveRequest:
-    """Draw a move that includes a slot in use. Clients use a handful of the 256, which chance would seldom hit."""
+    """Draw a move of slots to another group, including one slot that clients are using.
+
+    Clients use only a handful of the 256 slots, so a purely random choice would seldom hit one.
+    """
     busy = rng.choice([slot_of(key) for key in world.busy_keys()] or range(len(table.slots)))
     source = table.slots[busy]
     others = [slot for slot, group in enumerate(table.slots) if group == source]
@@ -72,7 +76,7 @@ def _slots_order(world: World, table: Table, rng: random.Random) -> MoveRequest:
 
 
 class ShardsKind(Kind):
-    """Base of the faults that request a change of the sharding, as an operator would. No voter is lost by them."""
+    """Base of the faults that request a change of the sharding, as an operator would. All voters stay available."""
 
     family, needs, claims = Family.SHARDS, frozenset({Ability.MEMBERS}), False
 
@@ -190,7 +194,7 @@ class IsolateGroupLeader(IsolateLeader):
 
 
 class KillInMove(Kill):
-    """Kills a leader while slots move: that of the source group, the target group, or group 1, which moves them."""
+    """Kills a leader while slots move: that of the source group, the target group, or group 1, which coordinates."""
 
     name, family, needs = "kill-in-move", Family.SHARDS, frozenset({Ability.PROCESS, Ability.MEMBERS})
 

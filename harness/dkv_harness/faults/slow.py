@@ -1,8 +1,8 @@
-"""Faults that slow a node down: it stays up and connected, but its disk, links or processor hold it back for seconds.
+"""Faults that slow a node down: it stays up and connected, but its disk, links or processor are slow for some seconds.
 
-A system can tell such a node from a healthy one only by comparison. So these faults exercise the code that transfers
-the leadership, and the clients that ask a second node. The values are those of the verbs ``slow-disk``, ``slow`` and
-``throttle`` in the manual's examples.
+A system can tell such a node from a healthy one only by comparing them. So these faults exercise the code that
+transfers the leadership, and the clients that ask a second node. The values are those that the manual's examples use
+for the commands ``slow-disk``, ``slow`` and ``throttle``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """``World`` is what faults act on: the system under test, its links, fault hooks, disks and members.
 
-It also holds the latest observation of the cluster (``View``), by which ``resolve`` turns a fault's roles into nodes.
+A fault hook is code inside a dkv node that injects faults on request. It is controlled through the node's fault port.
+
+``World`` also holds the latest observation of the cluster (``View``), which ``resolve`` uses to turn a fault's roles,
+such as "leader", into nodes.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
 
 
 GROUP_LEADER = "group-leader"
-"""The role of a node that leads any group but the first."""
+"""The role that selects the leader of any Raft group but the first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +68,11 @@ class View:
 
 
 def resolve(roles: Sequence[str], view: View, taken: Collection[str], rng: random.Random) -> tuple[str, ...]:
-    """Choose a different node outside ``taken`` for each role, in order, while any is left. "all" means every free
-    node.
+    """Choose a distinct node for each role, in order, from the nodes that are not in ``taken``.
 
-    Pure, and called when a fault is injected. If no free node has a role (no leader is known, or another fault has
-    claimed it), any free node is chosen, so that a plan does the same amount of harm in every run.
+    "all" selects every free node, and fewer nodes are returned if the free ones run out. If no free node has a role (no
+    leader is known, or another fault has reserved it), any free node is chosen, so that a plan does the same amount of
+    harm in every run. The function is pure, and is called when a fault is injected.
     """
     free = [name for name in view.nodes if name not in taken]
     if "all" in roles:
@@ -93,11 +96,13 @@ def _pick(role: str, able: Sequence[str], view: View, rng: random.Random) -> str
 
 
 SEEN_S = 3.0
-"""How long to wait for an observation newer than a fault. The observer polls twice a second, and a paused node holds it
-up for one second.
+"""How long ``seen_since`` waits for a new observation. The observer polls up to four times a second, and a paused node
+delays a poll by one second.
 """
 ANSWER_S = 15.0
-"""How long a starting node may take to answer at its fault port: a second of processor time, on a busy machine."""
+"""How long a starting node may take to answer at its fault port. It needs a second of processor time, which takes much
+longer on a busy machine.
+"""
 POLL_S = 0.05
 
 
@@ -114,9 +119,9 @@ class Clocks(Protocol):
 
 
 class FaultHooks(Clocks, Protocol):
-    """Controls the nodes' fault ports. A call raises HarnessError if the port does not answer.
+    """Controls the nodes' fault hooks. A call raises HarnessError if the node's fault port does not answer.
 
-    Here ``state`` also has the ``hits`` of crash points.
+    The result of ``state`` also has ``hits``: how often each crash point was reached.
     """
 
     async def disk(self, name: str, state: Mapping[str, Any]) -> None: ...
@@ -125,21 +130,23 @@ class FaultHooks(Clocks, Protocol):
 
 
 class Disks(Protocol):
-    """The testbed's own file systems under the nodes. They outlive a node's process, and need no hook in it."""
+    """The testbed's FUSE file systems for the nodes' data. They outlive a node's process, and need no fault hook."""
 
     writeback_s: float
-    """Unflushed changes of this age survive a power loss. It is infinite where time makes nothing durable."""
+    """Unflushed changes that are at least this old survive a power loss. Infinite if only a flush makes data
+    durable.
+    """
 
     async def set_disk(self, name: str, faults: Faults) -> None:
         """Replace the faults of the node's disk by these."""
         ...
 
     async def disk_effects(self, name: str) -> int:
-        """How many operations the present faults have refused or delayed."""
+        """Return how many disk operations the current faults have refused or delayed."""
         ...
 
     async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
-        """Kill these nodes at once, and undo what they have not flushed. With ``tearing`` a part of it stays."""
+        """Kill these nodes at once, and undo what they have not flushed. With ``tearing``, a random part survives."""
         ...
 
     async def flush_disks(self) -> None:
@@ -175,15 +182,15 @@ class DataFiles(Protocol):
         ...
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """If damage that it cannot repair has ended the node, replace it as an operator would, and return True."""
+        """If the node has exited because of irreparable damage, replace it as an operator would, and return True."""
         ...
 
 
 class Kernel(Protocol):
-    """What the kernel's network can do beyond ``system.Network``."""
+    """The operations that the kernel's network offers in addition to those of ``system.Network``."""
 
     async def dropped(self, links: Iterable[Link]) -> Mapping[Link, int]:
-        """How many packets the cuts of each link have dropped so far."""
+        """Return for each link how many packets its cuts have dropped so far."""
         ...
 
     async def reset(self, name: str, *, of_clients: bool) -> int:
@@ -192,8 +199,8 @@ class Kernel(Protocol):
 
 
 Effects = Mapping[str, Mapping[str, float]]
-"""By link (``n1>n2``), the ``count`` of packets or messages that faults have hit, and the sender's ``life``: how often
-it has been restarted.
+"""Two counters for each link, which is written as ``n1>n2``. ``count`` is the number of packets or messages that faults
+have affected. ``life`` is how often the sender has been restarted, since a restart resets its hook's count.
 """
 HELD = "send held"
 """The name under which a fault hook counts the messages that a cut holds back."""
@@ -224,8 +231,8 @@ class World:
 
     The observer keeps ``view`` up to date, and ``poll`` makes it observe at once.
 
-    - ``claims``: by node, the number of the fault that has reserved it.
-    - ``lives``: by node, how many processes it has had after its first.
+    - ``claims``: for each reserved node, the number of the fault that has reserved it.
+    - ``lives``: for each node, how often it has been restarted.
     - ``leaving``: the nodes whose removal was requested but not confirmed. It may have happened, or may still happen.
     """
 
@@ -242,10 +249,10 @@ class World:
     lives: Counter[str] = field(default_factory=Counter)
     leaving: set[str] = field(default_factory=set)
     members_changed_s: float = -inf
-    """When the last fault ended that changed the voters, or tried to."""
+    """The time at which the last fault that changed the voters, or tried to, ended."""
     shards: Sharding | None = None
     busy_keys: Callable[[], Sequence[str]] = tuple
-    """The keys of the store that clients used last."""
+    """Returns the keys of the store that clients used most recently."""
     files: DataFiles | None = None
     damaged: Damaged = field(default_factory=Damaged)
     disks: Disks | None = None
@@ -253,11 +260,13 @@ class World:
     clocks: Clocks | None = None
     """Controls the clocks of nodes that have no fault hooks."""
     packet_effects: Callable[[Link], int] | None = None
-    """Where links are shaped from outside: how many packets of a link were late, lost or doubled so far."""
+    """Returns how many packets of a link were delayed, lost or duplicated so far. It is set only if links are shaped
+    outside the nodes.
+    """
     kernel: Kernel | None = None
 
     async def seen_since(self, time_s: float) -> View:
-        """Wait for an observation that began after ``time_s``. After SEEN_S, return the newest there is."""
+        """Wait for an observation that began after ``time_s``, and return it. After SEEN_S, return the latest one."""
         give_up = self.clock() + SEEN_S
         while self.view.at_s < time_s and self.clock() < give_up:
             await self.sleep(POLL_S)
@@ -272,9 +281,9 @@ class World:
         return tuple(name for name in names if name in samples and samples[name].process == "dead")
 
     async def silent(self, links: Sequence[Link]) -> bool | None:
-        """Whether nothing passes over these links, as the network tests or reports it.
+        """Return True if the network finds all these links blocked, and False if it finds all of them open.
 
-        None if that is unknown, or if only some are open, as when a restarted node has not yet been told its cuts.
+        Return None if their state is unknown or mixed, as when a restarted node has not yet been told its cuts.
         """
         if self.links.network is None or not links:
             return None
@@ -282,9 +291,9 @@ class World:
         return not known.pop() if len(known) == 1 else None
 
     async def effects(self, links: Collection[Link], *, of_cuts: bool = False) -> Effects:
-        """Count what the shapes of these links, or with ``of_cuts`` their cuts, have hit so far.
+        """Count the packets or messages that shaping has affected on these links so far. ``of_cuts`` counts for cuts.
 
-        A link is left out if its sender has to be asked and does not answer.
+        A link is left out if its count must come from the sender's fault hook, and the hook does not answer.
         """
         if of_cuts and self.kernel is not None:
             return {f"{a}>{b}": {"count": n, "life": 0} for (a, b), n in (await self.kernel.dropped(links)).items()}
@@ -298,7 +307,10 @@ class World:
         }
 
     async def has_hit(self, links: Collection[Link], before: Effects, *, of_cuts: bool = False) -> bool | None:
-        """Whether anything on these links was hit since ``before``. None if a sender's count is missing or was lost."""
+        """Whether a fault has affected any traffic on these links since ``before``, an earlier result of ``effects``.
+
+        Returns None if no effect was seen, but some link's count is missing or was reset by a restart.
+        """
         now = await self.effects(links, of_cuts=of_cuts)
         compared = 0
         for link, counted in now.items():
@@ -307,12 +319,16 @@ class World:
                 compared += 1
                 if counted["count"] > former["count"]:
                     return True
-            elif former is not None and counted["count"] > 0:  # A new process has counted from 0.
+            elif former is not None and counted["count"] > 0:
+                # The sender has restarted, so its count began again at 0.
                 return True
         return False if compared == len(links) else None
 
     def _are_relayed(self, links: Iterable[Link]) -> bool:
-        """Whether ``packet_effects`` counts for these links: a hook shapes only what its node sends to other nodes."""
+        """Whether the counts for these links come from ``packet_effects`` rather than from the fault hooks.
+
+        A hook shapes only what its node sends to other nodes, so it cannot count for links to or from clients.
+        """
         return self.packet_effects is not None and (self.hooks is None or any(CLIENTS in link for link in links))
 
     async def _states(self, names: Collection[str]) -> dict[str, Mapping[str, Any]]:
@@ -343,31 +359,31 @@ class World:
 
     @property
     def node_clocks(self) -> Clocks:
-        """The nodes' clocks, for a fault that sets them."""
+        """The interface to the nodes' clocks, for a fault that sets them."""
         return self.clocks or self.ports
 
     @property
     def changes(self) -> Members:
-        """The members, for a fault that needs to change them."""
+        """The interface that adds and removes members, for a fault that needs it."""
         assert self.members is not None, "a fault was planned for a system whose members cannot be changed"
         return self.members
 
     @property
     def sharding(self) -> Sharding:
-        """The groups, for a fault that moves something between them."""
+        """The interface that moves slots, replicas and leaderships, for a fault that needs it."""
         assert self.shards is not None, "a fault was planned for a system that cannot be sharded"
         return self.shards
 
     @property
     def data_files(self) -> DataFiles:
-        """The data directories, for a fault that damages them."""
+        """The interface to the nodes' data files, for a fault that damages them."""
         assert self.files is not None, "a fault was planned for a system whose files are not known"
         return self.files
 
     async def tend_damaged(self) -> None:
         """Note which damaged nodes are repaired, and replace those that refuse to start. Call after an observation.
 
-        A node is replaced only while the others serve.
+        A node is replaced only while the rest of the cluster is serving.
         """
         view = self.view
         self.damaged.see(view.samples, view.at_s)
@@ -384,11 +400,13 @@ class World:
         """Give a node's disk these faults, written in the fault port's format. Raises Refused."""
         if self.disks is None:
             await self.require(name, lambda n: self.ports.disk(n, state))
-        else:  # These disks always track unflushed writes, and are told of tearing only when the power fails.
+        else:
+            # The testbed's disks always track unflushed writes, so they need no "volatile". "torn" is passed to
+            # ``cut_power``.
             await self.disks.set_disk(name, Faults(**{key: state[key] for key in state.keys() - {"volatile", "torn"}}))
 
     async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
-        """Like ``tell``, but raise Refused if the node has no process. It may be just starting."""
+        """Like ``tell``, but raise Refused if the node's process is dead. It waits for a node that is starting."""
         if not await self.tell(name, told):
             raise Refused(f"{name} is not running, so the fault cannot be injected")
 
@@ -440,5 +458,8 @@ class World:
 
 
 def _sent(effects: Mapping[str, int], of_cuts: bool) -> int:
-    """Sum the sends that cuts, or else shapes, have hit, from a hook's counts for one peer, such as ``send lost``."""
+    """Sum a fault hook's counts of affected sends to one peer: those held by a cut if ``of_cuts``, else all others.
+
+    The keys of ``effects`` are names such as ``send lost``.
+    """
     return sum(n for effect, n in effects.items() if effect.startswith("send ") and (effect == HELD) == of_cuts)

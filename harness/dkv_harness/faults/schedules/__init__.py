@@ -1,1 +1,1 @@
-"""Schedules are faults of several steps that are known to break stores. The catalog lists them with the others."""
+"""Schedules are faults of several steps that are known to break stores. The catalog lists them like any other kind."""

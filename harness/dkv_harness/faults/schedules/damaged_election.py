@@ -23,19 +23,24 @@ if TYPE_CHECKING:
     import random
 
 BEHIND_S = (0.4, 1.0)
-"""Range of the time for which the followers are down before the others: enough to miss a hundred writes."""
+"""Range of the time for which the lagging followers are down in step 1: enough to miss a hundred writes."""
 START_S = 10.0
-"""How long the first nodes may take to answer or to exit: a second of processor time each, on a busy machine."""
+"""How long the nodes of step 3 may take to answer or to exit. Each needs a second of processor time, which takes much
+longer on a busy machine.
+"""
 ELECTION_S, LAST_S = 2.5, 0.5
-"""How long the first nodes get to elect a leader, if they can: two election timeouts. And the extra time after the
-planned duration if they have started by then.
+"""ELECTION_S is the time that the nodes of step 3 get to elect a leader, if they can: two election timeouts. If they
+have all started by the end of the planned duration, which includes that time, ``probe`` waits only LAST_S more.
 """
 SERVING_S = 0.7
-"""Time for clients to read from such a leader, and to overwrite what it lacks."""
+"""The time for clients to read from a leader that these nodes elect, and to overwrite the data that it lacks."""
 
 
 class DamagedElection(Corruption):
-    """Runs the schedule above, with a random kind of damage. The parameter ``behind_s`` is the length of step 1."""
+    """Runs the three steps in the module docstring, with a random kind of damage.
+
+    The parameter ``behind_s`` is the length of step 1.
+    """
 
     name = "damaged-election"
 
@@ -50,7 +55,7 @@ class DamagedElection(Corruption):
         followers = [name for name in nodes if name not in (victim, world.view.leader)]
         behind = rng.sample(followers, ClusterShape(len(nodes)).spare)
         others = [name for name in nodes if name not in (victim, *behind)]
-        # With an even number of nodes, a majority needs one more early starter. Unlike the laggards, it is up to date.
+        # With an even number of nodes, one more must start early to make a majority. That node has all the writes.
         first = [victim, *behind, *others[: 1 - len(nodes) % 2]]
         await world.system.kill(behind)
         await poll_for(world, fault.parameters["behind_s"])
@@ -62,7 +67,7 @@ class DamagedElection(Corruption):
         return Injection(nodes, detail=detail, facts={name: {} for name in first}, at_s=at_s)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """Wait for the election, and read from its winner. On a busy machine the nodes get extra time to start."""
+        """Wait for the election, and send reads to its winner. On a busy machine the nodes get extra time to start."""
 
         def have_started() -> bool:
             samples = (world.view.samples[name] for name in injection.facts if name in world.view.samples)

@@ -29,18 +29,20 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES = 24, 400_000
-"""The first leader's tail: twice what one append holds (4 MiB), in more entries than the second leader appends before
-it is seen.
+"""The number and size of the writes that form the first leader's tail. Together they are twice what one AppendEntries
+holds (4 MiB), and they are more entries than the second leader appends before the testbed detects it.
 """
 DELAY_S = (0.1, 0.18)
-"""Range of the delay between the other nodes while the second leader is elected, so that it is killed before its first
-appends leave. With longer delays two candidates block each other for ever.
+"""Range of the link delay between the other nodes during step 2, so that the second leader is killed before its first
+appends leave. With longer delays two candidates would block each other for ever.
 """
 RATE_BYTES_S = (5_000_000, 8_000_000)
-"""Range of the bandwidth in step 3: a full append takes most of a second, less than a leader waits (1.2 s)."""
+"""Range of the bandwidth in step 3. A full append then takes most of a second, which is less than the 1.2 s after which
+a leader without replies steps down.
+"""
 BROUGHT_S = 1.8
-"""Time to replicate one append of the tail and to observe the resulting commit index, but not to replicate all of
-it.
+"""The longest duration of step 4. It is enough to replicate one append of the tail and to observe the resulting commit
+index, but not to replicate the whole tail.
 """
 AFTER_S = 3.0
 """How long the nodes are polled at the end, while the second leader restarts and is elected."""
@@ -48,7 +50,10 @@ NO_SUCCESSOR = "no other node took over from"
 
 
 class FigureEight(Kind):
-    """Runs the schedule above. Its parameters are ``delay_s`` (DELAY_S) and ``rate_bytes_s`` (RATE_BYTES_S)."""
+    """Runs the five steps in the module docstring.
+
+    Its parameters are ``delay_s`` (drawn from DELAY_S) and ``rate_bytes_s`` (drawn from RATE_BYTES_S).
+    """
 
     name, family = "figure-eight", Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE, Ability.PROCESS})
@@ -90,7 +95,8 @@ class FigureEight(Kind):
         await _apart(world, fault, [first, *others], others)
         before = world.view.term
         await world.press(first, WRITES, WRITE_BYTES)
-        await world.system.pause([first])  # Busy with its disk, it would hold up every poll of the nodes.
+        # The node is busy writing to its disk, and would otherwise delay every poll of the nodes.
+        await world.system.pause([first])
         second = await leader_among(world, others, before)
         if second is not None:
             await world.system.kill([second])
@@ -117,7 +123,8 @@ async def _brought(world: World, first: str) -> bool:
 
     Returns False if it does not become the leader.
     """
-    known = world.view.commit  # Read before it leads, so that what it commits at once counts as new too.
+    # Read this before ``first`` leads, so that entries which it commits at once also count as new.
+    known = world.view.commit
     if await leader_among(world, [first], world.view.term) is None:
         return False
     await poll_until(world, BROUGHT_S, lambda: world.view.commit > known)

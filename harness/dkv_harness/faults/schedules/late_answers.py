@@ -24,18 +24,19 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
-"""The first leader's tail: AT_ONCE series of WRITES writes of WRITE_BYTES each. It is longer than what the next leader
-appends before it hands the leadership back, so that the old replies cover the first leader's new entries.
+"""The first leader's tail is AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. It is longer than what
+the second leader appends before it hands the leadership back, so the old replies cover the indexes of the first
+leader's new entries.
 """
 HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
-"""Holds append replies back for longer than the fault lasts. They are released when the link's rule changes."""
+"""Holds append replies back for longer than the fault lasts. They are delivered as soon as the link's shape changes."""
 APPENDS_DROPPED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
 OBSERVE_S = 1.5
 """Time to observe what the leader commits, and for the others to elect another leader (0.6 to 1.2 s)."""
 
 
 class LateAnswers(Kind):
-    """Runs the schedule above, starting at the current leader. It has no parameters."""
+    """Runs the four steps in the module docstring, with the current leader as the first. It has no parameters."""
 
     name, family = "late-answers", Family.MESSAGES
     needs = frozenset({Ability.CUT, Ability.SORT, Ability.MEMBERS})
@@ -67,7 +68,10 @@ class LateAnswers(Kind):
         return Injection(nodes, detail=detail, at_s=world.clock())
 
     async def _force_new_leader(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
-        """Give ``first`` and ``witness`` a tail, and return the leader that the others elect, or raise Refused."""
+        """Run steps 1 and 2, with ``witness`` as the follower whose replies are held back.
+
+        Returns the leader that the ``others`` elect. Raises Refused if they elect none.
+        """
         before = world.view.term
         await world.links.shape(fault.number, {(witness, first): HELD})
         await world.links.cut(fault.number, sorted(both_ways([first, witness], others)))

@@ -24,23 +24,32 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 60, 600, 3
-"""The writes for the first leader: as many as it accepts before it notices that it is cut off (1.2 s). That is more
-than its successor gets from clients before it is killed.
+"""The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. That is as many as it
+accepts before it notices that it is cut off (1.2 s), and more than its successor gets from clients before being killed.
 """
 SHARED_S = 0.3
-"""How long these writes still reach the followers, whose replies are lost. That makes several appends' worth of entries
-that the first leader does not know to be committed, so it is sent them again before it learns where the logs differ.
+"""How long those writes still reach the followers, while their replies are dropped. This leaves several appends' worth
+of entries that the first leader does not know to be committed. The successor therefore sends it these entries again
+before the two reach the index where their logs differ.
 """
 TOGETHER_S = 0.7
-"""How long the successor serves with the deposed leader in its majority: less than it waits for one (1.2 s)."""
+"""How long the successor serves while it needs the deposed leader for a majority. It is less than the 1.2 s after which
+a leader without a majority steps down.
+"""
 AFTER_S = 2.0
 """How long the nodes are polled at the end, while the survivors elect a leader."""
 SILENCE = Shape(loss=1.0)
-"""Drops all messages. After a cut, everything that the kernel has buffered would still arrive."""
+"""A shape that drops all messages. A cut would not do: when it ends, everything that the kernel has buffered
+arrives.
+"""
 
 
 class LoneWitness(Kind):
-    """Runs the schedule above, starting at the current leader. It has no parameters."""
+    """Isolates the leader under load until the others have elected a successor.
+
+    Then it reconnects the deposed leader, and silences enough other nodes that the successor needs the deposed leader
+    for a majority. TOGETHER_S later it kills the successor.
+    """
 
     name, family = "lone-witness", Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.PROCESS})

@@ -26,19 +26,23 @@ if TYPE_CHECKING:
     import random
 
 SENT_WRITES, WRITE_BYTES = 48, 600
-"""The writes for the old leader. Each is an entry of its own, and all take less than it waits for replies (1.2 s)."""
+"""The number and size of the writes sent to the old leader. Each becomes a log entry of its own, and sending them all
+takes less than the 1.2 s after which a leader without replies steps down.
+"""
 SENT_S = 0.5
-"""How long these writes still reach the followers. The rest arrive after the leader is cut off."""
+"""How long those writes still reach the followers. Then the leader is cut off, and only it gets the remaining ones."""
 MORE_WRITES = 72
-"""The writes for the new leader: several appends more than the old one accepted while it was cut off."""
+"""The number of writes sent to the new leader. It exceeds by several appends what the old leader accepted while it was
+cut off.
+"""
 INBOUND_DELAY_S = 30.0
-"""The delay of messages to the old leader: longer than the fault lasts, and over when the fault ends."""
+"""The delay that holds back all messages to the old leader. It is longer than the fault, and is lifted with it."""
 AFTER_S = 2.0
 """How long the nodes are polled at the end, while the old leader catches up."""
 
 
 class Overtaken(Kind):
-    """Runs the schedule above, starting at the current leader. It has no parameters."""
+    """Isolates the leader under load, writes to the successor that the others elect, and reconnects the old leader."""
 
     name, family = "overtaken", Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE})
@@ -63,7 +67,8 @@ class Overtaken(Kind):
             group.create_task(world.press(first, SENT_WRITES, WRITE_BYTES))
             await world.sleep(SENT_S)
             await world.links.cut(fault.number, sorted(both_ways([first], others)))
-        # Drop the new leader's first appends, which would still match: its log ends where the shared entries do.
+        # Drop the new leader's first appends rather than let them arrive late. They would still match the old leader's
+        # log, since the new leader's log ends where the shared entries do.
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(loss=1.0)))
         second = await leader_among(world, others, before)
         if second is None:

@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 HASTE_S = 0.2
 """The interval between removals, so that all are requested before the leader steps down (1.2 s)."""
 REQUEST_TIMEOUT_S = 1.5 * HASTE_S
-"""The timeout of each removal. It outlasts the interval, so that no other change can come between two removals."""
+"""The timeout of each removal request. It exceeds HASTE_S, so that no other change can come between two removals."""
 APART_S = 2.0
 """Time for the other side to elect a leader, and for writes on both sides."""
 
 
 class Purge(MembersKind):
-    """Runs the schedule above. It has no parameters: the minority is the leader's, and as large as can be spared."""
+    """Cuts the leader off in the largest possible minority, and asks it to remove nodes of the other side."""
 
     name = "purge"
     needs = frozenset({Ability.MEMBERS, Ability.CUT})

@@ -19,22 +19,27 @@ if TYPE_CHECKING:
     import random
 
 SLOW = Shape(delay_s=0.25)
-"""The delay of a round that confirms the leadership: longer than a follower waits before it repeats its request (0.2
-s), so that each round has a request.
+"""The delay of the leader's probes, with which it confirms its leadership. It exceeds the 0.2 s after which a follower
+repeats its ReadIndex request, so that every round of probes has a request to answer.
 """
 HELD = Shape(delay_s=30.0)
 """Holds messages back for longer than the fault lasts. They are released when the shape changes."""
 LOST = Shape(loss=1.0)
 BEHIND_S = 1.5
-"""How much later than the others the follower receives entries after its last restart."""
+"""The delay of AppendEntries to the follower after its last restart, which keeps it behind the other nodes."""
 ASKED_S, ANSWERED_S = 0.6, 0.6
-"""Time for a request to become part of a round, and time for its reply to be used."""
+"""ASKED_S is the wait for the follower's request to join a round of probes. ANSWERED_S is the wait for the follower to
+use the late reply.
+"""
 FOLLOWS_S = 10.0
 """How long a node may take to start, find the leader and catch up, on a busy machine."""
 
 
 class SecondLife(Kind):
-    """Runs the schedule above at a random follower. It claims all nodes, because the leader needs a majority."""
+    """Restarts a random follower twice, so that its second new process gets the ReadIndex reply meant for the first.
+
+    It reserves all nodes, because the leader needs a majority throughout.
+    """
 
     name, family = "second-life", Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})

@@ -24,17 +24,24 @@ if TYPE_CHECKING:
     import random
 
 DELAY_S = (0.12, 0.25)
-"""Range of the link delay while the new leader is elected. The leader is then seen, and cut off from one of its voters,
-before that voter has received more than the request for its vote.
+"""Range of the link delay while the new leader is elected. The delay gives the testbed time to detect the new leader
+and cut it off from one voter, before that voter has received anything from it but the request for a vote.
 """
 WRITES_S = 0.8
-"""Time for the new leader's side: longer than a change and some writes take, if they can be committed."""
+"""How long the new leader's side runs before the old leader is reconnected to a voter. That is enough to commit a
+membership change and some writes, if the new leader can commit at all.
+"""
 AGAIN_S = 3.0
 """Time for the old leader to be elected again, with the help of the voter that was cut off from the new one."""
 
 
 class SplitChange(MembersKind):
-    """Runs the schedule above. Its parameter ``delay_s`` is the link delay (DELAY_S)."""
+    """Isolates the leader and asks it to remove a follower.
+
+    Once the others have elected a new leader, it cuts one voter off from that leader, and asks the new leader to remove
+    the old one. Then it reconnects that voter to the old leader, which can thus be elected again. The parameter
+    ``delay_s`` is the link delay during the first election (DELAY_S).
+    """
 
     name = "split-change"
     needs = frozenset({Ability.MEMBERS, Ability.CUT, Ability.SHAPE})

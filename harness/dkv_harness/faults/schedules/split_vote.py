@@ -34,7 +34,10 @@ PRE_VOTES = (MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_REPLY)
 
 
 class SplitVote(Kind):
-    """Runs the schedule above. It has no parameters; the candidates are chosen when it is injected."""
+    """Splits the followers into two halves with one candidate each, and kills the leader.
+
+    It has no parameters; the halves are chosen when it is injected.
+    """
 
     name, family = "split-vote", Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
@@ -58,7 +61,7 @@ class SplitVote(Kind):
         return Injection(nodes, detail=f"{leader} died; {' and '.join(candidates)} stood", at_s=world.clock())
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # The leader was killed, and the shapes are taken to work.
+        return True  # The leader was killed. That the shapes worked is assumed, not checked.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
@@ -68,7 +71,7 @@ class SplitVote(Kind):
 def _shapes(
     halves: tuple[list[str], ...], candidates: tuple[str, ...], also: dict[MessageKind, Shape]
 ) -> dict[Link, Shape]:
-    """Return shapes by which only pre-votes pass between the halves, and votes within a half arrive twice.
+    """Return link shapes that let only pre-votes pass between the halves, and deliver votes within a half twice.
 
     Only the candidates get replies to their pre-votes. ``also`` adds shapes to the links towards the candidates.
     """

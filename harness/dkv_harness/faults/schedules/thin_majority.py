@@ -1,5 +1,5 @@
-"""The fault ``thin-majority`` has the followers of a bare majority offered a snapshot that is older than their logs,
-and then kills the leader.
+"""The fault ``thin-majority`` makes the leader offer a bare majority a snapshot that is older than their logs, and then
+kills the leader.
 
 1. As many followers as the cluster can spare are silenced, and the replies of the others are delayed.
 2. The leader thus commits entries long after they were acknowledged, and the followers learn of it later still.
@@ -30,27 +30,33 @@ if TYPE_CHECKING:
     import random
 
 WRITES, WRITE_BYTES, AT_ONCE = 100, 100, 3
-"""The writes for the leader: more than it can accept in the time given, each an entry of its own."""
+"""The leader is sent up to AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. That is more than it can
+accept in the time given, and each becomes a log entry of its own.
+"""
 ANSWERS_S = (0.5, 0.7)
-"""Range of the delay of the followers' replies: about half of what a leader waits for them."""
+"""Range of the delay of the followers' replies: about half the time after which a leader without replies steps down."""
 UNDER_WAY, FLOW_S = 50, 2.0
-"""How many uncommitted entries the leader is to accumulate, and how long a busy machine may take for that."""
+"""The leader is sent writes until it has UNDER_WAY uncommitted entries, but for at most FLOW_S on a busy machine."""
 MORE_S = 0.35
-"""Time for some further writes, which are acknowledged later, after the leader has made its checkpoint."""
+"""How long further writes are sent after that. Their replies arrive only after the leader has made its checkpoint."""
 CONFIRMED_S = 1.5
-"""Time for all delayed replies to arrive. After that the leader's appends no longer match the followers' logs."""
+"""The longest wait for all delayed replies to arrive. After it, the leader's appends no longer match the followers'
+logs.
+"""
 MENDED_S = 0.6
-"""The delay of appends, but not of snapshots, after that: the time between the loss of a log and its repair."""
+"""The delay of appends, but not of snapshots, in step 4. A follower that drops its log gets no repair for this long."""
 SILENCE = Shape(loss=1.0)
 MENDED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(delay_s=MENDED_S)})
 WATCHED_S = 2.5
-"""Time for a rejected append, a snapshot and its effect: some delays, and a retry after a second."""
+"""The longest wait in step 5. It covers a rejected append, a snapshot and its effect, which take some link delays and a
+retry after one second.
+"""
 AFTER_S = 2.0
 """How long the nodes are polled at the end, while the survivors elect a leader."""
 
 
 class ThinMajority(Kind):
-    """Runs the schedule above. Its parameter ``delay_s`` is the delay of the followers' replies (ANSWERS_S)."""
+    """Runs the five steps in the module docstring. ``delay_s`` is the delay of the followers' replies (ANSWERS_S)."""
 
     name, family = "thin-majority", Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.SORT, Ability.PROCESS})
@@ -95,7 +101,7 @@ class ThinMajority(Kind):
         return next(iter(shorter()), None)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # The leader is killed in any case, and the shapes are taken to work.
+        return True  # The leader is killed in any case. That the shapes worked is assumed, not checked.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
