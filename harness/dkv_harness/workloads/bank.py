@@ -1,6 +1,7 @@
-"""The bank workload: each key of the plan is a bank, whose accounts are keys under it and so lie in several groups.
+"""The bank workload: transfers between accounts, and reads of all balances at once.
 
-An account that does not exist has the opening balance, so a bank needs no setting up that could fail.
+Each key of the plan stands for one bank, whose accounts are stored as ``KEY/a`` to ``KEY/e`` and so lie in several Raft
+groups. An account that does not exist has the opening balance, so a bank needs no setup that could fail.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ OPENING_BALANCE = 1000
 AMOUNT_MAX = 300
 """The largest transfer. Amounts seldom repeat, so a read shows which transfers of unknown outcome happened."""
 ATTEMPTS_MAX = 3
-"""A transfer is given up after losing this many races."""
+"""A transfer is given up after a concurrent write has made this many attempts fail."""
 INSUFFICIENT_FUNDS = "INSUFFICIENT_FUNDS"
 
 
 def draw(operation: PlannedOperation) -> dict[str, Any]:
-    """Draw a transfer, in the form that the history records. A replay draws the same."""
+    """Draw a transfer, in the form that the history records. The operation is the seed, so a replay draws the same."""
     rng = random.Random(repr(operation))
     source, target = rng.sample(ACCOUNTS, 2)
     return {"from": source, "to": target, "amount": rng.randint(1, AMOUNT_MAX)}

@@ -1,4 +1,7 @@
-"""Clients that record their operations, for a test that calls a store other than dkv itself, without a workload."""
+"""Clients that a test calls directly, instead of running a workload. They record their operations in the history.
+
+These are for systems other than dkv; ``recorded_client`` has the clients for dkv.
+"""
 
 from __future__ import annotations
 
@@ -38,13 +41,14 @@ class AsyncStoreClient:
         await self._recorded("write", key, value, lambda client: client.write(key, value))
 
     async def cas(self, key: str, expected: str | None, value: str) -> bool:
-        """Set the key if it has the value ``expected``. Return whether it had."""
+        """Set the key to ``value`` if it has the value ``expected``. Return whether it was set."""
 
         async def swap(client: Client) -> None:
             for _ in range(ATTEMPTS_MAX):
                 if (seen := await client.read(key)).value != expected:
                     raise Mismatch
-                # A test may write the same value again, so a new version does not imply a new value.
+                # The system's cas compares versions. A test may write the same value again, so after a mismatch the
+                # value may still be ``expected``: read again and retry.
                 with suppress(Mismatch):
                     await client.cas(key, seen, value)
                     return
@@ -120,5 +124,6 @@ class StoreClient:
         self.close()
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        self._runner.run(asyncio.sleep(0))  # The loop was not running, and must first notice closed connections.
+        # The loop does not run between calls. Let it notice the connections that were closed meanwhile.
+        self._runner.run(asyncio.sleep(0))
         return self._runner.run(work)

@@ -1,8 +1,8 @@
 """``Clients`` runs the operations of a plan.
 
-Each client runs its own operations one after the other, at their planned times. The load is an open loop: a late client
-starts its next operation at once and skips nothing, and the delay is counted. Operations not begun when the clients'
-time is over are left undone, and are counted too.
+Each client runs its own operations one after the other, at their planned times. The load is an open loop: a client that
+is late starts its next operation at once and skips nothing. ``Punctuality`` counts the late operations, and those that
+had not begun when the time ran out.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ from dkv_harness.workloads.recorder import Recorder
 LATE_S = 0.1
 """The delay beyond which an operation counts as late."""
 SHORT_TIMEOUT_EVERY, SHORT_TIMEOUT_S = 3, 0.3
-"""Every third client has a timeout far shorter than an election, so it finds the new leader while others still wait."""
+"""Every third client (SHORT_TIMEOUT_EVERY) has the timeout SHORT_TIMEOUT_S, far shorter than an election. It thus finds
+the new leader while other clients still wait for the old one.
+"""
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""Large writes to one node, in addition to the plan's operations, which make its log grow quickly."""
+"""Bursts of writes that a fault sends to one node, to make its log grow quickly. They are not part of the plan."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from dkv_harness.system import Client, NotApplied, Unknown
 
 KEY = "pressure"
 TIMEOUT_S = 0.3
-"""The timeout of one such write, which is expected to expire."""
+"""The timeout of each write. It usually expires, because the node cannot commit."""
 APART_S = 0.02
-"""The interval between two such writes, so that each becomes a log entry of its own."""
+"""The interval between two writes, so that each becomes a log entry of its own."""
 
 
 async def press(client: Callable[[float], Client], writes: int, size_bytes: int) -> None:
-    """Send ``writes`` writes of ``size_bytes`` each to one node. ``client`` takes a timeout and makes its client.
+    """Send ``writes`` writes of ``size_bytes`` each to one node. ``client(timeout_s)`` makes a client of that node.
 
-    The writes are not recorded in the history and need not succeed: the node is cut off, or about to be. No client of a
-    plan uses their key.
+    The writes are not recorded in the history and need not succeed: usually the node is cut off, or about to be. No
+    client of a plan uses their key.
     """
 
     async def write(number: int) -> None:
@@ -27,7 +27,7 @@ async def press(client: Callable[[float], Client], writes: int, size_bytes: int)
         try:
             await one.write(KEY, f"{number}".ljust(size_bytes, "."))
         except (NotApplied, Unknown):
-            pass  # Expected, since the node is cut off.
+            pass  # Expected if the node is cut off.
         finally:
             await one.close()
 

@@ -1,7 +1,7 @@
-"""Elle's list-append workload: transactions read and append to the lists under one key of the plan.
+"""The list-append workload of Jepsen's Elle checker: transactions read lists and append to them.
 
-Each element is appended once, so a list that is read shows the order of its writes. That lets the checker decide every
-isolation level, and name the anomaly.
+Each key of the plan stands for four lists. Each element is appended only once, so a list that is read shows the order
+of its writes. That lets the checker decide every isolation level, and name the anomaly.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dkv_harness.systems.adapter import Transaction, Transactor
 LISTS = ("a", "b", "c", "d")
 STEPS_MAX = 4
 SLOW_SHARE, PAUSE_S_MAX = 0.3, 0.06
-"""The share of appending transactions that pause before their last step, and the longest pause. Many anomalies need one
+"""SLOW_SHARE of the appending transactions pause for up to PAUSE_S_MAX before their last step. Many anomalies need one
 transaction that outlasts two others.
 """
 Step = list[Any]
@@ -29,9 +29,9 @@ Step = list[Any]
 
 
 def draw(operation: PlannedOperation) -> list[Step]:
-    """Draw the steps of a transaction. A replay draws the same.
+    """Draw the steps of a transaction. The operation is the seed, so a replay draws the same.
 
-    A plan's read reads all lists. Any other transaction appends at least once.
+    A planned read becomes a transaction that reads all lists. Any other transaction appends at least once.
     """
     rng, keys = random.Random(repr(operation)), [f"{operation.key}/{name}" for name in LISTS]
     if operation.f == "read":
@@ -52,7 +52,7 @@ def mutates(steps: Sequence[Step]) -> bool:
 async def transact(client: Client, steps: Sequence[Step]) -> list[Step]:
     """Run the steps in one transaction, and return them with the lists that were read.
 
-    A list is stored as its elements, each after a space.
+    A list is stored as one string, in which each element is preceded by a space.
     """
     assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
     rng = random.Random(repr(steps))

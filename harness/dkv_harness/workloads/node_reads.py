@@ -15,7 +15,9 @@ from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
 
 NODE_READ_EVERY_S, NODE_READ_WAIT_S = 0.1, 0.1
-"""The two waits between reads at a node: a fixed pause, then at most this long for the next acknowledged write."""
+"""Between two reads at a node, the reader pauses for NODE_READ_EVERY_S. Then it waits for the next acknowledged write,
+for at most NODE_READ_WAIT_S.
+"""
 NODE_READ_KEYS = 3
 """How many recently used keys the reads at a node cycle through. Every second read is of the key just written."""
 
@@ -42,7 +44,10 @@ class LastWrite:
 
 @dataclass
 class NodeReads:
-    """Sends recorded reads to single nodes, such as to a paused node as it resumes, and to every node at the end."""
+    """Sends reads to one chosen node at a time, and records them in the history.
+
+    It is used, for example, on a paused node as it resumes, and on every node at the end of a run.
+    """
 
     recorder: Recorder
     workload: str
@@ -52,7 +57,8 @@ class NodeReads:
     async def read(self, node: str, keys: Sequence[str], give_up_s: float = inf) -> list[str]:
         """Read each of ``keys`` at ``node``, and return those that could not be read.
 
-        After ``give_up_s`` it continues only until a read fails: the node is not at fault if many keys take long.
+        After the time ``give_up_s``, the first failed read ends the loop. Successful reads go on beyond that time,
+        because it is not the node's fault if there are many keys to read.
         """
         client, actor = self.client_at(node), self.recorder.actor()
         unread: list[str] = []

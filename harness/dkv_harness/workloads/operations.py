@@ -1,6 +1,7 @@
-"""``perform`` does one operation with a system's client and records it. All of the testbed's own clients call it.
+"""``perform`` runs one operation with a system's client and records it. All of the testbed's own clients call it.
 
-Append, add and increment are loops of a read and a cas. The history has the one operation, and not the loop's reads.
+Append, add and increment are implemented as loops of a read and a cas (compare-and-set). The history records such a
+loop as one operation, without its reads.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dkv_harness.workloads.recorder import Actor
 from dkv_harness.workloads.revision_order import Order
 
 ATTEMPTS_MAX = 20
-"""The most attempts of a read–cas loop. After losing this many races it ends as CONTENTION, certainly not applied."""
+"""The most attempts of a read-and-cas loop. If all fail, the operation ends with CONTENTION and was not applied."""
 CONTENTION = "CONTENTION"
 CAS_MISMATCH = "CAS_MISMATCH"
 ABSENT: Final = Version(None, 0)
@@ -95,7 +96,7 @@ def _call(f: str, operation: PlannedOperation, workload: str, client: Client, kn
 
 
 def stored_keys(key: str, workload: str) -> list[str]:
-    """The keys of the store that a key of the plan stands for."""
+    """Return the keys of the store that one key of the plan stands for in this workload."""
     names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS, "list-append": list_append.LISTS}
     return [f"{key}/{name}" for name in names.get(workload, ())] or [key]
 
@@ -160,7 +161,8 @@ async def _cas(client: Client, key: str, expected: Version, value: str, known: K
         known.order.acknowledged(before, key, version.token, client.node)
         known.saw(key, version)
         return [expected.value, value]
-    if known.versions.get(key, ABSENT) == expected:  # Refresh the version, or the next cas would fail too.
+    # The stored version is stale. Read the key again, or the next cas would fail too.
+    if known.versions.get(key, ABSENT) == expected:
         known.saw(key, await _seen(client, key, expected))
     raise mismatch
 

@@ -1,7 +1,7 @@
 """``Pipelines`` are the clients of ``chaos --workload pipeline``, which send requests without waiting for replies.
 
-Some write pipelines of sets and gets to a connection, while a reader polls their keys. Others are tasks that share one
-client of the system. ``dkv_harness.checker.pipelines`` checks all of them.
+There are two kinds of senders. Some own a connection and write pipelines of sets and gets to it, while a reader polls
+their keys. The others are tasks that share one client of the system. ``dkv_harness.checker.pipelines`` checks both.
 """
 
 from __future__ import annotations
@@ -16,21 +16,28 @@ from dkv_harness.checker.pipelines import Sender, Step, judge
 from dkv_harness.history.records import Check
 
 CONNECTIONS, TASKS = 2, 12
-"""The numbers of the two kinds of senders. There are more tasks than a client gives connections of their own."""
+"""The numbers of senders that own a connection (CONNECTIONS) and of tasks that share one client (TASKS). The tasks
+outnumber that client's connections, so it has to pipeline their requests.
+"""
 STEPS_MAX = 32
 """The most requests in one pipeline."""
 PAIR_SHARE = 0.7
-"""The share of pipelines that are two sets with different tags. A reader waits for the second and then reads the first,
-which is the surest way to see one overtake the other.
+"""The share of pipelines that are a pair: two sets of keys with different tags (see TAGS). A reader waits until it sees
+the second set and then reads the first key, which is the surest way to catch the second overtaking the first.
 """
 TAGS, KEYS_A_TAG = 4, 2
-"""Keys with one tag are in one group, so a pipeline has both runs within a group and switches between groups."""
+"""Each sender uses TAGS tags, with KEYS_A_TAG keys each. A tag is the part of a key in braces, and keys with the same
+tag are in the same Raft group. So consecutive requests of a pipeline sometimes stay in one group and sometimes change
+groups.
+"""
 PAUSE_S = 0.1
-"""The pause between two pipelines, and between two steps of a task. Together they send some 400 requests a second."""
+"""The pause between two pipelines (a fifth of it after a pair), and between two steps of a task. All senders together
+then send about 400 requests per second.
+"""
 
 
 class Pipeliner(Protocol):
-    """Sends steps to the system. The methods store each outcome in its ``Step``, and raise nothing."""
+    """Sends steps (sets or gets) to the system. The methods store each outcome in its ``Step``, and never raise."""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
         """Send the steps on one connection, without waiting for replies."""

@@ -38,7 +38,10 @@ class RandomClients:
 
     @asynccontextmanager
     async def running(self, timeouts_s: Sequence[float]) -> AsyncIterator[None]:
-        """Run the clients during the block, taking ``timeouts_s`` in turn. On exit each finishes its operation."""
+        """Run the clients for the duration of the ``async with`` block. On exit each finishes its current operation.
+
+        The clients are given the timeouts in ``timeouts_s``, round-robin.
+        """
         over = asyncio.Event()
         async with asyncio.TaskGroup() as group:
             for process, timeout_s in zip(range(CLIENTS), itertools.cycle(timeouts_s)):

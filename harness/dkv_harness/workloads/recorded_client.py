@@ -1,8 +1,9 @@
 """``RecordedClient`` gives a user's test the clients of ``dkv.client``, and records what they do in the history.
 
-dkv's cas expects a revision, but the checker's model expects a value. If a recorded client has seen the revision, its
-value is known; a cas on any other revision cannot be checked, and is refused. Invariant: a process number is never used
-again after an unknown outcome.
+dkv's cas (compare-and-set) expects a revision, but the checker's model expects a value. If a recorded client has seen
+the revision, its value is known; a cas on any other revision cannot be checked, and is refused.
+
+Invariant: a process number, which identifies a client in the history, is never used again after an unknown outcome.
 """
 
 from __future__ import annotations
@@ -105,7 +106,8 @@ class RecordedClient:
 def unrecorded_writer(events: Sequence[Event], key: str | None, *, addresses_known: bool) -> str:
     """Return a hint if the violation on ``key`` may be caused by a client that is not in ``events``, else "".
 
-    ``addresses_known`` is whether the test asked for the nodes' addresses. An unrecorded delete leaves no other trace.
+    There are two signs of such a client. A read may have returned a value that no recorded client wrote. Or the test
+    asked for the nodes' addresses (``addresses_known``), which is the only sign that an unrecorded delete leaves.
     """
     own = [event for event in events if event.key == key]
     written = [event.value[1] if event.f == "cas" else event.value for event in own if event.type is EventType.INVOKE]

@@ -1,7 +1,10 @@
 """``Recorder`` records the events of an experiment's history.
 
-Invariant: an invoke is recorded before anything is sent, and an end after the answer came. A process runs one operation
-at a time, and none after an ``info`` (an unknown outcome).
+As in Jepsen, an operation has an ``invoke`` event and an end event, and belongs to a "process", which is a numbered
+sequential client.
+
+Invariant: an invoke is recorded before anything is sent, and an end after the reply has arrived. A process runs one
+operation at a time, and none after an ``info`` (an unknown outcome).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The check that the revisions of acknowledged writes rise with real time."""
+"""The check that the revisions of acknowledged writes increase in real-time order.
+
+A revision is the number that the system gives a write, and returns to the client as a token.
+"""
 
 from __future__ import annotations
 
@@ -42,18 +45,20 @@ class Order:
         self.clock, self.is_promised, self.by_key = clock, is_promised, by_key
         self.newest = NOTHING
         self.floor = NOTHING
-        """A write that all later writes to any key must exceed: the newest of a cluster that this one replaced."""
+        """The newest write of the cluster that this one replaced. Every later write, to any key, needs a higher
+        revision.
+        """
         self.violation: Check | None = None
         self.writes = 0
         self._newest_of: dict[str, Numbered] = {}
 
     def before(self, key: str) -> Numbered:
-        """Return the write whose revision a write of this key must exceed if it begins now."""
+        """Return the write whose revision must be exceeded by a write of ``key`` that begins now."""
         newest = self._newest_of.get(key, NOTHING) if self.by_key else self.newest
         return self.floor if self.floor.revision > newest.revision else newest
 
     def acknowledged(self, before: Numbered, key: str, revision: Token, node: str | None) -> None:
-        """Record and check an acknowledged write. ``before`` is what the method ``before`` returned when it began."""
+        """Record and check an acknowledged write. ``before`` is the result of ``self.before(key)`` at its start."""
         self.writes += 1
         write = Numbered(revision, key, node or "", self.clock())
         if self.is_promised and self.violation is None and revision <= before.revision:

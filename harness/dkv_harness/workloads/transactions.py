@@ -1,7 +1,8 @@
-"""Draws the store workload's requests: transactions, scans and prefix deletions on four keys under a key of the plan.
+"""Draws the store workload's requests: transactions, scans and prefix deletions.
 
-Keys and commands are drawn from the plan's operation, so a replay sends the same ones. What a comparison expects
-depends on the run: it is the version that any client saw last, so that both branches are taken often.
+Each key of the plan stands for four keys of the store (``NAMES``). The keys and commands of a request are seeded by the
+planned operation, so a replay sends the same ones. What a comparison expects depends on the run: it is the version that
+any client saw last, so that both branches of a transaction are taken often.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ PREFIXES = ("", "a/", "b/")
 
 
 def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str, Any, dict[str, int]]:
-    """Draw a request. Return the history's ``f`` and ``value``, and the revisions to compare instead of values, by key.
+    """Draw a request. Return its ``f`` (the operation's name) and ``value`` for the history, and a map of revisions.
 
-    A value is written to a key once, so comparing its revision for equality means the same as comparing the value.
+    For the keys in that map, the client compares the revision instead of the value. A value is written to a key only
+    once, so the two tests for equality mean the same.
     """
     rng, root = random.Random(repr(operation)), f"{operation.key}/"
     keys = [root + name for name in NAMES]
@@ -44,7 +46,7 @@ def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str,
         compare.append([key, relation, version.value])
         if relation in ("=", "!=") and rng.random() < 0.5:
             revisions[key] = version.token
-    rng.seed(f"the branches of {operation!r}")  # They must not depend on what was seen.
+    rng.seed(f"the branches of {operation!r}")  # Seed again, so that the branches do not depend on ``seen``.
     asked = {"compare": compare, "then": _branch(rng, keys, f"{operation.value}t")}
     if rng.random() < 0.8:
         asked["else"] = _branch(rng, keys, f"{operation.value}e")

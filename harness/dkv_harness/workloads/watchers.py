@@ -18,7 +18,7 @@ PREFIX = "k"
 LAST_KEY = "k-last"
 """The key that is set after all other writes. A watcher that has received it should have received every change."""
 COUNT_MIN = 3
-"""The fewest watchers. Otherwise there is one for each node, so that any node that is cut off has one."""
+"""The minimum number of watchers. Larger clusters get one per node, so that any node that is cut off has a watcher."""
 BOUND_S = 20.0
 """The time allowed for all watchers to receive the last key, once the nodes are healthy again."""
 POLL_S = 0.1
@@ -26,7 +26,7 @@ POLL_S = 0.1
 Watch = Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]
 """Opens a watch on a prefix, at whichever node the system's own client chooses, and yields its changes."""
 Watches = Callable[[], AbstractAsyncContextManager[Watch]]
-"""Opens one client of all current nodes. Its watches start at these nodes in turn."""
+"""Opens one client that knows all current nodes. Successive watches of that client start at different nodes."""
 
 
 class Watchers:

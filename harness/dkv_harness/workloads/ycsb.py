@@ -1,8 +1,9 @@
 """YCSB's core workloads A to F, which both ``bench`` and the Locust users run. No I/O.
 
-The shares and the lengths of scans are YCSB's defaults (Cooper et al., SoCC 2010). A record is one value here, not ten
-fields. ``Workload.record`` maps a drawn rank to a record; YCSB's own, milder skew is in ``zipfian``. All randomness
-comes from the ``random.Random`` that is passed in.
+The shares of the operations and the lengths of scans are YCSB's defaults (Cooper et al., SoCC 2010). A record is one
+value here, not ten fields. A record is chosen by drawing a rank of popularity, which ``Workload.record`` maps to the
+record. YCSB's own way of choosing, which is less skewed, is in the module ``zipfian``. All randomness comes from the
+``random.Random`` that is passed in.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ THETA = 0.99
 SCAN_KEYS_MAX = 100
 """The longest scan. Lengths are uniform from 1 to this."""
 _STRIDE = 2_654_435_761
-"""A prime above any number of records, so that its multiples reach each record once."""
+"""The factor that scatters ranks over the records. It is a prime above any number of records, so that ``rank * _STRIDE
+% loaded`` reaches each record once.
+"""
 
 
 class Operation(StrEnum):

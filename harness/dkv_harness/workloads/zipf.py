@@ -1,4 +1,4 @@
-"""Ranks drawn by Zipf's law: a few keys are asked for all the time, most hardly ever, as in real caches."""
+"""Draws ranks of popularity by Zipf's law: a few keys get most requests and the rest very few, as in real caches."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from itertools import accumulate
 
 
 class Zipf:
-    """Draws ranks 0..count-1 with P(rank) ∝ 1 / (rank + 1)^exponent; exponent 0 is uniform. One bisection a draw."""
+    """Draws ranks 0..count-1 with P(rank) ∝ 1 / (rank + 1)^exponent, so exponent 0 is uniform.
+
+    Each draw is one binary search in a table of cumulative weights.
+    """
 
     def __init__(self, count: int, exponent: float) -> None:
         if count < 1 or exponent < 0:

@@ -26,7 +26,7 @@ _FNV_BASIS, _FNV_PRIME, _BITS = 0xCBF29CE484222325, 0x100000001B3, 2**64
 
 @lru_cache(maxsize=4)
 def zeta(count: int) -> float:
-    """The sum of ``1 / rank ** THETA`` for the ranks from 1 to ``count``."""
+    """Return the sum of ``1 / rank ** THETA`` for the ranks from 1 to ``count``."""
     first = min(count, SUMMED)
     integral = (count ** (1 - THETA) - first ** (1 - THETA)) / (1 - THETA)
     ends = (count**-THETA - first**-THETA) / 2 - THETA * (count ** (-THETA - 1) - first ** (-THETA - 1)) / 12
