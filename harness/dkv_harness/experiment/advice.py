@@ -1,7 +1,8 @@
 """Suggests the adapter setting that may explain a violation.
 
-A new adapter's first violations often come from a default that does not fit its system. So a violated check names the
-setting to look at, if what the run observed fits that explanation. The verdict stays invalid. No I/O.
+An adapter is the class through which the testbed runs a system other than dkv. A new adapter's first violations often
+come from a default that does not fit its system. So a violated check names the setting to look at, if what the run
+observed fits that explanation. The verdict stays invalid. No I/O.
 """
 
 from __future__ import annotations

@@ -24,20 +24,25 @@ from dkv_harness.terminal import counted
 
 AWAKE, FAILOVER = "testbed awake", "failover seen"
 RATE_SHARE_MIN = 0.2
-"""The share of the planned rate that must succeed. Below it the cluster was down most of the time, or too slow."""
+"""The share of the planned operations per second that must succeed. Below it, the cluster was down most of the time or
+was too slow.
+"""
 FAULTS_SHOWN_MAX = 5
 NOT_BEGUN = "it was not begun"
 
 
 Due = list[tuple[Fault, str | None]]
-"""Faults, each with the reason why it had no effect, with "" if it fired, or with None if it is undecided."""
+"""Pairs of a fault and its outcome: "" if it fired (had an effect), None if that is undecided, and otherwise the reason
+why it did not fire.
+"""
 
 
 def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
-    """Return the faults that were begun or should have ended by ``until_s``, each with the reason if it did not fire.
+    """Return the faults that are due, each with its outcome. These were begun, or should have ended by ``until_s``.
 
-    They are judged by the same bands that a report shows. A fault that was still active when the run stopped was never
-    probed, so it is undecided: it does not count as fired, and is not held against the run.
+    The outcomes come from the same summary of the records (``bands``) that a report shows. A fault that was still
+    active when the run stopped was never probed, so it is undecided: it does not count as fired, and is not held
+    against the run.
     """
     probed = {record.fault for record in records if record.phase is Phase.PROBE}
     words = {band.fault: _why_not_fired(band, band.fault in probed) for band in bands(records)}
@@ -103,7 +108,10 @@ def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
 
 
 def pace(planned: int, begun: int) -> Assumption:
-    """Return the assumption that a steady plan began all its faults. Each waits for the nodes to recover first."""
+    """Return the assumption that a steady plan (one fault at a time, at a fixed interval) began all its faults.
+
+    A fault is skipped if the nodes do not recover from the previous one in time.
+    """
     sentence = f"the nodes were back in time for {begun} of {planned} faults"
     return Assumption(name="pace kept", held=begun == planned, sentence=sentence)
 
@@ -130,7 +138,10 @@ def awake(lost_s: float) -> Assumption:
 
 
 def disk_model(writeback_s: float) -> Assumption:
-    """State what the testbed's disks keep through a power loss. This always holds, and helps to read the verdict."""
+    """Return an assumption that states what the testbed's disks keep through a power loss.
+
+    It always holds, and is reported only to help in reading the verdict.
+    """
     sentence = f"a power loss keeps what was flushed, is {writeback_s:g} s old, or was written before the load"
     if writeback_s == math.inf:
         sentence = "a power loss keeps only what was flushed; `--writeback`, or `writeback_s`, lets old writes stay"
@@ -138,7 +149,7 @@ def disk_model(writeback_s: float) -> Assumption:
 
 
 def sequential(events: Iterable[Event]) -> Assumption:
-    """Return the assumption that each process ran one operation at a time, and none after an unknown outcome."""
+    """Return the assumption that each client ran one operation at a time, and none after an unknown outcome."""
     busy: set[int] = set()
     gone: set[int] = set()
     for event in events:
@@ -154,7 +165,10 @@ def sequential(events: Iterable[Event]) -> Assumption:
 
 
 def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
-    """Return the assumption that all nodes answer and are voters, and one leads. Without roles, answering suffices."""
+    """Return the assumption that all nodes answer and are voters, and that exactly one leads.
+
+    For a system that reports no roles, it is enough that all nodes answer.
+    """
     leaders = [sample.node for sample in samples if sample.role == "leader"]
     silent = [sample.node for sample in samples if not sample.role]
     everybody = {sample.node for sample in samples}

@@ -1,7 +1,8 @@
 """The online checker's process, which ``SubprocessChecker`` starts beside an experiment.
 
 It reads history lines on stdin and writes one ``CheckerReport`` per line on stdout. When its input ends, it writes the
-final report. An optional argument names the promise to check, which is linearizability by default.
+final report. An optional argument names the promise (the consistency level) to check, which is linearizability by
+default.
 """
 
 from __future__ import annotations
@@ -38,9 +39,10 @@ NICE = 5
 
 
 class HistoryChecker:
-    """Checks a growing history and produces ``CheckerReport``s. ``workload`` is the name of the model.
+    """Checks a growing history and produces ``CheckerReport``s. ``workload`` is the name of the checker's model.
 
-    A weaker ``promise`` is decided only for the keys that are not linearizable, since the others keep every promise.
+    If ``promise`` is weaker than linearizability, it is checked only for the keys that are not known to be
+    linearizable, since a linearizable key keeps every weaker promise.
     """
 
     def __init__(self, workload: str, promise: Promise = Promise.LINEARIZABLE) -> None:
@@ -70,7 +72,7 @@ class HistoryChecker:
         return self._fed - self._judged
 
     def report(self, *, last: bool = False) -> CheckerReport:
-        """Report on everything fed so far. The ``Check`` is included only if it is invalid, or with ``last``."""
+        """Report on everything fed so far. The ``Check`` is included only if it is invalid or ``last`` is set."""
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else INTERIM_STEPS_MAX)
         except HistoryError as error:

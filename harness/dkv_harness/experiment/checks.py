@@ -24,12 +24,12 @@ MENDED = "damage mended"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
-"""At least one operation in this many must succeed. Of the 378 valid runs in results/zoo, two on a badly overloaded
-machine had fewer; the next had one in 60. A cluster that serves only until the first fault of a one-minute run may have
-one in 120.
+"""At least one operation in this many must succeed. The number comes from the 378 valid runs in results/zoo: two of
+them, on a badly overloaded machine, had a lower share of successes, and the next worst had one in 60. A cluster that
+serves only until the first fault of a one-minute run may have one in 120.
 """
 SUCCESSES_MIN = 10
-"""The successes that even a short run needs, or a quarter of its operations if that is less."""
+"""The number of successes that even a short run needs. A run with few operations needs only a quarter of them."""
 SUCCESSES_ENOUGH = 1000
 """This many successes always suffice, however far the planned rate exceeds what the machine can do."""
 
@@ -70,8 +70,8 @@ def progress(
     """Check that the cluster served writes and reads again within ``bound_s`` after healing.
 
     ``first_write_s`` is the time from healing to the first acknowledged write, or None if there was none. ``unread``
-    maps each node to the keys that it could not read in time. ``advice`` is added if exactly one node could read them
-    all.
+    maps each node to the keys that it could not read in time. ``advice`` is added to the message if exactly one node
+    could read all keys and others could not.
     """
     wrong = []
     if first_write_s is None:
@@ -90,9 +90,10 @@ def progress(
 
 
 def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
-    """Check that all nodes have applied the same index and have the same digest. None if no node reports a digest.
+    """Check that all nodes have applied the same index and have the same digest (a hash of all their data).
 
-    ``last`` holds the nodes' final samples, taken after all writes have ended.
+    ``last`` holds the nodes' final samples, taken after all writes have ended. Returns None if no node reports a
+    digest.
     """
     told = [sample for sample in last if sample.digest]
     if not told:
@@ -114,7 +115,10 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
 
 
 def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: float) -> Check:
-    """Check that a foreign system's nodes hold equal data, by its adapter's digests ``after_s`` after healing."""
+    """Check that the nodes of a system other than dkv hold equal data.
+
+    ``digests`` are the hashes that its adapter computed for each node, ``after_s`` after healing.
+    """
     holders: dict[str, list[str]] = {}
     for node, digest in digests.items():
         if digest is not None:
@@ -142,7 +146,7 @@ def crashes(sentences: Sequence[str]) -> Check:
 def mended(unmended: Mapping[str, str], samples: Mapping[str, NodeSample], bound_s: float) -> Check:
     """Check that every node with damaged files was a voter again ``bound_s`` after healing.
 
-    ``unmended`` maps each node that was not to a description of the damage.
+    ``unmended`` maps each node that was still not repaired by then to a description of its damage.
     """
     wrong = []
     for name, what in unmended.items():
@@ -173,9 +177,10 @@ def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
 
 
 def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
-    """Apply ``acknowledged`` to the testbed's own clients, with a higher minimum and at least one successful write.
+    """Check that the testbed's own clients did enough work: ``acknowledged``, but stricter.
 
-    These clients send many operations, so more can be required of them. ``events`` ends where they stopped.
+    These clients send many operations, so up to SUCCESSES_MIN successes are required even of a short run, and at least
+    one must be a write. ``events`` is the history up to the moment when these clients stopped.
     """
     check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
     changed = any(event.type is EventType.OK and not _only_reads(event) for event in events)
@@ -192,9 +197,10 @@ def _only_reads(event: Event) -> bool:
 
 
 def harmed(due: int, fired: int) -> Check:
-    """Check that at least half of the faults that were due fired. If not, the result is unknown.
+    """Check that at least half of the ``due`` faults fired (had an effect). If not, the result is unknown.
 
-    A few faults that found no free node only fail an assumption. If most did not fire, the run did not test its plan.
+    If only a few did not fire, for example because no node was free, that is reported as a failed assumption. If most
+    did not fire, the run did not test its plan.
     """
     if 2 * fired >= due:
         return Check(name=HARM, validity=Validity.VALID, detail={"due": due, "fired": fired})

@@ -1,4 +1,4 @@
-"""The commands ``chaos``, ``sweep`` and ``scenario`` run their experiment and show its verdict with these functions."""
+"""Runs an experiment and shows its verdict. Shared by the commands ``chaos``, ``sweep`` and ``scenario``."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def run_to_end(work: Coroutine[Any, Any, T]) -> T:
     except BaseExceptionGroup as group:
         raise _cause(group) from group
     finally:
-        work.close()  # After an early signal the coroutine was never started.
+        work.close()  # If a signal came early, the coroutine was never started and would cause a warning.
 
 
 def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Handle the loop's exceptions, dropping the tracebacks caused by a node that dies during a TLS connection.
+    """Handle an exception that reached the event loop.
 
-    The client still gets its error.
+    The tracebacks caused by a node that dies during a TLS connection are dropped. The client still gets its error.
     """
     message, error = context.get("message"), context.get("exception")
     is_closed = message == "Fatal error on SSL protocol" and "the handler is closed" in str(error)
@@ -57,7 +57,7 @@ def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 
 def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool) -> int:
-    """Write the reports, show the verdict and the ``commands`` to type next, and return the exit code."""
+    """Write the reports, print the verdict and the suggested next ``commands``, and return the exit code."""
     report: Path | None = None
     results = Results()
     with results.writing("the report"):

@@ -2,9 +2,10 @@
 
 Chaos runs use it on their backups, and scenarios on a restored or recovered cluster.
 
-A value may be a key's current one from the moment its write began until a later write is acknowledged, where "later"
-means begun after the first was acknowledged. A copy is correct only if one moment during its making lies in that span
-for all keys. Only the clients' own times are used: the system's revisions are not trusted.
+Each written value has a span in which it may have been the key's current value. The span starts when its write began,
+and ends when a later write is acknowledged; "later" means begun after the first write was acknowledged. A copy is
+correct only if there is one moment, while the copy was being made, that lies in the spans of all its values. Only the
+clients' own times are used: the system's revisions are not trusted.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """The store's claimed contents at one moment between two times. ``title`` names the copy in messages."""
+    """A copy of the store, which claims to show its contents at one moment between ``began_s`` and ``ended_s``.
+
+    ``title`` names the copy in messages.
+    """
 
     title: str
     began_s: float
@@ -56,7 +60,10 @@ def writes_of(events: Iterable[Event]) -> dict[str, list[Write]]:
 
 
 def check(name: str, copy: Copy, writes: Writes) -> Check:
-    """Check that the copy has every write acknowledged before it began, and is one state of the keys in ``writes``."""
+    """Check that the copy misses no write acknowledged before it began, and shows all keys as of a single moment.
+
+    Only the keys in ``writes`` are checked.
+    """
 
     def wrong(key: str, what: str) -> Check:
         sentence = f"{copy.title} {what}"

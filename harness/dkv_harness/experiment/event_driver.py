@@ -1,4 +1,8 @@
-"""``EventDriver`` carries out a list of events while a load runs, and gives each its own measurement window."""
+"""``EventDriver`` carries out a list of events, such as ``kill leader``, while a load runs.
+
+Each event gets a window: the span of time whose requests are measured for it. The first window is the quiet one, a
+baseline before any event.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +20,20 @@ WARM_S = 1.0
 LEAD_S = 0.25
 """How long before its command a window opens, so that it includes the requests in flight when the event hits."""
 WINDOW_S = 4.0
-"""The length of the quiet window, and of an event's window after its command ends. It covers an election, and time to
-see whether latency has recovered.
+"""The default length of the quiet window, and how long an event's window stays open after its command has finished.
+That covers an election, and leaves time to see whether latency has recovered.
 """
 TAIL_S = 1.25
-"""How long the load continues after the last window, so that a request of that window which is still open has waited
-for over a second.
+"""How long the load continues after the last window. A request of that window that is still unanswered at the end has
+then waited for over a second.
 """
 
 
 class EventDriver:
     """Carries out the events in order, and records the time window of each.
 
-    From the start, ``windows`` holds the quiet window (the baseline before any event) and one per event, so that a test
-    that ends early can report which events it missed. The caller must call the operator's ``restore`` at the end.
+    ``windows`` holds the quiet window and one window per event. All are created at the start, so that a test that ends
+    early can report which events it missed. The caller must call the operator's ``restore`` at the end.
     """
 
     def __init__(
@@ -98,6 +102,6 @@ def _sleep_until(time_s: float) -> None:
 
 
 def _nodes_in(sentences: Sequence[str]) -> tuple[str, ...]:
-    """Return the nodes that a command acted on. Its sentences name them before any bracket or colon."""
+    """Return the nodes that a command acted on: those that its sentences name before any parenthesis or colon."""
     subjects = " ".join(re.split(r"[(:]", sentence)[0] for sentence in sentences)
     return tuple(dict.fromkeys(re.findall(r"\bn\d+\b", subjects)))

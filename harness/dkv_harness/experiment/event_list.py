@@ -11,7 +11,9 @@ from dkv_harness.cluster import partitions, selectors
 from dkv_harness.errors import UsageError
 
 EVENTS_MAX, AT_S_MAX, FILE_BYTES_MAX = 200, 3_600, 64 * 1024
-"""Limits on a list. A test with events keeps every request in memory until its end, so it has to be short."""
+"""The limits on a list: its number of events, the latest time of an event, and the size of its file. A test with events
+keeps every request in memory until its end, so it has to be short.
+"""
 
 _ROLES = ("leader", "follower")
 _CHURN = [
@@ -39,7 +41,7 @@ FORMS: Mapping[str, tuple[str, ...]] = {
     "throttle": ("SELECTOR SHARE",),
     "heal": ("", "SELECTOR SELECTOR"),
 }
-"""For each verb, the words that may follow it."""
+"""For each verb (the first word of a command), the forms that its arguments may take."""
 _ENDED_BY = {"kill": "start", "stop": "start", "pause": "resume"} | dict.fromkeys(
     ("isolate", "partition", "cut", "slow", "slow-disk", "throttle"), "heal"
 )
@@ -53,7 +55,8 @@ _AT = re.compile(r"at (\d{1,9}(?:\.\d+)?)(s|m) (.*)")
 class Event(NamedTuple):
     """One command of a list of events.
 
-    ``at_s`` counts from the start of the load. With None, the command follows the previous event's window.
+    ``at_s`` is its time from the start of the load. If that is None, the command runs when the measurement window of
+    the previous event has ended.
     """
 
     command: str
@@ -78,7 +81,11 @@ class Event(NamedTuple):
 
 
 def parse_events(text: str) -> tuple[Event, ...]:
-    """Parse commands and names of lists, separated by semicolons or newlines, or ``@FILE``. Raises ValueError."""
+    """Parse a list of events. Raises ValueError.
+
+    ``text`` holds commands and names of built-in lists (``NAMED``), separated by semicolons or newlines. Or it is
+    ``@FILE``, for a file with such text.
+    """
     lines = (_read(text.strip()[1:]) if text.strip().startswith("@") else text).splitlines()
     parts = [" ".join(part.split()) for line in lines for part in line.partition("#")[0].split(";")]
     events = tuple(_event(each) for part in parts if part for each in NAMED.get(part, [part]))
@@ -134,10 +141,10 @@ def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
 
 
 def left_out(events: Sequence[Event], lacks: Callable[[Event], str]) -> list[str]:
-    """Return for each event the reason why it is left out, or "" if it is carried out.
+    """Return for each event the reason why it is skipped, or "" if it is carried out.
 
-    ``lacks`` gives the reason why the cluster does not support an event. A command that would only end faults which
-    were left out is left out too.
+    ``lacks`` returns the reason why the cluster does not support an event. A command such as ``heal`` is skipped too if
+    all the faults that it would end were skipped.
     """
     reasons: list[str] = []
     open_faults: dict[str, list[str]] = {}

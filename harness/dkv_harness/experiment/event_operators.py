@@ -1,6 +1,7 @@
-"""Operators carry out the events of a list: on the cluster of a run directory, or on any system's ``Target``.
+"""Operators carry out events, which are commands of the testbed such as ``kill leader``.
 
-Their methods block, as the testbed's verbs do.
+``ClusterOperator`` acts on the dkv cluster of a run directory, and ``SystemOperator`` on the ``Target`` of any system.
+Their methods block until the command has finished, as the commands of ``dkv-harness`` do.
 """
 
 from __future__ import annotations
@@ -31,8 +32,11 @@ MEMBER_VERBS = ("add", "leave", "remove", "transfer")
 
 
 def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
-    """Whether nodes will live in the kernel's network for these events. If so, this process is first replaced by
-    ``command``, which must be its own, in a namespace."""
+    """Set up the kernel's network if these events need it and it is available, and return whether the nodes use it.
+
+    Unless this process is already in the testbed's network namespace, it is replaced by ``command`` running in a new
+    one. So ``command`` must be this process's own command line.
+    """
     if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.available() or relay.available():
         return False
     if not network_kernel.is_inside():
@@ -61,7 +65,7 @@ class Operator(Protocol):
         ...
 
     def restore(self) -> None:
-        """Undo all pauses, cuts and slowdowns. Stopped nodes stay stopped."""
+        """Undo all pauses, cut links and slowdowns. Stopped nodes stay stopped."""
         ...
 
 
@@ -89,11 +93,11 @@ VERBS: Mapping[str, Callable[..., list[str]]] = {
     "throttle": partitions.throttle,
     "heal": lambda cluster, *ends: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster),
 }
-"""The function behind each verb of ``dkv-harness``. It takes the cluster and the words after the verb."""
+"""The function that implements each command of ``dkv-harness``. It takes the cluster and the command's arguments."""
 
 
 class ClusterOperator:
-    """The operator of a dkv cluster in a run directory. It runs the same code as the ``dkv-harness`` verbs."""
+    """The operator of a dkv cluster in a run directory. It runs the same code as the commands of ``dkv-harness``."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -115,9 +119,10 @@ class ClusterOperator:
             self._cluster.wait(is_settled, ELECTION_S, "the election")
 
     def restore(self) -> None:
-        with suppress(HarnessError):  # No node is paused, or the cluster is gone.
+        with suppress(HarnessError):  # Raised if no node is paused, or the cluster is gone.
             self._cluster.resume("all")
-        with suppress(HarnessError):  # No node runs or has a fault port, so none has a fault.
+        # Raised if no node runs or has a fault port, in which case there is nothing to heal.
+        with suppress(HarnessError):
             partitions.heal(self._cluster)
 
 
@@ -129,7 +134,7 @@ class SystemOperator:
     """
 
     _OWNER = 0
-    """The number under which ``Links`` keeps the cuts and shapes of all events."""
+    """The fault number under which ``Links`` keeps the cuts and delays of all events."""
 
     def __init__(self, target: Target, wait: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
         assert isinstance(target.system, Supervised), "only the nodes of a supervisor can be throttled"
@@ -156,7 +161,7 @@ class SystemOperator:
         self._wait(self._elected())
 
     def restore(self) -> None:
-        with suppress(HarnessError):  # The cluster is gone.
+        with suppress(HarnessError):  # Raised if the cluster is gone.
             self._wait(self._system.resume(self._system.nodes))
             self._wait(self._heal())
 
@@ -235,7 +240,10 @@ class SystemOperator:
         await asyncio.to_thread(ask, self._run_dir, "throttle", names=list(names), share=share)
 
     async def _select(self, selector: str, process: str) -> list[str]:
-        """Return the nodes that a selector matches. Roles are drawn from the nodes in the state ``process``."""
+        """Return the nodes that a selector, such as ``n1,n2`` or ``follower``, matches.
+
+        A role is filled only from the nodes whose process is in the state ``process``.
+        """
         view = await (self._elected() if selectors.asks_who_leads(selector, self._system.nodes) else self._view())
         able = [name for name, sample in view.samples.items() if sample.process == process]
         return selectors.select(selector, view.nodes, view.leader or None, self._rng, able, view.group_leaders or None)

@@ -53,9 +53,9 @@ def presence(
 
 
 def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tuple[str, float]]) -> str:
-    """Describe the elements that no final read has: how many, which nodes acknowledged them, and which took over.
+    """Describe the acknowledged elements that are in no final read, or return "" if none was lost.
 
-    Returns "" if none was lost.
+    The text says how many there are, which nodes acknowledged them, and which node became leader afterwards.
     """
     left: dict[str | None, set[Any]] = {}
     for final in finals:

@@ -43,14 +43,16 @@ from dkv_harness.workloads.recorder import Recorder
 from dkv_harness.workloads.revision_order import ORDER, Order
 
 READY_S, READY_POLL_S = 30.0, 0.2
-"""How long to wait, and how often to poll, for all nodes to be voters under one leader before the workload begins."""
+"""Before the workload begins, all nodes must be voters under one leader. READY_S is how long to wait for that, and
+READY_POLL_S is the poll interval.
+"""
 READ_S = 5.0
 """The timeout of one read at one node."""
 BUSY_KEYS = 3
 """How many of the most recently used keys the faults target."""
 CRASHES_EVERY = 4
-"""The number of polls between two searches for crashes, about a second. Searching all logs costs some milliseconds per
-minute of logs.
+"""The number of polls between two searches of the logs for crashes, which is about a second. A search costs some
+milliseconds per minute of logs.
 """
 OPTIONAL = frozenset({gossip_checks.NAME, ORDER, assumptions.AWAKE})
 """The checks and assumptions that a caller may leave out."""
@@ -85,7 +87,7 @@ class Experiment:
         self.checks: list[Check] = []
         """The checks decided so far. The first one that fails gives the verdict its sentence."""
         self.work = checks.acknowledged(0)
-        """The check that enough operations succeeded. A caller with better counts than ``run_workload`` sets it."""
+        """The check that enough operations succeeded. ``run_workload`` sets it; a caller with better counts may too."""
         self.elapsed_s = 0.0
         """How long the workload ran."""
         self.is_stopped = False
@@ -208,7 +210,7 @@ class Experiment:
         final = FinalPhase(self.target, self.plan, self.reads, self.observer, self.announce)
         self.checks += await final.recover(self.keys, self.events)
         self._health["after"] = final.health
-        self._observing.cancel()  # The remaining steps poll the nodes themselves.
+        self._observing.cancel()  # Stop the background polls, since the remaining steps poll the nodes themselves.
         if after_reads is not None and final.has_read_all:
             await after_reads()
         self.checks += await final.compare()
@@ -265,7 +267,7 @@ class Experiment:
         return figures.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
 
     def violations(self) -> list[Check]:
-        """Return the violations found so far by the online checker, the caller, the invariants and ``Order``."""
+        """Return the violations found so far by the online checker, the caller, the invariants and ``self.order``."""
         judged = self._checker.report.checks if self._checker else ()
         found = (*judged, *self.own_violations(), *self.observer.invariants.violations.values(), self.order.violation)
         return [check for check in found if check is not None and check.validity is Validity.INVALID]
@@ -282,9 +284,10 @@ class Experiment:
 
     def _on_poll(self) -> None:
         self.files.flush()
-        if self._checker is not None:  # Otherwise nothing is judged before the end.
+        if self._checker is not None:  # Without an online checker, nothing is judged before the end.
             has_crashed = self.observer.polls % CRASHES_EVERY == 0 and self.target.system.crashes()
-            # Lost durable state on a damaged disk is a violation, but the run continues to show which data it costs.
+            # If a disk was damaged, a violation of DURABLE (a node forgot its term, vote or log) is reported but does
+            # not stop the run. The rest of the run then shows which data is lost as a result.
             excepted = DURABLE if self.world.damaged.hit else ""
             if has_crashed or any(check.name != excepted for check in self.violations()):
                 self.note_violation()

@@ -34,9 +34,10 @@ T = TypeVar("T")
 class Manifest:
     """The contents of manifest.json: how, where and with which software a run was started.
 
-    ``network`` is "kernel" or "hook". ``versions`` has the version of each program involved. ``node_command`` is the
-    command that started the nodes, if not the default. ``again`` is the command that repeats the run, if not ``chaos
-    --replay``. ``tls``, ``tokens`` and ``backups`` are kept here because the plan depends on the seed alone.
+    ``network`` says what injects link faults: "kernel", or "hook" for the nodes' own fault hooks. ``versions`` has the
+    version of each program involved. ``node_command`` is the command that started the nodes, if not the default.
+    ``again`` is the command that repeats the run, if not ``chaos --replay``. ``tls``, ``tokens`` and ``backups`` are
+    kept here, and not in the plan, because they do not affect what the seed draws.
     """
 
     versions: dict[str, str]
@@ -51,14 +52,14 @@ class Manifest:
     node_command: str | None = None
     again: str = ""
     promise: str | None = None
-    """The promise that the run is checked against, if the user named one."""
+    """The consistency level that the run is checked against, if the user named one."""
     tls: bool = False
     tokens: bool = False
     backups: int = 0
     groups: int | str = 1
     replicas: int | None = None
     fuse: bool = False
-    """Whether the testbed's FUSE disks were requested. A foreign system also gets them if its plan has disk faults."""
+    """Whether the testbed's FUSE disks were requested. A system other than dkv also gets them for disk faults."""
     writeback_s: float | None = None
     """The age at which unflushed changes survive a power loss; None if they never do."""
     started_in: str | None = None
@@ -103,7 +104,7 @@ class RunFiles:
 
     @property
     def cluster(self) -> Path:
-        """The system's own run directory."""
+        """The subdirectory with the nodes' data and logs."""
         return self.path / CLUSTER
 
     def event(self, event: Event) -> None:

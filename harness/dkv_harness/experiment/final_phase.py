@@ -6,10 +6,11 @@
 4. Read every key at every node, or once where only the primary serves reads. These reads are part of the history, so
    the checker sees what was lost.
 5. In a sharded cluster, wait until nothing moves, and check the placement.
-6. Wait until all nodes have applied the same index, and compare their digests.
+6. Wait until all nodes have applied the same index, and compare their digests (hashes of all their data).
 7. Wait until gossip converges.
 
-Each step has a bound. A cluster that does not come back within it is broken, whatever it answered before.
+Each step has a time limit, called its bound. A cluster that does not recover within the bound fails the run, even if
+all its earlier replies were correct.
 """
 
 from __future__ import annotations
@@ -45,11 +46,15 @@ two. The slow paths of Serf's ``local`` profile add up to 63 s: a node that fail
 that does not answer is given up after 18 s, and missed updates arrive with the state exchange, every 15 s.
 """
 GROUPS_BOUND_S = 120.0
-"""The time allowed from healing until the groups are at rest, if their table keeps changing: moves run one by one."""
+"""The longest time from healing until the Raft groups are at rest. Moves run one at a time, so the usual bound is
+extended up to this one while the shard table keeps changing.
+"""
 MEND_BOUND_S = 60.0
 """The time allowed from healing until every damaged node votes again. It rejoins and fetches its groups one by one."""
 DRAINED_S = 60.0
-"""How long dkv keeps a node empty after a request to remove it has failed."""
+"""How long dkv keeps replicas off a node after a request to remove it has failed. If the plan changes the membership,
+step 5 waits this much longer.
+"""
 LEAST_S = 2.0
 """The minimum time for each step, even if the earlier steps used up the bound."""
 POLL_S = 0.1
@@ -57,7 +62,7 @@ COMPARE_S = 0.5
 """The pause between two comparisons, each of which reads all data of all nodes."""
 HEALED_KEY = "healed"
 ANY_NODE = "the cluster"
-"""The node name used for reads that go to any node that serves them."""
+"""The name that stands in for a node if the final reads go to the cluster as a whole, not to each node."""
 PRIMARY_ONLY = "if only the primary is meant to serve reads, give the adapter `reads_at_followers = False`"
 MUTATIONS = {
     "register": "write",
@@ -71,7 +76,7 @@ MUTATIONS = {
 
 
 class FinalPhase:
-    """Runs the steps that the module's docstring lists. ``announce`` receives a description of each next step."""
+    """Runs the steps that the module docstring lists. ``announce`` is called with a description as each step begins."""
 
     def __init__(
         self, target: Target, plan: Plan, reads: NodeReads, observer: Observer, announce: Callable[[str], None]
@@ -94,7 +99,8 @@ class FinalPhase:
         await self._heal()
         first_write_s = await self._wait_write()
         mended = await self._wait_mended()
-        # Wait before reading: until it is demoted, a foreign system's former primary may serve data about to be lost.
+        # Wait before reading. In a system other than dkv, a former primary may serve data that is about to be lost,
+        # until it is demoted.
         await self._wait_healthy()
         self._announce("reading everything at every node")
         nodes = self._target.system.nodes if self._target.reads_at_followers else (ANY_NODE,)
@@ -197,7 +203,7 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _forget_gone(self) -> None:
-        """Remove each node that was asked to leave and is no longer a voter, although its reply was lost.
+        """Finish the removal of each node that was asked to leave and is no longer a voter, but whose reply was lost.
 
         A node that is killed while it leaves restarts as a non-member, and exits at once.
         """
@@ -212,7 +218,8 @@ class FinalPhase:
         give_up = self._give_up()
         left = list(keys)
         while left:
-            # A read that failed before the bound is tried again, also if the other keys took all the time.
+            # Only a pass that begins after the deadline is the last. So a key that failed before the deadline is tried
+            # again, even if reading the other keys used up the time.
             is_last = self._clock() >= give_up
             left = await self._reads.read(node, left, give_up)
             if is_last or not left:

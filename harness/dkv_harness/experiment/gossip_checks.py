@@ -1,7 +1,8 @@
-"""The check "gossip converges": after healing, every member sees all members as alive, and no departed node.
+"""The check "gossip converges": after healing, every member sees all members as alive, and no departed node as alive.
 
-The final phase polls it. No I/O. Each node's view is checked separately. A node that runs but has no role, or was
-removed, is not asked and may have any status: the check "progress" and the assumptions report it.
+The final phase repeats this check until it holds. No I/O. Each node's view is checked separately. A node that runs but
+reports no role, or was removed, is not asked, and the others may see it in any status. Such a node is reported by the
+check "progress" and by the assumptions instead.
 """
 
 from __future__ import annotations

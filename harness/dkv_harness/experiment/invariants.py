@@ -1,17 +1,19 @@
-"""``Invariants`` checks Raft's safety properties on the samples that the ``Observer`` takes of the nodes. No I/O.
+"""``Invariants`` checks Raft's safety properties on the status samples that the ``Observer`` takes of the nodes.
 
 - election safety: at most one leader in a term (Raft §5.2);
 - leader completeness: a leader has every entry that was committed in an earlier term (§5.4.3);
 - a node's commit index never falls while its process lives;
-- the committed prefix never changes: one applied index has one digest, at all nodes and across restarts;
-- it never shrinks: at the end every node has applied all that any node ever reported as committed;
+- the committed prefix never changes: the digest (hash) of the state at one applied index is the same at all nodes and
+  across restarts;
+- the committed prefix never shrinks: at the end every node has applied all that any node ever reported as committed;
 - persistent state survives restarts (Raft figure 2): a node's term never falls, it has one vote in a term, and its log
   never ends before an index that the node itself once reported as committed.
 
-A node that returns under a new identity counts as having a new disk, even if its process is the same.
+A node that returns under a new identity (its name plus a random incarnation) counts as having a new disk, even if its
+process is the same.
 
 Each group of a sharded cluster is checked separately. A node may close its replica of any group but the first and get a
-new one, so in those groups its own commit index and log may start again.
+new one, so in those groups its own commit index and log may start again. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ PREFIX = "committed prefix"
 PRESERVED = "commits preserved"
 DURABLE = "durable state"
 DIGESTS_MAX = 200_000
-"""The most digests that are remembered: five hours' worth, for five nodes sampled twice a second."""
+"""The most digests that are remembered: nearly three hours' worth, for five nodes sampled four times a second."""
 
 
 @dataclass
@@ -47,9 +49,12 @@ class Invariants:
     log_indexes: bool = True
     violations: dict[str, Check] = field(default_factory=dict)
     leaders: dict[tuple[int, int], tuple[str, float]] = field(default_factory=dict)
-    """Each leader and when it was first seen. The key is its term, and a number that separates leaders without one."""
+    """Each leader's name and when it was first seen.
+
+    The key is ``(term, 0)``. For a system that reports no terms it is ``(0, n)``, where ``n`` numbers the leaders.
+    """
     leading: set[tuple[str, int]] = field(default_factory=set)
-    """The pairs of node and ``life`` whose latest sample had the role of leader."""
+    """The processes, as pairs of node and ``life`` (see ``feed``), whose latest sample had the role of leader."""
     elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
@@ -86,7 +91,8 @@ class Invariants:
             return
         for sample in last:
             for invariants, replica in self._by_group(sample):
-                if replica.role == "leader":  # A new replica may be catching up at any time.
+                # Only leaders are checked, since a newly placed replica may be catching up at any time.
+                if replica.role == "leader":
                     invariants.finish([replica])
             if sample.role and sample.applied < self.furthest.commit:
                 self._violated(
@@ -131,9 +137,9 @@ class Invariants:
             )
 
     def _see_completeness(self, sample: NodeSample) -> None:
-        """Check leader completeness: compare each term's highest commit with each later leader's first sample.
+        """Check leader completeness: a leader's log must reach the highest commit index seen in any earlier term.
 
-        Either of the two may be observed first.
+        The leader's first sample is used. It may arrive before or after the sample with that commit index.
         """
         if not self.exact_terms:
             return

@@ -1,8 +1,8 @@
-"""``LogFollower`` records the sizes of the nodes' log files many times a second, to date their lines by the run's
-clock.
+"""``LogFollower`` records the sizes of the nodes' log files many times a second.
 
-The logs' own timestamps would not do: many programs write none, and faults change the nodes' clocks. Only sizes are
-recorded, so a node that logs a lot costs the testbed nothing extra. ``report.logs`` reads the lines.
+From these sizes, ``report.logs`` works out when each line was written, by the run's clock. The logs' own timestamps
+would not do: many programs write none, and faults change the nodes' clocks. Only sizes are recorded, so a node that
+logs a lot costs the testbed nothing extra.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class LogFollower:
         self._polled_wall_s = time.time()
 
     async def run(self) -> None:
-        """Poll until cancelled. Returns at once for a system without processes."""
+        """Poll until cancelled. Returns at once for a system without processes, which has no folder ``nodes``."""
         while self._nodes.is_dir():
             self.poll()
             await asyncio.sleep(LOG_POLL_S)

@@ -1,4 +1,4 @@
-"""``Means`` tells chaos runs and pytest which faults a system supports on this machine, and why not the others."""
+"""``Means`` tells chaos runs and pytest which faults a system supports on this machine, and why it lacks the others."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ RELAYED = (Ability.SHAPE, Ability.CLIENTS)
 
 @dataclass(frozen=True)
 class Means:
-    """The abilities to inject faults that one system has on this machine.
+    """The abilities (ways of injecting faults) that one system has on this machine.
 
-    ``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses, ``on_request`` the others.
-    ``reasons`` says why this machine lacks an ability. ``limits`` says the same for the abilities that ``--faults
-    everything`` does without.
+    ``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses, and ``on_request`` the others.
+    ``reasons`` and ``limits`` both map a missing ability to the reason why it is missing. An entry in ``reasons`` makes
+    ``--faults everything`` an error, whereas an ability in ``limits`` is just skipped.
     """
 
     adapter: type[Adapter] | None
@@ -45,11 +45,13 @@ class Means:
         if self.adapter is None:
             return kinds
         words = {word.strip() for word in faults.split(",")}
-        if issubclass(self.adapter, Maelstrom) and Duplicate.name not in words:  # Its network never duplicates.
+        # Maelstrom's own network never duplicates messages, so this fault is injected only if it is named.
+        if issubclass(self.adapter, Maelstrom) and Duplicate.name not in words:
             kinds = tuple(kind for kind in kinds if kind != Duplicate.name)
         if self.adapter.clocks is None and Family.CLOCK not in words:
             kinds = tuple(kind for kind in kinds if kind in words or not clocks_of([kind]))
-        if len(clocks := clocks_of(kinds)) > 1:  # libfaketime cannot set the two clocks independently.
+        # libfaketime cannot set the monotonic and the wall clock independently, so the seed chooses one of them.
+        if len(clocks := clocks_of(kinds)) > 1:
             kinds = tuple(kind for kind in kinds if clocks_of([kind]) != [clocks[seed % 2]])
         return kinds if self.adapter.survives_restarts else _without_unasked_restarts(kinds, words)
 
@@ -88,19 +90,20 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
 
 
 def clocks_of(kinds: Iterable[str]) -> list[str]:
-    """Return the clocks that these fault kinds set. Kinds outside the catalog, such as a controller's, set none."""
+    """Return the clocks ("monotonic", "wall") that these fault kinds set. Kinds outside the catalog set none."""
     needs = {ability for kind in kinds if kind in KINDS for ability in KINDS[kind].needs}
     return [which for which, ability in CLOCKS.items() if ability in needs]
 
 
 def _without_unasked_restarts(kinds: Sequence[str], named: set[str]) -> tuple[str, ...]:
-    """Leave out the kinds that end a process, unless they are ``named``. For a system that keeps nothing on disk.
+    """Remove the kinds that end a process, unless the user has ``named`` them. For a system that keeps nothing on disk.
 
-    Naming a family counts only if all its kinds end a process: only some partitions come with a kill.
+    Naming a family counts as naming its kinds, except for the families ``partition`` and ``messages``, in which only
+    some kinds kill a node.
     """
     words = named - {Family.PARTITION, Family.MESSAGES}
     lasting = (Family.PAUSE, Family.SLOW)
     ending = {name for name in kinds if Ability.PROCESS in KINDS[name].needs and KINDS[name].family not in lasting}
-    # Healing restarts a node after disk errors.
+    # Disk faults count too, because healing them may restart the node.
     ending |= {name for name in kinds if KINDS[name].family is Family.DISK}
     return tuple(name for name in kinds if name not in ending or not words.isdisjoint((name, KINDS[name].family)))

@@ -1,7 +1,10 @@
-"""The ``Nemesis`` injects, probes, heals and records each fault of a plan at its time, for chaos runs and fixtures.
+"""The ``Nemesis`` (Jepsen's term) carries out the faults of a plan, for chaos runs and pytest fixtures.
 
-A fault that cannot be injected (no node is free, or the cluster refuses) is recorded as not fired, and the run
-continues. Invariant: each fault is undone by its own ``heal`` or, if the run was stopped, by ``World.heal_all``.
+It injects each fault at its planned time, probes whether it fired (had an effect), heals it, and records each of these
+steps. A fault that cannot be injected (no node is free, or the cluster refuses) is recorded as not fired, and the run
+continues.
+
+Invariant: each fault is undone by its own ``heal`` or, if the run was stopped, by ``World.heal_all``.
 """
 
 from __future__ import annotations
@@ -28,9 +31,11 @@ FREE_NODE_TIMEOUT_S = 8.0
 than planned.
 """
 TURN_TIMEOUT_S = 20.0
-"""How long a fault waits for the repairs of damaged nodes and the membership changes that it must not overlap."""
+"""How long a fault waits for the end of anything that it must not overlap: damage to files, or a membership change."""
 BOTH_LEAD_S = 1.0
-"""How long a fault lasts after the failover it waited for, so that clients reach the old and the new leader."""
+"""How long a fault that waited for a failover stays active after it, so that clients reach both the old leader and the
+new one.
+"""
 POLL_S = 0.1
 TICK_S = 0.001
 """The resolution of a plan's times. Shorter waits are skipped: a rounding remainder may be too small to advance the
@@ -43,8 +48,8 @@ class Nemesis:
     """Runs the faults of a plan against a ``World``.
 
     ``clock`` is the run's clock. ``record`` receives the lines of faults.jsonl. ``active`` describes the current
-    faults, by number. ``own_kinds`` are the caller's kinds, which the catalog lacks. A fault whose time is over stays
-    active until ``prolong`` returns.
+    faults, by number. ``own_kinds`` are kinds that the caller supplies in addition to the catalog's. If ``prolong`` is
+    given, it is awaited when a fault's time is over, and the fault is healed only after it returns.
     """
 
     world: World
@@ -67,8 +72,9 @@ class Nemesis:
     async def run_steadily(self, faults: Sequence[Fault], end_s: float) -> None:
         """Run the faults one at a time, each once all nodes have recovered from the one before.
 
-        A fault whose turn is over by then is left in ``skipped``. Without this wait, dense faults on a slow machine
-        would hit nodes that are still starting, and there would be no acknowledged writes to lose.
+        If the nodes have not recovered by the time that the next fault is due, the waiting fault is not run and stays
+        in ``skipped``. Without this wait, dense faults on a slow machine would hit nodes that are still starting, and
+        there would be no acknowledged writes to lose.
         """
         self.skipped = {fault.number for fault in faults}
         healed_s = -inf
@@ -112,15 +118,17 @@ class Nemesis:
     async def _until(self, time_s: float) -> None:
         """Sleep until ``time_s`` on the run's clock.
 
-        That clock stops while the testbed is suspended. Otherwise all missed faults would come at once afterwards.
+        That clock stops while the testbed is suspended. With an ordinary clock, all faults that were due during a
+        suspension would start at once after it.
         """
         while (early_s := time_s - self.clock()) > TICK_S:  # noqa: ASYNC110 - a clock has no event to await
             await asyncio.sleep(early_s)
 
     async def _until_failover(self, fault: Fault, injection: Injection) -> None:
-        """Keep the fault active until a node that it did not hit leads, within its ``FAILOVER_S`` parameter.
+        """Wait until a node that the fault did not hit leads, if the fault has the parameter ``FAILOVER_S``.
 
-        Returns at once for a system that reports no roles, since no failover could be seen.
+        That parameter limits the wait. Returns at once for a system that reports no roles, since no failover could be
+        seen.
         """
         give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
         while self.clock() < give_up:
@@ -149,7 +157,7 @@ class Nemesis:
             injection = await kind.inject(self.world, fault, nodes, rng)
         except (HarnessError, NotImplementedError) as refusal:
             self._record_phase(fault, Phase.INJECT, began, fired=False, nodes=nodes, detail=str(refusal))
-            # The fault may have been injected in part, or may still take effect.
+            # Heal it anyway: the fault may have been injected in part, or may still take effect.
             await self._heal(kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None
         except asyncio.CancelledError:
@@ -162,9 +170,9 @@ class Nemesis:
         return injection
 
     async def _wait_turn(self, kind: Kind, fault: Fault) -> str:
-        """Wait until the fault would not overlap with damage or a change of voters that it must avoid.
+        """Wait until the fault can start without overlapping damage to files or a change of voters, if it must not.
 
-        Returns what is still in the way after ``TURN_TIMEOUT_S``, or "".
+        Returns "" once it can start. After ``TURN_TIMEOUT_S``, returns a description of what is still in the way.
         """
         give_up = self.clock() + TURN_TIMEOUT_S
         while (obstacle := self._obstacle(kind, fault)) and self.clock() < give_up:

@@ -1,6 +1,6 @@
-"""The ``Observer`` of an ``Experiment`` samples every node four times a second.
+"""The ``Observer`` of an ``Experiment`` takes a sample of every node's status four times a second.
 
-The samples go to nodes.jsonl, to the ``View`` by which faults choose their nodes, and to the ``Invariants``.
+The samples go to nodes.jsonl, to the ``View`` from which faults choose their nodes, and to the ``Invariants``.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Observer:
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def run(self) -> None:
-        """Poll the nodes and tend the damaged ones, until cancelled."""
+        """Poll the nodes until cancelled. After each poll, replace any damaged node that refuses to start."""
         while True:
             await self.poll(digests=True)
             await self.world.tend_damaged()
@@ -59,8 +59,10 @@ class Observer:
         samples = [msgspec.structs.replace(sample, time_s=now) for sample in seen]
         for sample in samples:
             self.record(sample)
-            if self.world.lives[sample.node] == lives[sample.node]:  # Otherwise either process may have answered.
-                self.invariants.feed(sample, sample.pid or lives[sample.node])  # Not only faults restart nodes.
+            # If the node was restarted during the poll, it is unknown which process answered, so skip the sample.
+            if self.world.lives[sample.node] == lives[sample.node]:
+                # Prefer the pid to identify the process, because ``lives`` counts only the restarts by faults.
+                self.invariants.feed(sample, sample.pid or lives[sample.node])
         if self.world.view.at_s <= at_s:
             self.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
         assert now >= began, "the run's clock went backwards"

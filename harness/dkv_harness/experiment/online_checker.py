@@ -22,7 +22,9 @@ from dkv_harness.history.records import Check, Validity
 FEED_S = 0.05
 """How long events are buffered before they are sent to the checker's process."""
 FINISH_S = 60.0
-"""The timeout for the last report and its minimal sub-history, which take seconds at our histories' concurrency."""
+"""How long ``finish`` waits for the last report. Checking the history, and reducing a violation to a minimal
+sub-history, take only seconds at the concurrency of the testbed's workloads.
+"""
 LINE_BYTES_MAX = 16 << 20
 """The size limit of one report, which may hold a check with its operations."""
 
@@ -34,7 +36,7 @@ class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
     """How many events it has taken into account."""
     validity: Validity
     checks: tuple[Check, ...] = ()
-    """Present only in the last report and in reports of a violation."""
+    """The checks. They are included only in the last report and in reports of a violation."""
     last: bool = False
 
 
@@ -77,7 +79,8 @@ class SubprocessChecker:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
-            start_new_session=True,  # A terminal's signals are for the run, which then ends its checker.
+            # Keep Ctrl-C from reaching the checker. The run handles the signal, and then ends the checker.
+            start_new_session=True,
         )
         self._pending[:0] = self._encoder.encode(header) + b"\n"
         try:

@@ -1,6 +1,8 @@
-"""Checks of a sharded cluster: of its tables at any time (``Epochs``), and of its groups at rest (``at_rest``).
+"""Checks of a sharded cluster: of its shard table at any time (``Epochs``), and of its groups at rest (``at_rest``).
 
-``ShardAudit`` uses the first during a chaos run, and the final phase the second. No I/O.
+The shard table assigns each of the 256 slots of keys to a Raft group, and each group to nodes. A slot's epoch is a
+counter that grows when the slot moves. ``ShardAudit`` uses ``Epochs`` during a chaos run, and the final phase uses
+``at_rest``. No I/O.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ Replicas = Mapping[int, Mapping[str, ReplicaSample]]
 
 @dataclass
 class Epochs:
-    """Checks that all copies of the table give a slot one group per epoch, and that epochs never fall."""
+    """Checks that all copies of the table agree on a slot's group in each epoch, and that epochs never fall."""
 
     violation: Check | None = None
     first: Table | None = None
@@ -58,8 +60,8 @@ def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_
     """Check a sharded cluster at rest: prepared transactions, slot owners, placement and equal replicas.
 
     ``after_s`` is the time since everything was healed. Zones take precedence over an even spread, so with
-    ``has_zones`` replicas and leaderships need not be even across the nodes. Nor need leaderships be while the
-    balancer avoids a node that was slow, which lasts for up to ten minutes.
+    ``has_zones`` replicas and leaderships need not be spread evenly over the nodes. Leaderships may also be uneven
+    while the balancer avoids a node that was slow, which it does for up to ten minutes.
     """
     replicas: dict[int, dict[str, ReplicaSample]] = {group.id: {} for group in table.groups}
     for sample in samples:

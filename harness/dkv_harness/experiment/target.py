@@ -46,7 +46,7 @@ BY_CAS = ("append", "set", "counter")
 BY_TRANSACTIONS = ("txn", "bank", "list-append")
 NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
 NEEDS |= {"watch": "watch", "lock": "lock"}
-"""What a workload needs among an adapter's operations, beside read and write."""
+"""For each workload, the operation that an adapter must support in addition to read and write."""
 DKV_ONLY = ("store", "pipeline", "client")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
@@ -61,7 +61,7 @@ class Target:
 
     system: System
     client_at: Callable[[str, float], Client]
-    """Makes a client that talks only to the given node, with the given timeout."""
+    """Makes a client that talks only to the given node, with the given timeout in seconds."""
     network: Network | None = None
     hooks: FaultHooks | None = None
     members: Members | None = None
@@ -88,7 +88,7 @@ class Target:
     hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
     """Registers a callback that is told periodically what a slow start is waiting for."""
     promise: str = Promise.LINEARIZABLE
-    """The consistency promise that the history is checked against."""
+    """The consistency level that the history is checked against."""
     log_indexes: bool = True
     ordered_tokens: bool = True
     digests: Callable[[], Awaitable[Mapping[str, str | None]]] | None = None
@@ -140,8 +140,8 @@ def build(
     - ``kernel``: the network that the nodes run in, if any.
     - ``settings``: the nodes' settings, under the system's own names. For dkv they are ``[raft_options]``.
     - ``fuse``: whether the nodes' data are on the testbed's FUSE disks.
-    - ``kinds``: the planned fault kinds. A foreign system gets FUSE disks and settable clocks if these need them.
-    - ``writeback_s``: see ``Disks``. The default is the adapter's.
+    - ``kinds``: the planned fault kinds. Systems other than dkv get the FUSE disks and settable clocks that these need.
+    - ``writeback_s``: the age at which unflushed writes survive a power loss. The default is the adapter's.
     """
     fuse = fuse or (system != "dkv" and needs_disks(kinds))
     if fuse:
@@ -188,7 +188,8 @@ def adapter_for(
 ) -> Adapter:
     """Make the system's adapter for this workload.
 
-    Raises UsageError if it cannot run the workload or lacks a setting, and Refused if the system is not installed.
+    Raises UsageError if the adapter cannot run the workload or does not know one of the ``settings``, and Refused if
+    the system is not installed.
     """
     kind, name = registry.find(system), registry.name_of(system)
     if workload in DKV_ONLY:
@@ -210,12 +211,15 @@ def _workloads(adapter: type[Adapter]) -> str:
 
 
 def lacking(adapter: type[Adapter], workload: str) -> set[str]:
-    """Return the operations that a plan for this adapter must not have. An adapter's transactions cannot delete."""
+    """Return the operations to leave out of a plan for this adapter.
+
+    In the workload ``txn`` that is only ``delete``, because an adapter's transactions cannot delete.
+    """
     return set(registry.OPERATIONS) - set(adapter.operations) if workload != "txn" else {"delete"}
 
 
 def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Promise:
-    """Return the promise to check: the one ``asked`` for, or else the adapter's. Raises UsageError."""
+    """Return the consistency level to check: the one ``asked`` for, or else the adapter's. Raises UsageError."""
     if workload not in BY_TRANSACTIONS:
         if asked is not None:
             raise UsageError(f"--promise is for the workloads {', '.join(BY_TRANSACTIONS)}, not for {workload}")
@@ -287,7 +291,7 @@ def dkv_target(system: DkvSystem) -> Target:
 
 
 def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workload: str = "register") -> Target:
-    """Make the ``Target`` of a foreign system. Only what its adapter promises is checked."""
+    """Make the ``Target`` of a system other than dkv. Only what its adapter promises is checked."""
     adapter, registers = system.adapter, FencedRegisters()
 
     links: Network | None = network
