@@ -4,8 +4,8 @@ The algorithms know only the six kinds of action in ``Kind``. Two kinds are *obs
 The other four change it. An action is *known* if it certainly took effect; otherwise its outcome is unknown, and it may
 take effect at any time after its invocation, or never.
 
-Invariant: an operation that constrains nothing becomes no action. That is so if it certainly did not happen, or if it
-is a read whose result is unknown.
+Invariant: an operation that constrains nothing is not translated into an action. This applies to an operation that
+certainly did not happen, and to a read whose result is unknown.
 """
 
 from __future__ import annotations
@@ -82,13 +82,14 @@ class Model:
     """The sequential specification of a data type, such as a register or a list.
 
     Most models translate operations into actions. ``translate`` has a function for each operation name (``f``), and
-    ``step`` computes the state after a STEPS action. ``precedes(a, b)`` tells whether steps may lead from state a to
-    state b. Only a model whose state *grows* has it: there, no sequence of steps leads back to an earlier state.
+    ``step`` computes the state after a STEPS action. ``precedes(a, b)`` returns whether steps may lead from state a to
+    state b. It is set only if the model's state *grows*, which means that no sequence of steps leads back to an earlier
+    state.
 
     A model with a ``machine`` has no actions, because the ``Machine`` judges the operations themselves.
 
-    Keys begin with ``initial``, unless ``initials`` names them. ``is_whole`` tells whether all keys of a history form
-    one object, and must therefore be judged together.
+    A key's first state is its entry in ``initials``, or else ``initial``. ``is_whole(operations)`` returns whether all
+    keys of a history form one object, and must therefore be judged together.
     """
 
     name: str

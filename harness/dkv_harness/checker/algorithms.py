@@ -1,4 +1,8 @@
-"""Chooses the algorithm for a key: a quick one if it applies (``decide``), and else a search (``search``)."""
+"""Chooses the algorithm that checks a key: a quick one if it applies (``decide``), and else a search (``search``).
+
+A search works on configurations. A configuration is a possible state of the key, together with the set of unfinished
+operations that have already taken effect.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +22,13 @@ SOLO_STEPS = 20_000
 SOLO_WIDTH_MAX = 5_000
 """The most configurations that ``Search`` holds while it runs alone.
 
-Without this limit one return could make hundreds of thousands, which takes seconds.
+Without this limit, processing a single completion could create hundreds of thousands of them, which takes seconds.
 """
 TURN_STEPS = 5_000
 
 
 def decide(model: Model, actions: Sequence[Action]) -> bool | None:
-    """Decide a key's whole history by a quick algorithm. Return None if only a search can tell."""
+    """Return whether a key's whole history is linearizable, by a quick algorithm, or None if that needs a search."""
     if is_transactional(model):
         return cycles.contradiction(actions) is None if are_lists(actions) else None
     grown = ranks.spelled(model, actions)
@@ -36,7 +40,7 @@ def decide(model: Model, actions: Sequence[Action]) -> bool | None:
 
 
 def search(model: Model, actions: Sequence[Action], initial: Iterable[Start] | None = None) -> Searches | Serial:
-    """Return the search for a key that ``decide`` left open.
+    """Return a new search for a key that ``decide`` could not decide.
 
     ``initial`` has the configurations from which the actions start. None means the beginning of the history.
     """
@@ -56,7 +60,7 @@ class Searches:
         self._problem = problem
         self._broad = Search(problem, SOLO_WIDTH_MAX)
         self._deep: DepthFirst | None = None
-        self._spent = 0  # The steps of a first ``Search`` that exceeded SOLO_WIDTH_MAX and was begun anew.
+        self._spent = 0  # The steps used by a first ``Search`` that exceeded SOLO_WIDTH_MAX and had to be restarted.
         self.outcome = Outcome.RUNNING
 
     @property

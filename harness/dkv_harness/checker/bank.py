@@ -1,7 +1,7 @@
 """The bank model: transfers between accounts, and reads of all balances.
 
-Jepsen's bank test asks that every read has the same total and no negative balance. Here the transfers must also
-explain each read. Balances at the beginning that were not given are worked out from the read that is placed first.
+Jepsen's bank test requires that every read has the same total and no negative balance. Here the transfers must also
+explain each read. If the initial balances were not given, they are derived from the read that the search orders first.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from dkv_harness.history.operations import HistoryError, Operation
 class _Balances(NamedTuple):
     """The bank's state in the search: one balance for each account.
 
-    If no initial balances were given, then until the first read ``balances`` holds each account's change since the
-    beginning, and ``lows`` the lowest that this change has been. Otherwise ``lows`` is None.
+    If no initial balances were given, they are unknown until the first read. Until then ``balances`` holds each
+    account's net change since the beginning, and ``lows`` the minimum that this change has reached, which shows later
+    whether the account was overdrawn. Otherwise ``lows`` is None.
     """
 
     balances: tuple[int, ...]
@@ -44,7 +45,7 @@ class Bank(Machine):
         self._accounts = sorted({*model.initials, *named}.union(*self._reads.values()))
 
     def wrong_total(self) -> Finding | None:
-        """Find a read whose total is wrong. Such a read is no snapshot of the bank, not even a stale one."""
+        """Find a read whose total is wrong. Such a read is not a snapshot of the bank, not even a stale one."""
         first = [] if self.model.initials else list(self._reads)[:1]
         total = sum((self._reads[first[0]] if first else self.model.initials).values())
         for read, balances in self._reads.items():
@@ -103,7 +104,7 @@ class Bank(Machine):
 
 
 def _balances(read: Operation) -> dict[str, int]:
-    """Return the balances that a read found. Account names become strings, because JSON has no other keys."""
+    """Return the balances that a read found. Account names are converted to strings, as they are in JSON's keys."""
     told = dict(enumerate(read.result)) if isinstance(read.result, list | tuple) else read.result
     if not isinstance(told, Mapping) or not all(each is None or type(each) is int for each in told.values()):
         raise HistoryError(f"a read of a bank returns a whole number for each account, not {shown(told)}")

@@ -5,9 +5,10 @@ prefix of a linearizable history is linearizable, if its open operations count a
 that was found invalid stays invalid.
 
 A verdict judges only the keys that were touched since the last verdict, and only their operations after the last *cut*.
-A cut is a moment such that every operation invoked before it has completed by now. The configurations (see ``search``)
-that are possible at the cut are kept as the start of later searches. The search that finds them treats no state as
-dead, because a later operation may read any state.
+A cut is a past moment such that every operation invoked before it has completed by now. Later searches start from the
+configurations that are possible at the cut. (A configuration is a state, with the open operations that have already
+taken effect.) The search that computes them keeps all states distinct, even those that no operation has read so far,
+because a later operation may read any of them.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ from dkv_harness.history.operations import MISMATCH, NEVER, Operation, Pairing
 from dkv_harness.history.records import Check, Validity
 
 STEPS_MAX = 3_000_000
-"""The search budget of one key, which is 10 to 30 s. It is per key, so that a hard key hides no violation on
-another.
+"""The most search steps for one key, which take 10 to 30 s. The budget is per key, so that a key that is hard to decide
+cannot hide a violation on another.
 """
 FIRST_ROUND, GROWTH = 2_000, 4
 
@@ -115,24 +116,24 @@ def partition(operations: Iterable[Operation]) -> dict[str | None, list[Operatio
 
 
 def judge(model: Model, keys: Mapping[str | None, Sequence[Operation]], steps_max: int = STEPS_MAX) -> Judgement:
-    """Judge a whole history that is grouped by key. Raises HistoryError for operations that the model lacks."""
+    """Judge a whole history that is grouped by key. Raises HistoryError for operations that the model does not have."""
     return Judgement(model.name, {key: KeyJudge(model, key, ours).settle(steps_max) for key, ours in keys.items()})
 
 
 CUT_AFTER = 128
-"""A cut costs a search of its own, so one is tried only after this many operations since the last."""
+"""The number of operations on a key since its last cut, after which the next is tried. Each cut costs a search."""
 CUT_STEPS = 30_000
 CUT_STATES_MAX = 100
-"""A cut with more configurations than this would cost every later verdict more than it saves."""
+"""The most configurations at a cut. With more, the cut would cost every later verdict more than it saves."""
 
 
 @dataclass(slots=True)
 class _KeyState:
     """What the checker keeps of one key between verdicts.
 
-    ``recent`` has the operations since the last cut, and ``start`` the configurations at that cut. Both are judged
-    again when the key was ``touched``. The next cut is tried when ``recent`` has ``next_cut_at`` operations, and only
-    if the key was ``searched`` because no quick algorithm applies to it.
+    ``recent`` has the operations since the last cut, and ``start`` the configurations at that cut. ``touched`` is
+    whether the next verdict must judge the key again. ``searched`` is whether the key needed a search, because no quick
+    algorithm applies. Only then is a cut tried, when ``recent`` has grown to ``next_cut_at`` operations.
     """
 
     key: str | None
@@ -207,7 +208,8 @@ class Checker:
         if model.is_whole is not None and model.is_whole(self.operations):
             self._keys = {None: _KeyState(None, NEVER, list(self.operations), list(self.operations))}
         touched = [key for key in self._keys.values() if key.touched or self._model is None]
-        for key in touched:  # One search at a time: all of them together would need more memory than the history.
+        # Search one key at a time. All searches together would need more memory than the history itself.
+        for key in touched:
             if key.verdict is not None and key.verdict.validity is Validity.INVALID:
                 continue
             if self._model and key.searched and not is_transactional(model) and model.machine is None:
@@ -248,7 +250,7 @@ def fed(
 ) -> Checker:
     """Return a checker that was fed a whole history. Raises HistoryError if the history is malformed.
 
-    The checker makes no cuts, because they pay only if more events follow.
+    The checker makes no cuts, because they save time only if more events follow.
     """
     checker = Checker(model, steps_max, cut_after=NEVER, initial=initial)
     for event in events:
@@ -274,7 +276,7 @@ def explanations(checker: Checker, judgement: Judgement) -> list[Explanation]:
 
 
 def checks(judgement: Judgement, explained: list[Explanation]) -> tuple[Check, ...]:
-    """Return a check for each invalid key, then one for each undecided key. If there are none, return a valid one."""
+    """Return a check for each invalid key, then one for each undecided key. If all keys are valid, return one check."""
     reasons = {explanation.key: explanation for explanation in explained}
     violations = [_violation(explanation, judgement.keys[explanation.key]) for explanation in explained]
     violations += [
@@ -296,7 +298,7 @@ def checks(judgement: Judgement, explained: list[Explanation]) -> tuple[Check, .
 
 
 def doubt(verdict: KeyVerdict) -> str:
-    """Say why a key was not decided, how far the search came, and what would help."""
+    """Return a sentence on why a key was not decided, how far the search got, and what would help."""
     events, time_s = verdict.window or (0, 0.0)
     what = "the history" if verdict.key is None else named(verdict.key)
     return (

@@ -1,4 +1,8 @@
-"""A user's own model: a class with ``initial`` and ``step(state, operation)``, which returns ``(possible, state)``."""
+"""Supports a model that the user has written.
+
+It is a class with an ``initial`` state and a method ``step(state, operation)``. The method returns whether the
+operation is possible in that state, and the next state.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +19,9 @@ from dkv_harness.history.operations import HistoryError, Operation
 
 
 def model_of(rules: Any) -> Model:
-    """Make a model of an instance of the user's class. Raises HistoryError if the class is unfit.
+    """Make a ``Model`` from ``rules``, an instance of the user's class. Raises HistoryError if the class is unsuitable.
 
-    Each key is an object of its own, unless ``rules.by_key`` is false.
+    Each key is checked separately, unless ``rules.by_key`` is false.
     """
     name = type(rules).__name__
     if not callable(getattr(rules, "step", None)):

@@ -1,7 +1,7 @@
-"""Decides transactions over lists in about linear time, however many of them overlap. The idea is Elle's.
+"""Checks transactions over lists in about linear time, however many of them overlap, as Jepsen's Elle does.
 
-A list that was read reveals the order of all appends in it. That gives a graph of which transaction A must come before
-which transaction B:
+A list that was read reveals the order of all appends in it. That gives a graph, with an edge from transaction A to
+transaction B if A must come first. This is so in three cases:
 
 - A appended an element, and B appended the next one, or read A's element.
 - A read the list without an element that B appended.
@@ -33,8 +33,8 @@ Step = tuple[int, int, list[Any]]
 class Graph:
     """A directed graph in which a short cycle can be found quickly.
 
-    The nodes 0 to ``members`` - 1 are the transactions. Auxiliary nodes only save edges, as when many nodes precede
-    many others, and do not count towards the length of a cycle.
+    The nodes 0 to ``members`` - 1 are the transactions. Any further nodes are auxiliary. They reduce the number of
+    edges where many nodes precede many others, and do not count towards the length of a cycle.
     """
 
     def __init__(self, members: int) -> None:
@@ -50,7 +50,7 @@ class Graph:
         self._edges[start].append((end, label))
 
     def cycle(self) -> list[Step] | None:
-        """Return a short cycle as steps from member to member, or None if the graph has no cycle."""
+        """Return a short cycle as steps from one transaction to the next, or None if the graph has no cycle."""
         component = self._component()
         starts = [node for node in sorted(component) if node < self._members][:STARTS_MAX]
         return min((self._cycle_through(start, component) for start in starts), key=len, default=None)
@@ -87,7 +87,7 @@ class Graph:
         return smallest
 
     def _cycle_through(self, start: int, component: set[int]) -> list[Step]:
-        """Return the cycle through ``start`` with the fewest members, by a breadth-first search."""
+        """Return the cycle through ``start`` with the fewest transactions, by a breadth-first search."""
         came: dict[int, tuple[int, Any]] = {}
         waiting = deque([start])
         while start not in came:
@@ -182,8 +182,8 @@ class _Lists:
     """What the transactions appended to each list, and what they read of it.
 
     ``by`` maps a key and an element to the transaction that appended it. ``longest`` has the longest list that was read
-    of each key. ``reads`` maps a key and a transaction to the length that the transaction read, without its own
-    appends.
+    of each key. ``reads`` maps a key and a transaction to the length of the list that the transaction read, not
+    counting its own appends.
     """
 
     def __init__(self, actions: Sequence[Action]) -> None:
@@ -295,7 +295,10 @@ def _add_list_edges(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]
 
 
 def _add_unread_edges(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> None:
-    """Add the edges to appends that were never read: they follow the longest list's last append, and its readers."""
+    """Add the edges that lead to appends which were never read.
+
+    Such an append follows the last append of the longest list that was read, and all transactions that read that list.
+    """
     seen = frozenset(lists.longest.get(key, ()))
     late = {index: value for value, index in lists.by[key].items() if value not in seen and lists.happened(index)}
     if not late:
@@ -309,7 +312,8 @@ def _add_unread_edges(graph: Graph, lists: _Lists, key: Any, makers: Sequence[in
     for index, why in earlier.items():
         if index not in late:
             graph.add(index, after, (why, key, None))
-    # Each must precede all other late ones, so two of them already make a cycle.
+    # A transaction that is in both ``earlier`` and ``late`` must precede all other late ones. So two of them already
+    # form a cycle, and more need no edges.
     for index in [index for index in earlier if index in late][:2]:
         for other, value in late.items():
             if other != index:

@@ -1,7 +1,7 @@
 """``minimize`` is delta debugging: it finds a small part of a list that still shows a failure.
 
-The checker's explanations use it on operations, and ``chaos --shrink`` on faults. It is Zeller's ddmin with the
-complements only.
+The checker's explanations use it on operations, and ``chaos --shrink`` on faults. It is a variant of Zeller's ddmin
+that only tries removing each chunk, and never keeping a chunk alone.
 """
 
 from __future__ import annotations
@@ -13,7 +13,10 @@ T = TypeVar("T")
 
 
 def minimize(items: Sequence[T], suffice: Callable[[Sequence[T]], bool]) -> list[T]:
-    """Leave out halves, quarters and at last single items, as long as the rest will ``suffice``."""
+    """Return a small sublist of ``items`` for which ``suffice`` still returns True.
+
+    It tries to remove halves, then quarters, and finally single items.
+    """
     kept, size = list(items), len(items)
     while size:
         size, start = (min(size, len(kept)) + 1) // 2, 0

@@ -1,13 +1,18 @@
 """A depth-first search for a linearization of one key, with backtracking (Wing and Gong) and memoization (Lowe).
 
-``search`` holds all possible configurations at once. That proves a violation as readily as its absence. But operations
-of unknown outcome stay open for ever, and each subset of them that may have taken effect is another configuration, so
-with many of them there are too many. This search follows one order at a time. If a valid order exists, it is usually
-found after little backtracking.
+The module ``search`` is breadth-first: it tracks all possible configurations (a state, and which unfinished operations
+have taken effect) at once. That proves a violation as readily as its absence. But operations of unknown outcome stay
+open for ever, and each subset of them that may have taken effect is another configuration. So many such operations
+overwhelm it. This search follows one order at a time. If a valid order exists, it is usually found after little
+backtracking.
 
-It uses these rules of ``search``: an observer takes effect as soon as it can (1), dead states are merged (2), of
-equivalent actions the first goes first (6), an action of unknown outcome is placed only if the next action needs it
-(7), and a node that differs from a visited one only by having used more such actions is skipped (8).
+It uses these of the numbered rules in ``search``:
+
+- Rule 1: an observer (an action that only reads) takes effect as soon as it can.
+- Rule 2: dead states, which no remaining action needs, are merged into one.
+- Rule 6: of several equivalent actions, the one with the earliest deadline goes first.
+- Rule 7: an action of unknown outcome takes effect only if the next action needs its result.
+- Rule 8: a node is skipped if it differs from a visited one only by having used more actions of unknown outcome.
 """
 
 from __future__ import annotations
@@ -28,8 +33,9 @@ REMEMBERED_MAX = 400_000
 class Place(NamedTuple):
     """A node of the search.
 
-    ``done`` counts the returns that lie behind it. ``placed`` is the bit mask of the open known actions that have taken
-    effect, and ``used`` that of the actions of unknown outcome that have.
+    ``done`` counts the returns of the history that the search has passed. ``placed`` is the bit mask of the open
+    actions that are known to have succeeded and have taken effect. ``used`` is the bit mask of the actions of unknown
+    outcome that have taken effect.
     """
 
     done: int
@@ -39,10 +45,10 @@ class Place(NamedTuple):
 
 
 class _Stage(NamedTuple):
-    """The stretch of the history that ends with the next return, which is at position ``end``.
+    """The part of the history up to the next return, which is at position ``end``.
 
     ``due`` is the bit of the returning action. ``changes`` (sorted by deadline) and ``observers`` have the known
-    actions that are open then, as (index, bit).
+    actions that are open at that return, as (index, bit).
     """
 
     end: int
@@ -52,7 +58,10 @@ class _Stage(NamedTuple):
 
 
 class DepthFirst:
-    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING. ``problem`` must have no horizon."""
+    """The depth-first search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+
+    ``problem`` must reach to the end of the history, and so have no ``horizon``.
+    """
 
     def __init__(self, problem: Problem, remembered_max: int = REMEMBERED_MAX) -> None:
         assert problem.final, "what comes after a horizon is not known here"
@@ -70,9 +79,9 @@ class DepthFirst:
         for index, need in enumerate(problem.need):
             if need >= 0:
                 self._mentioned[need] = max(self._mentioned[need], problem.deadline[index])
-        # Class of equivalent actions → (index, bit) of its members of unknown outcome, in order.
+        # Maps each class of equivalent actions to the (index, bit) of its members of unknown outcome, in order.
         self._equivalent: dict[int, list[tuple[int, int]]] = {}
-        self._makers: dict[int, list[int]] = {}  # State → the classes in ``_equivalent`` that produce it.
+        self._makers: dict[int, list[int]] = {}  # Maps a state to the classes in ``_equivalent`` that produce it.
         self._bit_of_unknown: dict[int, int] = {}
         self._classify()
         self._seen: dict[tuple[int, int, int], list[int]] = {}
@@ -120,7 +129,7 @@ class DepthFirst:
         return self.outcome
 
     def _is_new(self, place: Place) -> bool:
-        """Remember a node, unless a visited one dominates it (rule 8). Return whether it was new."""
+        """Return whether no visited node makes this one redundant (rule 8), and if so remember it."""
         before = self._seen.setdefault(place[:3], [])
         self.steps += len(before) // COMPARISONS_PER_STEP
         if any(used & place.used == used for used in before):
@@ -151,7 +160,10 @@ class DepthFirst:
         return self._stages[done] if done < len(self._ends) else None
 
     def _settled(self, done: int, state: int, placed: int, used: int) -> Place:
-        """Return the node that results from rules 1 and 2, moved past the returns of all actions that are placed."""
+        """Return the node that results from applying rules 1 and 2.
+
+        It is advanced past each next return for as long as the returning action has already taken effect.
+        """
         kind, need = self._problem.kind, self._problem.need
         while True:
             stage = self._stage(done)

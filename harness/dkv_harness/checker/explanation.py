@@ -1,7 +1,8 @@
 """Explains why a key is not linearizable, in one sentence and with the few operations that prove it.
 
-``explain`` is the entry point. The sentence says which node gave which answer, and which earlier answer rules that out.
-The wording depends on the algorithm that found the violation, so each kind of proof has a function here.
+``explain`` is the entry point. The sentence says which node gave which answer (that operation is the *culprit*), and
+which earlier answer rules that out. The wording depends on the algorithm that found the violation, so each kind of
+proof has a function here.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def divergence(first: Any, second: Any) -> list[Any]:
 
 
 def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operations: Sequence[Operation]) -> str:
-    """Word the violation in a minimal set of actions.
+    """Describe the violation in ``shown_``, a minimal set of actions that is not linearizable.
 
     ``operations`` has all operations on the key, so that the write of a value is found even if it is not in the set.
     """
@@ -61,7 +62,7 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
 
 
 def of_ranks(model: Model, key: str | None, found: Refutation, operations: Sequence[Operation]) -> str:
-    """Word a violation that ``ranks`` found in a list or a set."""
+    """Describe a violation that ``ranks`` found in a list or a set."""
     first, second = found.first, found.second
     who = answerer(first.operation)
     if found.flaw is Flaw.THIN_AIR:
@@ -95,13 +96,13 @@ def of_ranks(model: Model, key: str | None, found: Refutation, operations: Seque
 
 
 def of_decline(key: str | None, found: Decline) -> str:
-    """Word a violation in which a growing value went back between two reads."""
+    """Describe a violation in which a value that can only grow went back between two reads."""
     why = _seen(found.later, [found.earlier])
     return f"{_answer(found.later, key)} {why}"
 
 
 def of_bounds(key: str | None, found: OutOfBounds) -> str:
-    """Word a violation in which a read of a counter is too low or too high."""
+    """Describe a violation in which a read of a counter is too low or too high."""
     if found.read.need < found.low:
         return f"{_answer(found.read, key)} although {found.low} had been acknowledged before the read began"
     return f"{_answer(found.read, key)} although only {found.high} had been asked for before the read ended"
@@ -126,7 +127,7 @@ def _tails(first: Any, second: Any) -> tuple[Iterable[Any], Iterable[Any]]:
 
 
 def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | None:
-    """Return two cas that both succeeded from a value that was written once, if that is the violation."""
+    """Return two cas that both succeeded from a value that was written only once, if that is the violation."""
     swaps = [action for action in actions if action.kind is Kind.SWAPS and action.known]
     if len(swaps) == 2 and swaps[0].need == swaps[1].need and not any(a.kind in OBSERVERS for a in actions):
         makers = [action for action in actions if action.kind in CHANGES and action.gives == swaps[0].need]
@@ -136,9 +137,9 @@ def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | No
 
 
 def _concurrent_holder(culprit: Action, others: Sequence[Action]) -> Action | None:
-    """Return an acquire that overlaps the culprit's acquire, and that its process is not known to have released.
+    """Return an acquire of the lock that overlaps the culprit's acquire, and that is not known to have been released.
 
-    An acquire that ended before the culprit began is left to ``_overwritten``.
+    An acquire that ended before the culprit began is explained by ``_overwritten`` instead.
     """
     if culprit.operation.f != "acquire":
         return None
@@ -167,7 +168,10 @@ def _two_from_one(key: str | None, first: Action, second: Action) -> str:
 
 
 def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> str | None:
-    """Return a clause about the origin of the value that the culprit found, if the origin is what is wrong."""
+    """Return a clause saying that the value which the culprit found was not written in time, or None if it was.
+
+    The value may never have been written, its write may have failed, or its write may have begun too late.
+    """
     if culprit.operation.f in LOCKING:
         begun = [o for o in operations if o.f != culprit.operation.f and o.invoked < culprit.operation.returned]
         return None if begun or culprit.need == model.initial else "although nobody had acquired it"
@@ -288,7 +292,7 @@ def _count(number: int) -> str:
 
 SHOWN_MAX = 8
 TRIAL_STEPS_MAX = 20_000
-"""The budget for checking one subset of the transactions. An undecided subset counts as linearizable."""
+"""The most search steps for checking one subset of the transactions. An undecided subset counts as linearizable."""
 SEARCH_STEPS_MAX = 1_000_000
 TRIALS_MAX = 300
 
@@ -329,7 +333,7 @@ def _of_lists(found: Contradiction, actions: Sequence[Action]) -> str:
 
 
 def _stale(link: Link, actions: Sequence[Action]) -> str:
-    """Word a stale read, which is the most common cycle."""
+    """Describe a stale read, which is the most common cycle."""
     late, early = actions[link.before].operation, actions[link.after].operation
     whose = "it" if early.process == late.process else answerer(early)
     return (
@@ -356,7 +360,7 @@ def _link(link: Link, actions: Sequence[Action]) -> str:
 def _minimal_transactions(model: Model, actions: Sequence[Action]) -> list[Action]:
     """Return a small set of transactions that is not linearizable by itself.
 
-    A window around the event at which the search failed is doubled until it is refuted, and then minimized.
+    A window around the event at which the search failed is doubled until it is not linearizable, and then minimized.
     """
     search = Serial(actions, model.initial, initials=model.initials)
     search.advance(SEARCH_STEPS_MAX)
@@ -377,7 +381,7 @@ def _minimal_transactions(model: Model, actions: Sequence[Action]) -> list[Actio
 
 
 def _refuted(model: Model, actions: Sequence[Action], gone: Collection[Action]) -> bool:
-    """Whether ``actions`` are not linearizable without the transactions in ``gone``.
+    """Whether ``actions`` are still not linearizable when the transactions in ``gone`` are left out.
 
     Leaving a transaction out must not create a violation, so reads of the values that it wrote are ignored.
     """
@@ -401,14 +405,18 @@ def _of_registers(members: Sequence[Action]) -> str:
 
 
 OPERATIONS_SHOWN_MAX = 8
-"""A proof may need more, as when increments cannot be told apart. Then those nearest to the violation are shown."""
+"""The most operations that are shown for a key. A proof may need more, as when increments cannot be told apart. Then
+those nearest to the violation are shown.
+"""
 PROOF_SHOWN_MAX = 20
 STEPS_MAX = 150_000
-"""The budget for checking one prefix. An undecided prefix counts as linearizable, so a longer one is shown."""
+"""The most search steps for checking one prefix of the history. An undecided prefix counts as linearizable, so a longer
+one is shown.
+"""
 
 
 def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> Explanation:
-    """Explain why the operations on one key are not linearizable. They must have been refuted."""
+    """Explain why the operations on one key are not linearizable. The caller must have found that they are not."""
     model = model.at(key)
     if model.machine is not None:
         return explanation_of(key, *model.machine(model, operations).explain())

@@ -1,8 +1,8 @@
-"""The lock model: a lock with a lease, whose holders get rising fencing tokens.
+"""The lock model: a lock with a lease, whose holders get increasing fencing tokens.
 
-A lease may end at any moment, so the lock may be acquired without a release. From then on the former holder can neither
-renew nor release it. The resource that the lock protects accepts no write with a lower token than that of an earlier
-write.
+A lease may expire at any moment, so the lock may be acquired again without a release. From then on the former holder
+can neither renew nor release it. The resource that the lock protects accepts no write with a lower token than that of
+an earlier write.
 
 Operations of unknown outcome are left out, because no answered operation can depend on one: if an acquire was not
 answered, then no client knows its token.

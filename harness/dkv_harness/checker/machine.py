@@ -1,4 +1,7 @@
-"""The base of the models that are given as a state machine and decided by the search in ``orders``."""
+"""``Machine``, the base class of the models that are written as a state machine, such as the bank and the queue.
+
+Their histories are checked by the general search in ``orders``.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,10 @@ class Machine(ABC):
         return shown(state)
 
     def explain(self) -> Finding:
-        """Explain why the history is not linearizable. It must have been refuted, or the search may not end."""
+        """Explain why the history is not linearizable.
+
+        Call it only once that is certain. The search here has no step limit, and might otherwise not end.
+        """
         if found := self.flaw():
             return found
         search = self.search()

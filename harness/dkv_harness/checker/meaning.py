@@ -1,7 +1,7 @@
 """The assumptions under which a history is judged, such as the model and the initial value.
 
-A history does not state them all, so the user gives them. If a history is refuted, ``other_meaning`` looks for other
-assumptions under which it would be linearizable.
+A history does not state them all, so the user gives them. If a history is not linearizable, ``other_meaning`` looks for
+other assumptions under which it would be.
 """
 
 from __future__ import annotations
@@ -73,7 +73,8 @@ def _model(operations: Sequence[Operation], meaning: Meaning) -> Model:
         actions = model.actions(operations)
         if by_key and are_lists(actions):
             raise HistoryError("--initial-values is for registers, and these transactions append to lists")
-        # Without initial values, a key would begin with whatever is read first, even a failed transaction's value.
+        # Give every key an explicit initial value. Otherwise it would begin with whatever is read first, even if that
+        # is a failed transaction's value.
         by_key = {str(micro.key): meaning.initial for action in actions for micro in action.gives} | dict(by_key)
     return starting_with(model, meaning.initial, by_key)
 
@@ -98,7 +99,7 @@ def as_numbers(events: Sequence[Event]) -> Sequence[Event]:
 
 
 def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> str:
-    """Return a note on other assumptions that make a refuted history linearizable, or "" if none are found."""
+    """Return a note on other assumptions under which this invalid history is linearizable, or "" if none are found."""
     unwritten, lost = _surprises(events)
     others = [
         replace(meaning, initial=initial, nil_unknown=nil_unknown)
@@ -108,7 +109,7 @@ def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> 
     for other in others[1:]:
         try:
             judgement = judge(events, other, steps_max)[1]
-        except HistoryError:  # The model has no initial value.
+        except HistoryError:  # This model does not accept an initial value.
             continue
         if judgement.validity is Validity.VALID:
             changed = [INITIAL_NOTE.format(other.initial)] * (other.initial != meaning.initial)

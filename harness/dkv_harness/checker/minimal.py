@@ -1,12 +1,12 @@
 """Shrinks a key's history to a few operations that are not linearizable by themselves.
 
 Leaving operations out must not create a violation, such as a read of a value whose write is gone. So every reduction is
-one that keeps a linearizable history linearizable. That holds if each remaining observer keeps every change that may
-have produced what it saw:
+one that keeps a linearizable history linearizable. That holds if each remaining observer (an action that only reads)
+keeps every change that may have produced what it saw:
 
-- For a register, these are the changes to that value that were not certainly overwritten before. An observer that loses
-  one of them is left out too. A cas or delete that loses one becomes an unconditional write.
-- For a state that grows by steps, these are the steps whose elements the observer saw.
+- For a register, these are the changes to that value that were not certainly overwritten before. If one of them is left
+  out, so is the observer. A cas or delete that depended on it becomes an unconditional write.
+- For a state that grows by steps, such as a list, these are the steps whose elements the observer saw.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
 
 STEPS_MAX = 100_000
-"""The budget for checking one subset. An undecided subset counts as linearizable."""
+"""The most search steps for checking one subset. An undecided subset counts as linearizable."""
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
 LATER_OVERWRITES_MAX = 20
 
 
 def shortest_prefix(operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool]) -> int:
-    """Return the position of the completion at which the history stops being linearizable.
+    """Return the index in the history of the completion at which the history stops being linearizable.
 
-    ``refuted(operations)`` must hold.
+    ``refuted`` returns whether some operations are not linearizable, and must be true of ``operations``.
     """
     ends = sorted(operation.returned for operation in operations if operation.returned != NEVER)
     place = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: refuted(until(operations, end)))
@@ -40,7 +40,10 @@ def shortest_prefix(operations: Sequence[Operation], refuted: Callable[[Sequence
 
 
 def until(operations: Sequence[Operation], position: int) -> list[Operation]:
-    """Return the history up to and including ``position``. Operations that were open then get an unknown outcome."""
+    """Return the history up to and including the event at index ``position``.
+
+    Operations that had not completed by then get an unknown outcome.
+    """
     return [
         operation if operation.returned <= position else _open(operation)
         for operation in operations
@@ -64,9 +67,9 @@ class Reduction:
         self._needs = self._dependencies()
 
     def reduce(self) -> list[Action]:
-        """Return a small subset of the actions that is not linearizable. The actions must have been refuted.
+        """Return a small subset of the actions that is not linearizable. The whole set must not be linearizable.
 
-        Halves, quarters and at last single actions are left out, until no more can go or the budget is spent.
+        Halves, quarters and finally single actions are left out, until no more can go or the budget is spent.
         """
         kept = self._refuted_suffix()
         size = max(1, len(kept) // 2)
@@ -78,7 +81,7 @@ class Reduction:
             size = max(1, min(size // 2, len(kept) // 2))
 
     def _with_later_overwrites(self, kept: list[int]) -> list[int]:
-        """Replace each change that only serves to overwrite a value by the latest change that does so too."""
+        """Replace each kept change that serves only to overwrite a value by the latest change that serves as well."""
         needed = set().union(*(self._needs[index] for index in kept))
         for old in kept:
             if self._actions[old].kind not in CHANGES or old in needed:
@@ -92,7 +95,10 @@ class Reduction:
         return kept
 
     def _refuted_suffix(self) -> list[int]:
-        """Return a short suffix of the history that is refuted, by doubling. Recent operations explain the most."""
+        """Return a short suffix of the history that is not linearizable, found by doubling its length.
+
+        A suffix is tried first because recent operations explain a violation best.
+        """
         count, size = len(self._actions), 4
         while size < count:
             end = self.closed(set(range(count - size, count)))
@@ -113,7 +119,7 @@ class Reduction:
         return kept
 
     def closed(self, kept: set[int]) -> list[int]:
-        """Return ``kept`` in order, without the observers that lack a change which they need."""
+        """Return ``kept`` sorted, without the observers that depend on a change which is not in ``kept``."""
         lacking = [index for index in kept if self._actions[index].kind in OBSERVERS and not self._needs[index] <= kept]
         return sorted(kept.difference(lacking))
 
@@ -162,8 +168,8 @@ class Reduction:
         """Return the changes that may have produced the state that ``observer`` found.
 
         If all of them were overwritten before ``observer`` began, return the last one, so that the explanation shows
-        the stale value. If ``observer`` had to find anything but a certain state, return in that case the last change
-        to that state.
+        the stale value. An observer may instead require any state except a certain one, as a failed cas does. If no
+        change fits then, return the last change to that excluded state.
         """
         if observer.kind is Kind.SETS:
             return frozenset()
@@ -190,10 +196,10 @@ class Reduction:
         return frozenset(sorted(possible, key=lambda index: self._actions[index].operation.returned)[-1:])
 
     def _latest_effects(self) -> list[int]:
-        """Return for each action the position by which it took effect, if it did.
+        """Return for each action the position in the history by which it must have taken effect, if it did at all.
 
-        That is its return or, if no other action produces its value, the first return of an action that found the
-        value.
+        That is its own return. If no other action produces its value, it is the first return of an action that found
+        the value, if that is earlier.
         """
         seen: dict[object, int] = {}
         for action in self._actions:
@@ -224,4 +230,4 @@ class Reduction:
             return state.startswith(action.gives) if action.kind is Kind.SETS else action.gives in state
         if isinstance(state, tuple | frozenset):
             return action.gives in state
-        return True  # The parts of a sum cannot be told apart.
+        return True  # The state is a counter, whose value does not show which increments it contains.

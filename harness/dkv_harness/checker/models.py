@@ -1,4 +1,7 @@
-"""The table of all models, the definitions of the simple ones, and ``infer``, which guesses a history's model."""
+"""The table of all models, the definitions of the simple ones, and ``infer``, which guesses a history's model.
+
+A model is the sequential specification of a data type, such as a register, against which a history is checked.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ def _step(shape: Callable[[Any], Any] = value_of) -> Translate:
 
 
 def _unchanged(operation: Operation) -> None:
-    """Raise HistoryError if the completion has another value than the invocation, because no model explains that."""
+    """Raise HistoryError if a write's completion has a different value than its invocation. No model allows that."""
     if not operation.known or operation.result is None or operation.result == operation.value:
         return
     if freeze(operation.result) != freeze(operation.value):
@@ -175,7 +178,7 @@ def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None =
 
 
 def _is_elles(operation: Operation) -> bool:
-    """Whether the operation is a transaction in Elle's sense: one without comparisons, deletions and scans."""
+    """Whether the operation is a transaction as Jepsen's Elle knows them: without comparisons, deletions and scans."""
     if operation.f != "txn" or isinstance(operation.value, dict):
         return False
     commands = operation.value if isinstance(operation.value, list | tuple) else ()

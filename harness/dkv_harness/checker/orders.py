@@ -1,12 +1,12 @@
 """A best-first search for a linearization under any sequential specification.
 
 A configuration is a set of *placed* operations, which have taken effect, and the state that they lead to. The
-configuration that has come furthest is continued first. Operations of unknown outcome are tried last, because most of
-them never took effect.
+configuration that has come furthest is continued first. Operations that were answered are *required*. Those of unknown
+outcome are *optional*, and are tried last, because most of them never took effect.
 
-Tracking which operations of unknown outcome were used makes the search exponential in their number. So if there are
-finitely many states, each such operation may at first take effect any number of times. If even that gives no order,
-there is none. If the order that is found uses some of them twice, the search begins again and tracks those.
+Tracking which optional operations were used makes the search exponential in their number. So if there are finitely many
+states, each optional operation may at first take effect any number of times. If even that gives no valid order, there
+is none. If the order that is found uses some of them twice, the search restarts and allows those only once.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.history.operations import Operation
 
 CONFIGURATIONS_MAX = 600_000
-"""The search gives up when it remembers this many small states, which take some 300 MB."""
+"""The search gives up when it remembers this many configurations, which take some 300 MB if their states are small."""
 DETOUR = 6
-"""The extra cost of trying an operation of unknown outcome: first, about this many last operations are reordered."""
+"""The penalty for trying an operation of unknown outcome. Placing a required operation lowers the cost by 1, so about
+this many of the last operations are reordered before an unknown one is tried.
+"""
 STATES_SHOWN_MAX = 4
 
 
@@ -40,9 +42,9 @@ class Times(Enum):
 class Move:
     """An operation as the search sees it.
 
-    ``step`` gives the states that the operation may lead to from a state, and none if it cannot happen there. The
-    operation takes effect before the event at position ``deadline``. ``is_read_only`` promises that it never changes
-    the state.
+    ``step`` maps a state to the states that the operation may lead to, and yields none if it cannot happen there. The
+    operation takes effect before the event at index ``deadline`` of the history. ``is_read_only`` promises that it
+    never changes the state.
     """
 
     operation: Operation
@@ -65,9 +67,9 @@ Awaited = Callable[[Move, Any, Any], Iterable[Move]]
 class _Configuration(NamedTuple):
     """A node of the search.
 
-    The required moves are sorted by deadline. All before ``first`` are placed, and ``placed`` has a bit for each placed
-    one from there on. ``latest`` is the last invocation among the placed ones. ``used`` has a bit for each optional
-    move that took effect, and ``twice`` for each that did so more than once.
+    The required moves are sorted by deadline. All those before index ``first`` are placed, and ``placed`` has a bit for
+    each placed one from there on. ``latest`` is the position of the last invocation among the placed ones. ``used`` has
+    a bit for each optional move that took effect, and ``twice`` for each that did so more than once.
     """
 
     first: int
@@ -79,10 +81,10 @@ class _Configuration(NamedTuple):
 
 
 class Orders:
-    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+    """The best-first search. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
-    ``finite`` says that repeating moves leads to finitely many states. ``awaited`` prunes orders that are bound to
-    fail. ``weight`` is what a state costs in time and memory, compared with a small one.
+    ``finite`` says that repeating moves leads to finitely many states. ``awaited`` prunes orders that are bound to fail
+    (see ``Awaited``). ``weight`` is what a state costs in time and memory, as a multiple of a small state's cost.
     """
 
     def __init__(
@@ -148,7 +150,7 @@ class Orders:
     def _place_required(self, cost: int, at: _Configuration) -> None:
         ready = [self._required[place] for place in self._open[at.first] if not at.placed >> place - at.first & 1]
         for move in ready:
-            # Placing an observer at once rules out no order of the other required moves.
+            # A read-only move that fits is placed at once, since that rules out no order of the other required moves.
             if move.is_read_only and self._after(at, move):
                 self._offer(cost - 1, self._with(at, move, at.state))
                 if not any(other.deadline < move.operation.invoked for other in self._available(at)):
@@ -207,7 +209,10 @@ class Orders:
 
 
 def _open_at_deadlines(moves: Sequence[Move]) -> list[list[int]]:
-    """Return for each move the indices of the moves that are open at its deadline. ``moves`` is sorted by deadline."""
+    """Return for each move the indices of the moves that have begun and are not yet past their deadline at its own.
+
+    ``moves`` is sorted by deadline.
+    """
     coming = sorted(range(len(moves)), key=lambda place: -moves[place].operation.invoked)
     found, open_ = [], list[int]()
     for place, move in enumerate(moves):

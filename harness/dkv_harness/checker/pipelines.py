@@ -1,4 +1,4 @@
-"""Checks that pipelined requests took effect in the order in which they were sent. Pure.
+"""Checks that pipelined requests took effect in the order in which they were sent. No I/O.
 
 Linearizability does not cover this, because operations that overlap in time may take effect in any order. So each
 sender has keys of its own, and sets them to 1, 2, 3 and so on in the order of sending. A set whose outcome is unknown

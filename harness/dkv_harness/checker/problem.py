@@ -4,7 +4,9 @@
 out how long values must last. ``Prospects`` tracks, during a search, which actions are open or still to come.
 
 A state is a number, an action is an index, and an event is ``index + 1`` for an invocation or ``-(index + 1)`` for a
-return. Times are positions in the history. The rules that are cited by number stand in ``search``.
+return. Times are positions (indexes of events) in the history. An action is *known* if it certainly took effect, and
+*open* between its invocation and its return. The kinds of action, such as SEES and SWAPS, are explained in
+``actions.Kind``, and the numbered rules in the module docstring of ``search``.
 """
 
 from __future__ import annotations
@@ -22,19 +24,19 @@ from dkv_harness.history.operations import NEVER, Operation
 
 
 WITNESSES_MAX: Final = 50
-"""How many witnesses are tried for each mismatch. If none of the first ones fits, a later one hardly ever does."""
+"""How many witnesses ``idle_actions`` tries for each mismatch. If none of these fits, a later one hardly ever does."""
 BEGINNING: Final = -1
 
 
 def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Collection[Operation]) -> set[Action]:
-    """Return the mismatches (SEES_NOT) that no order can contradict, and that can therefore be left out.
+    """Return the mismatches (SEES_NOT: a failed cas) that every order satisfies, and that can therefore be left out.
 
     A mismatch needs one moment, while it is open, at which the key did not have the expected value. There is such a
-    moment if nothing can have produced that value by then. There also is one if a *witness* proves that the key had
-    another state, either after the last producer of the value returned or while the mismatch was open.
+    moment if nothing can have produced that value by then. There also is one if another action, a *witness*, proves
+    that the key had another state, either after the last producer of the value returned or while the mismatch was open.
 
     ``actions`` are in the order of invocation. ``initial`` has the possible first states, and ``used`` the operations
-    that took effect before those.
+    that had already taken effect in those states.
     """
     mismatches = [action for action in actions if action.kind is SEES_NOT]
     if not mismatches:
@@ -72,10 +74,10 @@ def _proves_other_state(witness: Action, state: Any) -> bool:
 
 
 def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operation, int]:
-    """Find the operations of unknown outcome that took effect, because a value that only they produce was found.
+    """Find the operations of unknown outcome that took effect, because a value that only they write was seen.
 
     Return the position by which each had taken effect. ``there`` has the values that may have been produced or found
-    before these actions, which prove nothing.
+    before these actions; seeing one of those proves nothing.
     """
     makers: dict[Any, list[Action]] = {}
     for action in actions:
@@ -105,11 +107,11 @@ NONE: Final = -1
 class Stays:
     """Works out how long each value must stay in the register, and so how early it can be written (rule 10).
 
-    A *single* state is produced by only one action, so it occurs once. From then on it, or what known cas operations
-    make of it, must stay until the last action that needs it has begun. Anything else that must happen before that
-    moment must therefore happen before the state is produced. These are the zones of Gibbons and Korach, applied to a
-    history that also has repeated values. A *cluster* is a chain of single states that cas operations lead through, and
-    is named by its first state.
+    A *single* state is produced by only one action, so it occurs once. After that, the register must hold it, or the
+    states into which known cas operations turn it, until the last action that needs one of them has begun. Anything
+    else that must happen before that moment must therefore happen before the state is produced. These are the zones of
+    Gibbons and Korach, applied to a history that also has repeated values. A *cluster* is a chain of single states that
+    cas operations lead through, and is named by its first state.
 
     ``NONE`` in a table means that nothing is known.
 
@@ -129,9 +131,10 @@ class Stays:
         spans: list[tuple[int, int]],
         single: list[bool],
     ) -> None:
-        """``single`` is indexed by state, and the other lists by action.
+        """Compute the tables. ``single`` is indexed by state, and the other lists by action.
 
-        ``spans`` has each invocation and return. ``known`` says that the action took effect before the horizon.
+        ``spans`` has the positions of each action's invocation and return. ``known`` is whether the action certainly
+        took effect before the problem's horizon.
         """
         self.until = [NONE] * len(single)
         self.not_before = [NONE] * len(single)
@@ -204,20 +207,20 @@ def singles(kinds: list[Kind], gives: list[int], states: int, initial: set[int])
 
 
 DEAD: Final = 0
-"""The one number of all *dead* states, which no remaining action can tell apart (rule 2)."""
+"""The number that all *dead* states share. A state is dead if no remaining action needs it (rule 2)."""
 Start = tuple[Any, frozenset[Operation]]
-"""A configuration to start from: a state, and those of the actions' operations that have already taken effect."""
+"""A configuration to start a search from: a state, and the operations that have already taken effect in it."""
 
 
 class Problem:
     """The actions of one key as tables, indexed by action: ``kind``, ``known``, ``need``, ``gives`` and ``deadline``.
 
-    Actions that do the same have the same number in ``alike``. ``values`` maps a state's number back to its value.
+    Actions with the same effect have the same number in ``alike``. ``values`` maps a state's number back to its value.
     ``initial`` has the configurations to start from; None means the beginning of the history.
 
-    ``horizon`` is a position at which the search stops early, to make a cut. What follows the horizon is not known. So
-    with a horizon no state counts as dead and no action as useless, and an action that returns after the horizon need
-    not take effect. A problem without a horizon is ``final``.
+    ``horizon`` is a position at which the search stops early, so that the online checker can resume from there later (a
+    *cut*). What follows the horizon is not known. So with a horizon no state counts as dead and no action as useless,
+    and an action that returns after the horizon need not take effect. A problem without a horizon is ``final``.
     """
 
     def __init__(
@@ -254,7 +257,7 @@ class Problem:
         self._steps: dict[tuple[int, int], int] = {}
 
     def _without_idle_mismatches(self, actions: Sequence[Action], initial: Sequence[Start]) -> Sequence[Action]:
-        """Return the actions without the mismatches that no order can contradict."""
+        """Return the actions without the mismatches that every order satisfies."""
         if self.stepped:
             return actions
         used = frozenset[Operation]().union(*(operations for _, operations in initial))
@@ -328,7 +331,8 @@ class Problem:
     def _due(self) -> list[int]:
         """Return for each action the position by which it must have taken effect.
 
-        That is its deadline, or for a write of a single state the earliest deadline in its block.
+        That is its deadline. For a write of a single state, it is the earliest deadline in the state's
+        ``Stays.blocks``.
         """
         due = list(self.deadline)
         if self.stays is not None:
@@ -372,7 +376,7 @@ class Problem:
     def _leads_anywhere(self, value: Any) -> bool:
         """Whether steps from this state may lead to one that is observed."""
         assert self.model.precedes is not None
-        # In sorted order, the texts or numbers that a value precedes come directly after it.
+        # In sorted order, the observed texts or numbers that can grow out of a value come directly after it.
         if self._sorted is not None:
             place = bisect_left(self._sorted, value)
             return place < len(self._sorted) and self.model.precedes(value, self._sorted[place])
@@ -406,17 +410,18 @@ class Prospects:
     def __init__(self, problem: Problem) -> None:
         self._problem = problem
         self.observers = self.unknown = self.negatives = 0
-        self._sees: defaultdict[int, int] = defaultdict(int)  # State → the open SEES that need it.
-        self._not: defaultdict[int, int] = defaultdict(int)  # State → the open SEES_NOT that it does not satisfy.
+        self._sees: defaultdict[int, int] = defaultdict(int)  # By state: the open SEES that need it.
+        self._not: defaultdict[int, int] = defaultdict(int)  # By state: the open SEES_NOT that it does not satisfy.
         self._not_all = 0
-        self._waiting: defaultdict[int, int] = defaultdict(int)  # State → the open known actions that need it.
-        self._makers: defaultdict[int, int] = defaultdict(int)  # State → the open actions that produce it.
+        self._waiting: defaultdict[int, int] = defaultdict(int)  # By state: the open known actions that need it.
+        self._makers: defaultdict[int, int] = defaultdict(int)  # By state: the open actions that produce it.
         self._future_waiting: defaultdict[int, int] = defaultdict(int)
         self._future_makers: defaultdict[int, int] = defaultdict(int)
-        self._mentions: defaultdict[int, int] = defaultdict(int)  # State → how many open or future actions name it.
+        self._mentions: defaultdict[int, int] = defaultdict(int)  # By state: how many open or future actions name it.
         # The SEES that are due by the horizon: a count of future ones, and a mask of open ones.
         self._future_observers = self._due_reads = 0
-        self._one_maker = problem.stepped and problem.grows  # Then any overwrite may lead back to any state.
+        # With steps, any overwrite may lead back to any state, so the producers of all states are counted together.
+        self._one_maker = problem.stepped and problem.grows
         self._may_strand = not problem.stepped or problem.grows
         for index in range(len(problem.actions)):
             self._expect(index)
@@ -498,8 +503,8 @@ class Prospects:
         """Return two masks that tell whether a configuration may leave ``state`` (rule 3).
 
         The first has the actions that need the state, or all bits if some of those are still to come. The second has
-        the actions that produce the state. A configuration must not leave the state if it has placed all of the second
-        but not all of the first.
+        the actions that produce the state. A configuration must not leave the state if all producers have taken effect
+        in it, but some action that needs the state has not.
         """
         maker = self._maker(state)
         if not self._may_strand or self._future_makers.get(maker, 0):
@@ -507,9 +512,9 @@ class Prospects:
         return -1 if self._future_waiting.get(state, 0) else self._waiting.get(state, 0), self._makers.get(maker, 0)
 
     def hopeless(self, mask: int) -> bool:
-        """Whether a configuration with this mask must not enter a dead state of a growing model (rule 9).
+        """Whether a configuration with this mask must not enter a dead state, in a model whose state grows (rule 9).
 
-        Only an overwrite leads out of such a state. Without one, a remaining read can never be satisfied.
+        Only an overwrite leads out of such a state. If no overwrite is left, a remaining read can never be satisfied.
         """
         if self._future_makers.get(0, 0) or self._makers.get(0, 0) & ~mask:
             return False

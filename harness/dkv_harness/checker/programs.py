@@ -1,7 +1,8 @@
-"""Translates operations on several keys into programs of two instructions: check keys, and put a value.
+"""Translates operations on several keys into programs with two kinds of instruction: check keys, and put a value.
 
-A transaction that was answered has one program, which says what its answer proves. One of unknown outcome has a program
-for each branch. Scans and prefix deletions are expanded over all keys that the history ever writes.
+A transaction that was answered has one program, whose checks state what its answer proves about the keys. A transaction
+of unknown outcome has a program for each branch. Scans and prefix deletions are expanded over all keys that the history
+ever writes.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Condition(NamedTuple):
 class Observation(NamedTuple):
     """The instruction to check that at least ``least`` and at most ``most`` of the conditions hold.
 
-    ``words`` describe, for an explanation, the answer from which that follows.
+    ``words`` describes the part of the answer that implies this, for use in an explanation.
     """
 
     conditions: tuple[Condition, ...]

@@ -44,7 +44,7 @@ class Queue(Machine):
         }
 
     def _stays_until(self, put: Operation) -> int:
-        """Return the position before which the element of an enqueue cannot have left the queue."""
+        """Return the earliest position in the history at which this enqueue's element can be dequeued, or NEVER."""
         if put in self._take_of:
             return self._take_of[put].invoked
         takes = self._takes.get(value_of(put.value))
@@ -60,7 +60,7 @@ class Queue(Machine):
         return self._overtaken()
 
     def _overtaken(self) -> Finding | None:
-        """Find a dequeue that passed over an element which was certainly ahead and certainly still in the queue."""
+        """Find a dequeue that skipped an element which was certainly enqueued earlier and still in the queue."""
         coming = sorted((o for o in self.operations if o.f == "enqueue" and o.known), key=lambda put: -put.returned)
         pairs = [*self._take_of.items(), *((take, take) for take in self._takes.get(None, ()))]
         ahead: Operation | None = None

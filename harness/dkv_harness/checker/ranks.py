@@ -1,4 +1,4 @@
-"""Decides lists and sets whose elements are added once, without a search, however many operations overlap.
+"""Checks lists and sets whose elements are added once, without a search, however many operations overlap.
 
 Every read shows a *stage* of the growing list or set, and stages are ordered by size. That gives each operation a
 *rank*. A read ranks with its stage. An addition ranks between the last stage without its element and the first stage
@@ -51,7 +51,7 @@ class Refutation:
 
 
 def applies(model: Model, actions: Sequence[Action]) -> bool:
-    """Whether ranks decide this key."""
+    """Whether ``refute`` can decide this key: it is a list or set, and no element is added twice."""
     if model is not APPEND and model is not SET:
         return False
     added = [action.gives for action in actions if action.kind is Kind.STEPS]
@@ -85,7 +85,8 @@ def spelled(model: Model, actions: Sequence[Action]) -> tuple[Model, Sequence[Ac
 def _spell(text: str, pieces: Sequence[str]) -> tuple[str, ...] | None:
     parts, place = [], 0
     while place < len(text):
-        # No piece begins with another, so the piece that the rest begins with sorts directly before the rest.
+        # No piece is a prefix of another. So if the remaining text begins with a piece, that piece is the last one that
+        # sorts before it.
         found = bisect_right(pieces, text[place : place + LETTERS_MAX]) - 1
         if found < 0 or not text.startswith(pieces[found], place):
             return None
@@ -100,7 +101,7 @@ def refute(model: Model, actions: Sequence[Action]) -> Refutation | None:
     reads = sorted((action for action in actions if action.kind is Kind.SEES), key=lambda action: len(action.need))
     ranks: dict[Action, Rank] = {}
     stage, shown, so_far = -1, 0, model.initial
-    witness: dict[object, Action] = {}  # Element → a read of the first stage that has it.
+    witness: dict[object, Action] = {}  # Maps each element to a read of the first stage that has it.
     before: Action | None = None
     for read in reads:
         if before is None or read.need != before.need:
@@ -165,10 +166,10 @@ class OutOfBounds:
 
 
 def refute_growth(model: Model, actions: Sequence[Action]) -> Decline | OutOfBounds | None:
-    """Look for a simple violation of a growing value. None means that none was found, which proves nothing.
+    """Look for a simple violation of a value that only grows. None means that none was found, which proves nothing.
 
-    A later read must not find an earlier stage. A counter that is never decremented must be at least the sum that was
-    acknowledged before a read began, and at most the sum that was invoked before the read ended.
+    A later read must not find an earlier stage. A counter that is never decremented must be at least the sum of the
+    increments that were acknowledged before a read began, and at most the sum of those invoked before the read ended.
     """
     if any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return None

@@ -1,4 +1,4 @@
-"""The main search for a linearization of one key: Lowe's just-in-time linearization, with a budget and resumable.
+"""The main search for a linearization of one key: Lowe's just-in-time linearization, run a few steps at a time.
 
 An action is *open* between its invocation and its return, and *placed* once it has taken effect in the order that is
 being built. A *configuration* is a state and the bit mask of the open actions that are placed. The search goes through
@@ -6,8 +6,11 @@ the events in order, and holds the set of all possible configurations. An action
 and only then are other open actions placed before it. The history is linearizable if a configuration is left at the
 end. So the cost depends on how many operations overlap, not on how many there are.
 
-Ten rules keep the set small. Each rests on an exchange argument: if there is a linearization, then there is one that
-obeys the rule.
+An action is an operation in the form of ``actions.Kind``. An *observer* only reads the state, and any other action is a
+*change*. An action is *known* if it certainly took effect. Its *deadline* is the position in the history by which it
+must be placed, which is normally its return.
+
+Ten rules keep the set small. Each is safe because any linearization can be rearranged into one that obeys the rule.
 
   1. *Observers go first.* An observer is placed as soon as the state satisfies it. It changes nothing, so moving it
      there disturbs no other action.
@@ -18,7 +21,7 @@ obeys the rule.
      directly before the overwriting write, in any order with other hidden ones, so it is placed only in such a group.
      It need not be hidden now if another unplaced write must return before it: hiding it before that one is as good.
      So groups are formed in the order of deadlines, and only up to the first return of a write not yet invoked.
-     The returning action is never hidden: it is placed openly, and what overwrites it is placed later. A write of a
+     The returning action is never hidden: it is placed by itself, and what overwrites it is placed later. A write of a
      value that occurs once is hidden together with its readers and the cas that follow from it (``Hiding``).
      A delete that found a value can hide any write except one that leaves the key absent.
   5. *Dead writes are hidden at once*, unless a SEES_NOT or ENDS remains. Only those could still need such a write.
@@ -48,11 +51,12 @@ NOTHING: Final = -1
 
 
 class Hideable(NamedTuple):
-    """An open write that may be hidden before an overwrite, with the actions that must be hidden along with it.
+    """An open write that may be hidden (overwritten before any action sees it), with the actions hidden along with it.
 
-    ``mask`` has their bits, and they must be placed by position ``due``. ``latest`` is the position by which an
-    overwrite that is not yet invoked must take effect. If that is not after ``due``, the write can be hidden there
-    instead. ``hidden`` is the state that the write produces, if a reader may still need it, and else NOTHING.
+    ``mask`` has the bits of all these actions, and they must be placed by position ``due``. ``latest`` is the position
+    by which some overwrite that is not yet invoked must take effect. If ``latest`` is not after ``due``, the write can
+    be hidden before that overwrite instead of now. ``hidden`` is the state that the write produces, if a reader may
+    still need it, and else NOTHING.
     """
 
     due: int
@@ -63,15 +67,15 @@ class Hideable(NamedTuple):
 
 
 class Hiding:
-    """The open writes that may be hidden at one return (rules 4 and 5).
+    """The open writes that may be hidden at one return: placed directly before a write that overwrites them.
 
-    A write of a value that occurs once is hidden together with its *block*: its readers, and the cas that follow from
-    it with their readers. That is possible once all of them have been invoked. ``together`` maps such a value to the
-    mask of its block.
+    This implements rules 4 and 5. A write of a value that occurs once is hidden together with its *block*: its readers,
+    and the cas that follow from it with their readers. That is possible once all of them have been invoked.
+    ``together`` maps such a value to the mask of its block.
 
-    ``free`` is the mask of the actions that can be hidden at no cost. ``rows`` has the other hideable writes, sorted by
-    ``due``. ``over`` has the open known actions that can hide others, sorted, as (due, bit, whether the action can also
-    hide a write that leaves the key absent).
+    ``free`` is the mask of the actions that can be hidden without ruling out any order. ``rows`` has the other hideable
+    writes, sorted by ``due``. ``over`` has the open known actions that can hide others, sorted, as (due, bit, whether
+    the action can also hide a write that leaves the key absent).
     """
 
     def __init__(
@@ -114,7 +118,10 @@ class Hiding:
 
 
 def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
-    """Return the mask of the block of the state ``given``, or 0 if it has none or a member is not yet invoked."""
+    """Return the mask of the block (see ``Hiding``) of the state ``given``.
+
+    Return 0 if the state has no block, or if a member of the block is not yet invoked.
+    """
     stays = problem.stays
     if stays is None or not problem.final or stays.until[given] > moment:
         return 0
@@ -125,10 +132,10 @@ def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
 
 
 Move = tuple[int, int, int]
-"""The result of placing an action: the new state, the new mask, and a mask of observers.
+"""The result of placing an action: the new state, the new mask of placed actions, and a mask of observers.
 
-If the new state satisfies only observers in the third mask, it still counts as unseen, so no write may follow directly
-(rule 4). ANYBODY in its place means that a write may follow in any case.
+A write may be placed next only if the new state is seen, since otherwise that write would hide it (rule 4). The
+observers in the third field do not count as seeing it. If the third field is ANYBODY, a write may follow in any case.
 """
 ANYBODY: Final = -1
 Row = tuple[int, int, int, int, bool, int]
@@ -138,17 +145,17 @@ The fields are its bit, the mask of the equivalent actions that go first (rule 6
 whether it is known, and the mask of the actions that must be placed by then (rule 10).
 """
 NOBODY_CAN: Final = -1
-"""A mask that no configuration has placed."""
+"""The result of ``_placed_before`` for a state that no configuration may produce yet."""
 
 
 class Moves:
     """Works out which actions a configuration may place next, at the return of the action ``goal``.
 
-    An instance serves one return. It computes once what is the same for all configurations, and once for each state
-    what depends only on the state.
+    An instance serves one return. It caches what is the same for all configurations, and what depends only on the
+    state.
 
     ``open_`` has the open changes as (deadline, index), sorted, and ``observers`` the open observers. ``bits`` maps an
-    action to its bit. ``now`` maps a state to itself, or to DEAD if it has died.
+    action to its bit. ``now`` maps a state to itself, or to DEAD if no remaining action needs it.
     """
 
     def __init__(
@@ -183,18 +190,18 @@ class Moves:
             rows = self._rows[state] = self._rows_at(state)
         for bit, twins, index, after, known, first in rows:
             if mask & bit or twins & ~mask:
-                continue  # rule 6
+                continue  # rule 6: an equivalent action must go first
             placed = mask | bit
             kind = kinds[index]
             if kind is SETS:
                 if overwritable:
                     self._overwrites(known, state, placed, after, first, moves)
             elif first & ~placed:
-                continue  # rule 10
+                continue  # rule 10: other actions must be placed first
             elif after == state:
                 moves.append((state, placed, 0))
             elif waiting & ~placed and not makers & ~placed:
-                continue  # rule 3
+                continue  # rule 3: the present state is still needed
             elif kind is not STEPS or after != DEAD or not self._prospects.hopeless(mask):
                 moves.append((after, placed, ANYBODY if known and kind is not STEPS else 0))
         return moves
@@ -258,7 +265,8 @@ class Moves:
         alone, mask = mask, mask | (self._hiding.free & ~together)
         goal = 0 if problem.stepped else self._goal & ~alone & ~together
         if mask & goal:
-            return  # The returning action is never hidden. It is placed openly, and this write at a later return.
+            # That would hide the returning action. Place that action by itself, and this write at a later return.
+            return
         waiting, makers = self._loss(state)
         if after == state or (waiting and self._leads_back(after, state)):
             waiting = 0
@@ -302,11 +310,11 @@ COMPARISONS_PER_STEP: Final = 100
 
 
 class Search:
-    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+    """The breadth-first search. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
     ``position`` counts the events that were processed, and ``width`` is the most configurations that were held at once.
-    After a refutation, ``failed`` is the action whose return left no configuration, and ``last`` has the configurations
-    before that return.
+    If the history is not linearizable, ``failed`` is the action whose return left no configuration, and ``last`` has
+    the configurations before that return.
     """
 
     def __init__(self, problem: Problem, width_max: int = WIDTH_MAX) -> None:
@@ -315,7 +323,7 @@ class Search:
         self.position = self.width = self.steps = 0
         self.failed: int | None = None
         self.last: list[Configuration] = []
-        self._now = list(range(len(problem.values)))  # State → itself, or DEAD once no action needs it.
+        self._now = list(range(len(problem.values)))  # Maps a state to itself, or to DEAD once no action needs it.
         self._bit = [0] * len(problem.actions)
         self._free: list[int] = []
         self._slots = 0
@@ -325,7 +333,7 @@ class Search:
         self._configurations: set[Configuration] = self._begin()
 
     def _begin(self) -> set[Configuration]:
-        """Return the initial configurations. The actions that they have placed already are invoked here."""
+        """Return the initial configurations, and mark the actions that they have already placed as invoked."""
         problem = self.problem
         used = {index for _, indices in problem.initial for index in indices}
         for index in sorted(used):
@@ -427,8 +435,9 @@ class Search:
         self._forget(index)
 
     def _forget(self, index: int) -> None:
-        """Free the bit of an action that has returned, and merge the state that it needed into DEAD if that has
-        died.
+        """Free the bit of an action that has returned.
+
+        If no other action needs the state that it needed, merge that state into DEAD.
         """
         problem, bit = self.problem, self._bit[index]
         self._free.append(bit)
@@ -470,7 +479,7 @@ class Search:
         return kept
 
     def _undominated(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Drop the dominated configurations (rule 8). None of them may have the bit ``returned``."""
+        """Drop each configuration that is no better than another (rule 8). None may have the bit ``returned``."""
         unknown, observers = self._prospects.unknown, self._prospects.observers & ~returned
         told_apart = ~(unknown | observers)
         groups: dict[Configuration, list[int]] = {}
@@ -492,7 +501,10 @@ class Search:
     # ---- placing
 
     def _place_only(self, starts: list[Configuration], index: int, done: set[Configuration]) -> None:
-        """Place the returning action where it is the only open change, and add the results to ``done``."""
+        """Place the returning action in each of ``starts``, and add the results to ``done``.
+
+        This is the fast path for when it is the only open change.
+        """
         problem = self.problem
         kind, need = problem.kind[index], problem.need[index]
         for state, mask in starts:

@@ -1,7 +1,10 @@
-"""Searches for a serial order of transactions over registers. It works as ``search`` does, with all keys as the state.
+"""Searches for a serial order of transactions over registers.
+
+It works like the module ``search``: it goes through the events in order, and keeps every possible configuration. Here a
+configuration is the values of all keys, together with the open transactions that are *placed* (have taken effect).
 
 Reads of registers do not reveal the order of the writes, so no algorithm is quicker than a search. These rules keep it
-small, and each rests on an exchange argument:
+small. Each is safe because any valid order can be rearranged into one that obeys it:
 
 - A transaction that only reads is placed as soon as it can be.
 - Before a returning transaction, only those are placed that share keys with it, directly or through others.
@@ -21,18 +24,18 @@ from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.checker.verdicts import Outcome
 
 STEP_COST = 5
-"""A configuration here costs as much as this many in ``search``."""
+"""The steps that are counted for visiting one configuration. It costs this many times as much as in ``search``."""
 Element = tuple[Any, Any]
 """A key and one of its values."""
 State = tuple[Any, ...]
 """The values of the keys that matter at present. ``Serial._slot`` gives each key's index."""
 Configuration = tuple[State, int]
 UNREAD_VALUE, ANYTHING = object(), object()
-"""Placeholders in a state: for any value that is never read, and for an initial value that was not given."""
+"""Placeholders in a state. UNREAD_VALUE is any value that is never read; ANYTHING is an unknown initial value."""
 
 
 class Serial:
-    """The search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+    """The search for a serial order. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
     A key begins with its value in ``initials``, or else with ``initial``. If that is None, the key begins with whatever
     is read first.

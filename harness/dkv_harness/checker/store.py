@@ -1,8 +1,11 @@
-"""The store model: transactions with compare, then and else, scans and deletions, with all keys as one object.
+"""The store model: conditional transactions (compare, then, else), scans and deletions, with all keys as one object.
 
-Four rules keep the search small. Keys that are never read or compared are left out. Values that no condition tells
-apart count as one. A transaction of unknown outcome whose value was read has happened by then. A value that is written
-once is not overwritten while an operation still has to read it.
+Four rules keep the search small:
+
+- Keys that are never read or compared are left out.
+- Values that no condition tells apart count as one.
+- A transaction of unknown outcome whose value was read has happened by the end of that read.
+- A value that is written once is not overwritten while an operation still has to read it.
 
 To explain a violation, as many operations as possible are *excused*. The answer of an excused operation is ignored, and
 it may do the writes of its branch (of either branch, if its outcome is unknown) at any moments while it runs, or not at
@@ -28,9 +31,10 @@ from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import SINGLE, WIDE
 
 TRIAL_STEPS_MAX, EXPLANATION_STEPS_MAX = 100_000, 1_500_000
-"""The budgets for one trial and for a whole explanation, which so takes seconds at most.
+"""The most search steps for one trial of excusing operations (TRIAL_STEPS_MAX), and for all trials of an explanation
+(EXPLANATION_STEPS_MAX). An explanation thus takes seconds at most.
 
-If the trial without an operation is undecided, the operation stays in the explanation.
+If a trial is undecided, the operations that it tried to excuse stay in the explanation.
 """
 CLAUSES_MAX = 3
 KEYS_A_STEP = 50
@@ -40,10 +44,10 @@ Programs = Mapping[Operation, Sequence[Program]]
 
 
 def _is_whole(operations: Iterable[Operation]) -> bool:
-    """Whether the history is about one store, whose keys must be judged together.
+    """Whether the history is about one store, whose keys must all be judged together.
 
-    The ``key`` field of an operation on several keys names a separate store. Raises HistoryError if only some
-    operations name a store.
+    Alternatively, the ``key`` field of each transaction, scan or prefix deletion names one of several separate stores.
+    Raises HistoryError if only some operations name a store.
     """
     found = {operation.key if operation.f in WIDE else None for operation in operations}
     if None in found and len(found) > 1:
@@ -80,7 +84,7 @@ class Store(Machine):
         return Finding(self._sentence(kept), [*kept, *self._origins(kept)])
 
     def _origins(self, kept: Programs) -> Iterator[Operation]:
-        """Yield the only writer of each value that ``kept`` found, so that the explanation shows the value's age."""
+        """Yield the writer of each value that ``kept`` read, if it has only one. The explanation then shows its age."""
         for need in {need for each in kept if each.answered for need in _needs(kept[each][0])}:
             makers = [each for each, programs in self._programs.items() if any(need in its for its in programs)]
             if len(makers) == 1:
@@ -161,7 +165,10 @@ def _needs(program: Program) -> Iterator[Put]:
 
 
 class _Layout:
-    """The form of a state: a slot for each key that is checked, and one stand-in for values that compare alike."""
+    """Defines the search's state as a tuple, with one slot for each key that some condition checks.
+
+    Values that all conditions treat alike are replaced by one representative.
+    """
 
     def __init__(self, programs: Programs) -> None:
         self.slots: dict[Any, int] = {}

@@ -1,7 +1,7 @@
-"""The transactions model: reads, writes and appends on several keys that take effect together, as in Elle and Knossos.
+"""The transactions model: reads, writes and appends on several keys that take effect together.
 
-All keys form one object, so linearizable means here what Elle calls strictly serializable. ``cycles`` decides
-transactions over lists, and ``serial`` those over registers.
+These are the transactions of Jepsen's checkers Elle and Knossos. All keys form one object, so linearizable means here
+what Elle calls strictly serializable. ``cycles`` checks transactions over lists, and ``serial`` those over registers.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def appends_only(operations: Iterable[Operation]) -> bool:
 
 
 def are_lists(actions: Sequence[Action]) -> bool:
-    """Whether the keys are lists. Raises HistoryError if there are appends and writes: no algorithm decides both."""
+    """Whether the keys are lists. Raises HistoryError for a mix of appends and writes, which cannot be checked."""
     found = {micro.f for action in actions for micro in action.gives}
     if {"w", "append"} <= found:
         raise HistoryError("transactions that append and others that write cannot be judged together")

@@ -28,9 +28,10 @@ class KeyVerdict:
     """The result for one key.
 
     - ``unknown``: how many of the ``operations`` have an unknown outcome.
-    - ``overlap``: the most operations that were open at once.
-    - ``width``, ``steps``: the most configurations that the search held at once, and its effort.
-    - ``window``, ``advice``: for an undecided key, how far the search came in events and seconds, and what would help.
+    - ``overlap``: the most operations that were open (invoked but not completed) at once.
+    - ``width``: the most alternatives (configurations) that the search held at once.
+    - ``steps``: the number of steps that the search took.
+    - ``window``, ``advice``: for an undecided key, how far the search got in events and seconds, and what would help.
     """
 
     key: str | None

@@ -4,7 +4,8 @@ A ``watch`` operation returns the next values that its process received, with nu
 behind. The state is the register's value and the number of its changes, and the n-th change must be the n-th that
 watchers received.
 
-The watchers of a chaos run know revisions and are not part of the history. ``watches`` judges those.
+This model is for histories that contain ``watch`` operations. The watchers of a chaos run are not part of the history;
+the module ``watches`` checks those, using the revisions that they receive.
 """
 
 from __future__ import annotations

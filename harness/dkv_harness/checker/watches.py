@@ -1,12 +1,12 @@
-"""Checks that the watchers of a chaos run received every change once and in order. Pure.
+"""Checks that the watchers of a chaos run received every change once and in order. No I/O.
 
 Every written value is unique, so an event identifies its write. The invariants are:
 
-- For each watcher and key, revisions rise strictly.
+- For each watcher and key, revisions increase strictly.
 - All watchers that listened from the beginning to the end received the same events.
 - An acknowledged write was received, and a write that certainly failed was not.
 - A write that was acknowledged before another one began was received before it.
-- No watcher stays behind for long while a majority that it can reach makes progress.
+- No watcher lags for long while a majority that it can reach makes progress.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ from dkv_harness.history.records import Check, Validity
 NAME = "watches"
 WRITES = ("write", "cas")
 BEHIND_S = 15
-"""For how many seconds of progress a watcher may lack a change.
+"""How long a watcher may go without receiving an acknowledged change. Only seconds in which the cluster made progress
+count.
 
-dkv needs 4 s to find that a node is cut off, or 9 s to find that a connection is silent. It may then spend 5 s on
-another node that is no better.
+dkv needs 4 s to find that a node is cut off, or 9 s to find that a connection is silent. The client may then spend 5 s
+on another node that is no better.
 """
 
 
@@ -87,9 +88,9 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
 def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sharded: bool) -> list[int]:
     """Return, in order, the whole seconds in which the cluster made progress for a client of the nodes ``reached``.
 
-    In such a second a write was acknowledged and one of these nodes answered, so an outage or an overloaded machine
-    counts against no watcher. In a sharded cluster one group may be down while the others go on. So there a second does
-    not count if a write was under way in it that did not succeed, other than by a mismatch.
+    In such a second a write was acknowledged and one of these nodes answered. So an outage or an overloaded machine is
+    not blamed on a watcher. In a sharded cluster one Raft group may be down while the others go on. There a second also
+    does not count if it overlaps a write that did not succeed, unless that was a cas with a mismatch.
     """
     written, served, stalled = set[int](), set[int](), set[int]()
     for operation in operations:
@@ -104,7 +105,10 @@ def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sh
 
 
 def behind(watchers: Sequence[Watcher], operations: Iterable[Operation], seconds: Sequence[int]) -> Check:
-    """Check that no watcher lacked an acknowledged write for ``BEHIND_S`` of the ``seconds`` from ``progress``."""
+    """Check that no watcher went without an acknowledged write for ``BEHIND_S`` seconds of progress.
+
+    ``seconds`` is the result of ``progress``.
+    """
     writes = sorted(
         (each.return_s, each.key, _written(each))
         for each in operations

@@ -64,7 +64,7 @@ def answerer(operation: Operation) -> str:
 
 
 def interval(earlier: Operation, later: Operation) -> str:
-    """Format the gap between two operations, as in ``"40 ms "``. It is empty if the history shows no gap."""
+    """Format the gap between two operations with a trailing space, as in ``"40 ms "``. Empty if there is no gap."""
     if earlier.return_s is None or later.invoke_s <= earlier.return_s:
         return ""
     gap_ms = (later.invoke_s - earlier.return_s) * 1000

@@ -1,13 +1,16 @@
-"""Decides registers whose values are written once, in n log n however many operations overlap (Gibbons, Korach 1997).
+"""Checks registers whose values are written once, in n log n however many operations overlap (Gibbons, Korach 1997).
 
 A *cluster* is a write, the chain of cas that start from its value, and the reads of all these values. In any
-linearization the operations of a cluster stand together, in the order that the chain gives. So a linearization is an
-order of clusters. Cluster A must precede cluster B exactly if A's first return lies before B's last invocation.
+linearization the operations of a cluster are consecutive, in the order that the chain gives. So a linearization is an
+order of clusters. Cluster A must precede cluster B (A → B) exactly if A's first return lies before B's last invocation.
+The span between a cluster's first return and its last invocation is its *zone*.
 
 The history is linearizable exactly if each cluster is in order and no two clusters must each precede the other. Longer
-cycles need no check, because each contains a cycle of two. From A → B and C → D follows A → D or C → B, which shortens
-a cycle of four or more. In a cycle A → B → C → A without one of two, B ↛ A says that A's last invocation is not after
-B's first return, and so on round the cycle, until a return lies before itself.
+cycles need no check, because each contains a cycle of two:
+
+- A → B and C → D imply A → D or C → B, which shortens any cycle of four or more.
+- Suppose that A → B → C → A contains no cycle of two. Then B ↛ A, so A's last invocation is not after B's first return.
+  Going on round the cycle in this way, some return would lie before itself.
 
 An operation of unknown outcome took effect if its value was seen, and is left out otherwise.
 """
@@ -23,7 +26,7 @@ from typing import Any
 from dkv_harness.checker.actions import Action, Kind, Model
 
 BEGINNING = -1
-"""The position at which the imagined write of the initial value returned: before every event."""
+"""The position at which a notional write of the initial value returned: before every event."""
 
 
 @dataclass(slots=True)
@@ -41,9 +44,9 @@ class _Cluster:
 
 
 def applies(model: Model, actions: Sequence[Action]) -> bool:
-    """Whether zones decide this key.
+    """Whether ``linearizable`` can decide this key.
 
-    It must have only reads, writes and cas. No value may be written twice, and the initial value not at all.
+    The key must have only reads, writes and cas. No value may be written twice, and the initial value not at all.
     """
     if any(action.kind not in (Kind.SEES, Kind.SETS, Kind.SWAPS) for action in actions):
         return False
@@ -60,7 +63,7 @@ def linearizable(model: Model, actions: Sequence[Action]) -> bool:
     swaps = [action for action in happened if action.kind is Kind.SWAPS]
     following = {action.need: action for action in swaps}
     if len(following) < len(swaps):
-        return False  # Two cas started from a value that occurred once.
+        return False  # Two cas succeeded from a value that occurred only once.
     observers: dict[Any, list[Action]] = {}
     for action in actions:
         if action.kind is Kind.SEES:

@@ -1,4 +1,7 @@
-"""Explains a violated promise by the shortest cycle of dependencies among a few transactions, with Adya's names.
+"""Explains why a history violates a promise (a consistency model), by a short cycle of dependent transactions.
+
+The edges and the anomalies have the names from Adya's thesis. A ww edge means that a write overwrote another, wr that a
+read saw a write, and rw that a read missed a write.
 
 The history is first shrunk to a *core*: a few transactions that violate the promise by themselves. Every order of the
 core's writes then has a forbidden cycle. A cycle that needs no assumption about that order is preferred. Failing that,
@@ -23,7 +26,7 @@ from dkv_harness.history.records import Validity
 
 WW, WR, RW, PROCESS, REALTIME = "ww", "wr", "rw", "process", "realtime"
 CORE_MAX = 40
-"""The largest core that is searched for a cycle. Comparing all its pairs takes a second or two."""
+"""The most transactions in a core that is searched for a cycle. Comparing all their pairs takes a second or two."""
 CORES_MAX = 20
 """How many cores are compared to find the shortest cycle. Each costs about as much as the verdict did."""
 ASSUMED = "the history does not tell the order of all writes, but every other order has a cycle too"
@@ -48,7 +51,8 @@ class Dependency(NamedTuple):
 class Anomaly:
     """The explanation of a violated promise.
 
-    ``name`` is empty if the literature has none for it. In sentences, the n-th edge of ``cycle`` starts at Tn.
+    ``name`` is the anomaly's name in the literature, or "" if it has none. ``sentence`` calls the transactions of
+    ``cycle`` T1, T2 and so on, where the n-th edge starts at Tn.
     """
 
     name: str
@@ -58,7 +62,7 @@ class Anomaly:
 
     @property
     def legend(self) -> str:
-        """The sentences that say what T1, T2, … are. They follow ``sentence`` where the cycle is not drawn."""
+        """The sentences that say what T1, T2, … are. They are appended to ``sentence`` if the cycle is not drawn."""
         operations = (each.before.operation for each in self.cycle)
         return "".join(
             f". T{number} is ‘{described(operation)}’ of process {operation.process}"
@@ -67,7 +71,7 @@ class Anomaly:
 
 
 def anomaly_of(ledger: Ledger, promise: Promise, steps_max: int) -> Anomaly:
-    """Explain why the ledger violates the promise. It must have been refuted."""
+    """Explain why the transactions in ``ledger`` violate the promise. The caller must have found that they do."""
     left, ambiguous = steps_max, False
 
     def refuted(transactions: Sequence[Transaction]) -> bool:
@@ -127,10 +131,11 @@ def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
                 if overwrote[:4] == (missed.after, missed.before, WW, missed.key):
                     return [overwrote, missed]
     for usable in ([each for each in edges if not each.assumed], edges):
-        if not promise.reads_one_state:  # The cycle is one read that misses a write in its causal past.
+        if not promise.reads_one_state:
+            # The weaker promises forbid only cycles in which one read misses a write in its causal past.
             past = [each for each in usable if each.kind in (WR, PROCESS)]
             found = _shortest([each for each in usable if each.kind == RW], past, adjacent=True)
-        elif promise is Promise.SNAPSHOT_ISOLATION:  # It permits cycles with two rw in a row.
+        elif promise is Promise.SNAPSHOT_ISOLATION:  # Snapshot isolation permits cycles with two rw edges in a row.
             found = _shortest([each for each in usable if each.kind != RW], usable, adjacent=False)
         else:
             found = _shortest(usable, usable, adjacent=True)
@@ -140,7 +145,7 @@ def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
 
 
 def _seen(core: Ledger, promise: Promise) -> Iterator[Dependency]:
-    """Yield the dependencies that the history shows without any assumption."""
+    """Yield the dependencies that the history shows without any assumption about the order of writes."""
     yield from (Dependency(first, second, WW, key) for first, second, key in core.versions())
     for reader, reads in core.reads(ambiguous=False).items():
         for read in reads:

@@ -1,4 +1,7 @@
-"""Decides which promises a history keeps. A promise holds only if an order was found for it or for a stronger one."""
+"""Decides which promises (consistency models) a history keeps.
+
+A promise is reported as kept only if a valid order of the operations was found for it, or for a stronger promise.
+"""
 
 from __future__ import annotations
 
@@ -93,13 +96,13 @@ def assess(
 ) -> Assessment:
     """Judge a history by the promise ``asked``, and by the other promises if that one does not hold.
 
-    ``judgement`` is the checker's result on linearizability. ``time_doubt`` says why the history's times cannot be
-    trusted, if so; then that result does not decide linearizability. ``sessions`` is false if the history does not tell
+    ``judgement`` is the checker's result on linearizability. If the history's times cannot be trusted, ``time_doubt``
+    says why, and ``judgement`` then does not decide linearizability. ``sessions`` is false if the history does not say
     which client sent which operation.
     """
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     ledger = None
-    # A linearization keeps each process's order, even if the times are unreliable.
+    # Even with unreliable times, a linearization keeps each process's order, and so proves sequential consistency.
     if judgement.validity is Validity.VALID:
         found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, PromiseVerdict(Validity.VALID))
     else:
@@ -120,7 +123,7 @@ def assess(
 
 
 def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], steps_max: int) -> PromiseVerdict:
-    """Judge operations that were not found to be linearizable by one weaker promise."""
+    """Check the promise ``asked``, which is weaker than linearizability, on operations not known to be linearizable."""
     assert asked is not Promise.LINEARIZABLE, "the checker decides that one"
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     _judge_weaker(found, model, operations, steps_max, sessions=True)
@@ -130,9 +133,10 @@ def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], s
 def _judge_weaker(
     found: Assessment, model: Model, operations: Sequence[Operation], steps_max: int, sessions: bool
 ) -> Ledger | None:
-    """Record the results for the promises below linearizability, and return the ledger if the history has one.
+    """Record the results for the promises below linearizability in ``found``.
 
-    The weakest promise is judged first, so that each is reported with the gravest anomaly that violates it.
+    Return the history's ``Ledger`` of transactions, or None if none can be made. The weakest promise is judged first,
+    so that each is reported with the most serious anomaly that violates it.
     """
     weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
     if model.name == BANK.name:

@@ -1,4 +1,4 @@
-"""Draws a cycle as text and as SVG: its transactions one below the other, and an arrow back to the first."""
+"""Draws an anomaly's cycle of transactions as text and as SVG: one below the other, and an arrow back to the first."""
 
 from __future__ import annotations
 

@@ -10,10 +10,10 @@ Edge = tuple[int, int]
 
 
 class Graph:
-    """The graph. ``place`` gives each node's position in the present order.
+    """A directed acyclic graph. ``place`` gives each node's position in the current topological order.
 
     The first order follows ``times`` as far as ``edges`` permit. If those edges have a cycle, ``acyclic`` is false. An
-    edge that is added later carries a *reason*: a mask with a bit for each of the solver's choices that it rests on.
+    edge that is added later carries a *reason*: a mask with a bit for each of the solver's choices that it depends on.
     """
 
     def __init__(self, times: Sequence[int], edges: Iterable[Edge]) -> None:
@@ -47,11 +47,11 @@ class Graph:
         return self.place[edge[0]] < self.place[edge[1]]
 
     def obstacle(self, edge: Edge) -> int | None:
-        """Return the combined reasons of a path with which the edge would close a cycle, or None if there is none."""
+        """Return None if the edge can be added. If it would close a cycle, return the reasons of that path, ORed."""
         return None if self.follows(edge) else self._reach(edge[1], edge, self._out).get(edge[0])
 
     def add(self, edge: Edge, reason: int) -> None:
-        """Add an edge, and mend the order if necessary. The edge must be new and have no ``obstacle``."""
+        """Add an edge, and update the order if necessary. The edge must be new and have no ``obstacle``."""
         start, end = edge
         if not self.follows(edge):
             before, behind = self._reach(start, edge, self._in), self._reach(end, edge, self._out)
@@ -66,9 +66,10 @@ class Graph:
         del self._out[edge[0]][edge[1]], self._in[edge[1]][edge[0]]
 
     def _reach(self, first: int, between: Edge, edges: Sequence[dict[int, int]]) -> dict[int, int]:
-        """Return the nodes that ``first`` reaches among those that lie between the two ends of the edge ``between``.
+        """Return the nodes that are reachable from ``first``, each with the combined reasons of its path.
 
-        Each node comes with the reasons of its path. Paths that rest on few choices are preferred.
+        Only nodes that lie between the two ends of the edge ``between`` in the current order are visited. Paths that
+        depend on few choices are preferred.
         """
         low, high = self.place[between[1]], self.place[between[0]]
         found, waiting = dict[int, int](), deque([(first, 0)])

@@ -1,4 +1,4 @@
-"""The promises, and which of them includes which."""
+"""The promises (consistency models) that can be checked, and which of them implies which."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class Promise(StrEnum):
-    """A consistency model. Each is listed before all the weaker ones that it includes."""
+    """A consistency model. Each is listed before all the weaker ones that it implies."""
 
     LINEARIZABLE = "linearizable"
     SEQUENTIAL = "sequential"
@@ -23,7 +23,7 @@ class Promise(StrEnum):
 
     @property
     def reads_one_state(self) -> bool:
-        """Whether a transaction sees everything that was committed before it in the order."""
+        """Whether a transaction reads from one snapshot, which has all that was committed before it in the order."""
         return self in ONE_STATE
 
 
@@ -39,10 +39,10 @@ NEXT_WEAKER = {
 }
 ONE_STATE = frozenset(promise for promise in Promise if promise.includes(Promise.SNAPSHOT_ISOLATION))
 ISOLATIONS = (Promise.LINEARIZABLE, Promise.SERIALIZABLE, Promise.SNAPSHOT_ISOLATION, Promise.READ_COMMITTED)
-"""The promises that a run can judge part by part.
+"""The promises that a run can check key by key, or for each group of keys that transactions use together.
 
 A history keeps one of them if each of its parts does, provided that no two parts share a key.
 """
 BY_KEY = (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS)
-"""The promises that keep the order of a process only among its operations on the same key."""
+"""The promises that require a process's order to be kept only among its operations on the same key."""
 OF_SESSIONS = (Promise.SEQUENTIAL, Promise.CAUSAL, *BY_KEY)

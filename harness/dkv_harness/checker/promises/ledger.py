@@ -1,6 +1,6 @@
-"""Turns a history into a *ledger*: its transactions, the keys that each wrote, and the writes that each read may have
-seen.
+"""Turns a history into a *ledger*, the form in which weaker consistency models are checked.
 
+A ledger lists the transactions, the keys that each wrote, and the writes that each read may have seen (its *sources*).
 An operation on one key is a transaction of its own. A read that no committed write explains is reported here already,
 as ``BadRead``.
 """
@@ -51,7 +51,10 @@ class Read:
 
 @dataclass(slots=True, eq=False)
 class Transaction:
-    """The writes and reads of one operation. Unless it is ``certain``, it counts as committed only if it was read."""
+    """The writes and reads of one operation.
+
+    If it is not ``certain`` to have committed, it counts as committed only if another transaction read its writes.
+    """
 
     operation: Operation
     certain: bool
@@ -74,8 +77,8 @@ class Ledger:
     def reads(self, *, ambiguous: bool = True) -> dict[Transaction, list[Read]]:
         """Return each transaction's reads whose possible sources are all in this ledger.
 
-        The other reads are left out so that a part of a ledger has no violation that the whole lacks. Without
-        ``ambiguous``, reads with several possible sources are left out too.
+        The other reads are left out, so that a subset of a ledger has no violation that the whole does not have.
+        Without ``ambiguous``, reads with several possible sources are left out too.
         """
         here = {None, *self.transactions}
         return {
@@ -147,7 +150,8 @@ class _Registers:
             before = len(self._transactions)
             for program in self._programs[operation]:
                 self._add(operation, program)
-            self._exact &= len(self._transactions) <= before + 1  # Only one of two branches can have run.
+            # Both branches were added as transactions, but only one of them can have run.
+            self._exact &= len(self._transactions) <= before + 1
 
     def _add(self, operation: Operation, program: Program) -> None:
         writes = {step.key: step.value for step in program if isinstance(step, Put)}
@@ -267,7 +271,8 @@ class _Lists:
     ) -> Read:
         words, (longest, other) = reading(key, elements), self._longest[key]
         if longest[: len(elements)] != elements:
-            self._chain(key, elements, reader.operation)  # An aborted or garbage element is the better explanation.
+            # This raises if an element was aborted or never written, which is a better explanation.
+            self._chain(key, elements, reader.operation)
             raise BadRead(INCOMPATIBLE, words, reader.operation, other)
         length = len(elements) - len(own)
         if length < 0 or elements[length:] != own or reader in chain[:length]:

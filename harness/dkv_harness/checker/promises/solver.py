@@ -1,14 +1,15 @@
-"""Searches for an order of commits that keeps a promise.
+"""Searches for an order of commits that keeps a promise (a consistency model).
 
 Every promise asks for an order in which a transaction follows those that it read from, and in which no write that the
-reader had to see lies between a read and its source. The promises differ in what a reader has to see. Under snapshot
-isolation a transaction has two places in the order, its snapshot and its commit, and writers of one key must not
-overlap.
+reader had to see lies between a read and its source (the write that it saw). The promises differ in what a reader has
+to see. Under snapshot isolation a transaction has two places in the order, its snapshot and its commit, and writers of
+one key must not overlap.
 
 The solver begins with the order of time and looks for what is wrong with it. Each defect is a *demand*, which any one
-of a few new edges would meet. The solver chooses one of these edges. If each of them would close a cycle, it takes back
-the latest choice that has a part in those cycles. So valid means that an order was found and checked, and invalid means
-that all choices were exhausted.
+of a few new edges in the graph of dependencies would meet. The solver chooses one of these edges. If each of them would
+close a cycle, it undoes the latest choice that has a part in those cycles. To find that choice, every edge has a
+*reason*: a bit mask of the choices that it depends on. So valid means that an order was found and checked, and invalid
+means that all choices were exhausted.
 """
 
 from __future__ import annotations
@@ -25,15 +26,17 @@ from dkv_harness.checker.promises.ledger import Ledger, Read, Transaction
 from dkv_harness.history.records import Validity
 
 CAUSAL_TRANSACTIONS_MAX = 50_000
-"""The most transactions that are judged for causal consistency. Their causal pasts take some 300 MB."""
+"""The most transactions that are checked for causal consistency. The sets of their predecessors take some 300 MB."""
 CHOICES_MAX = 50_000
 """The most choices in one search. A reason has a bit for each, so memory grows with the square of this number."""
 RIVALS_MAX = 8
-"""How many of the writes between a read and its source are moved in one round. That often moves the rest too."""
+"""How many of the writes that wrongly lie between a read and its source are moved in one round of the search. Moving
+these often moves the rest too.
+"""
 
 
 class _Way(NamedTuple):
-    """One way to meet a demand: the edge to add, and the source that this gives the demand's read."""
+    """One way to meet a demand: the edge to add and, if the demand is to choose a read's source, that source."""
 
     edge: Edge | None
     source: Transaction | None = None
@@ -41,10 +44,10 @@ class _Way(NamedTuple):
 
 @dataclass(slots=True)
 class _Demand:
-    """A defect of the present order, which one of ``ways`` must mend as long as the choices in ``reason`` stand.
+    """A defect of the current order, which one of ``ways`` must repair as long as the choices in ``reason`` stand.
 
     If there is a ``read``, the ways choose its source. Once a way is chosen, ``added`` is the edge to remove when the
-    choice is taken back, and ``bit`` stands for the choice in reasons.
+    choice is undone, and ``bit`` stands for the choice in reasons.
     """
 
     ways: list[_Way]
@@ -128,9 +131,9 @@ class Solver:
         return True
 
     def _take_back(self, bit: int) -> _Demand:
-        """Undo a choice and all choices that rest on it, and return its demand.
+        """Undo a choice and all choices that depend on it, and return its demand.
 
-        Other later choices stay, because in a long history they concern transactions far away.
+        Other later choices stay, because in a long history they concern unrelated transactions.
         """
         first = next(place for place in reversed(range(len(self._choices))) if self._choices[place].bit == bit)
         later, gone = self._choices[first:], bit
@@ -150,7 +153,7 @@ class Solver:
 
     def _choose(self, demand: _Demand) -> bool:
         place = 0
-        # Look for two possible ways: if there is only one, taking it is not a choice.
+        # Discard impossible ways until two possible ones are found. If only one is left, it is forced and needs no bit.
         while place < min(2, len(demand.ways)):
             edge = demand.ways[place].edge
             obstacle = self.graph.obstacle(edge) if edge else None
@@ -229,7 +232,10 @@ class Solver:
             yield _Demand(ways, reason | why | committed[reader] | committed[rival])
 
     def _possible_sources(self, reader: Transaction, read: Read) -> list[_Way]:
-        """Return a way for each possible source, likeliest first: the latest write that began before the read ended."""
+        """Return a way for each possible source of the read, the likeliest first.
+
+        The likeliest source is the most recent write that began before the read ended.
+        """
 
         def distance(source: Transaction | None) -> tuple[bool, int]:
             if source is None:
@@ -267,7 +273,7 @@ class _Visibility:
             self._pasts[each] = past | 1 << self._numbers[each], reasons
 
     def reason(self, reader: Transaction, writer: Transaction, key: Any) -> int | None:
-        """Return the choices because of which the reader has to see the writer, or None if it need not."""
+        """Return the mask of the choices that force the reader to see the writer's write, or None if it need not."""
         reading, writing = reader.operation, writer.operation
         if self._promise is Promise.READ_YOUR_WRITES:
             own = writing.process == reading.process and writing.answered and writing.invoked < reading.invoked
