@@ -1,10 +1,12 @@
-"""Reads EDN, the notation of Jepsen's and Knossos' histories, into Python values.
+"""Reads EDN, the Clojure notation of Jepsen's and Knossos' histories, into Python values.
 
-One regular expression cuts the text into tokens, and a stack puts them together. There is no recursion, so no file can
-exhaust Python's stack. Invariant: text that is not understood raises ``EdnError`` with its line; nothing is guessed.
+One regular expression splits the text into tokens, and a stack puts them together. There is no recursion, so no file
+can exhaust Python's stack. Invariant: text that is not understood raises ``EdnError`` with its line; nothing is
+guessed.
 
 Keywords become ``Keyword``, symbols ``Symbol`` and tagged literals ``Tagged``. Lists and vectors become tuples, sets
-frozensets, ratios floats and characters strings. Maps become dicts, or frozensets where they are keys or members.
+become frozensets, ratios become floats, and characters become strings. Maps become dicts, except that a map inside a
+key or a set becomes a frozenset of pairs, which is hashable.
 
 No library is used, because those on PyPI are unfinished or, like edn-format, two orders of magnitude slower.
 """
@@ -38,7 +40,7 @@ FLOAT = re.compile(r"[+-]?\d+(\.\d*)?([eE][+-]?\d+)?M?\Z")
 RATIO = re.compile(r"[+-]?\d+/\d+\Z")
 NUMBER_START = re.compile(r"[+-]?\d")
 NUMBER_CHARACTERS_MAX = 4300
-"""Python's own limit for integers, whose conversion takes quadratic time."""
+"""The longest number that is accepted. It is Python's own limit for integers, whose conversion takes quadratic time."""
 STRING_ESCAPES = {"t": "\t", "r": "\r", "n": "\n", "\\": "\\", '"': '"', "b": "\b", "f": "\f"}
 CHARACTERS = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
 CONSTANTS = {"nil": None, "true": True, "false": False}
@@ -47,7 +49,7 @@ PREFIXES = frozenset({"open", "tag", "discard", "meta"})
 SHORT = 3
 CLOSERS = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 ROW_LEVELS = 3
-"""The levels of nesting around a value: the vector of all rows, a record's tag, and the row."""
+"""The levels of nesting that a history adds around a value: the vector of all rows, a record's tag, and the row."""
 
 
 class EdnError(ValueError):
@@ -86,8 +88,9 @@ class Map(dict[Any, Any]):
 
 @dataclass(slots=True)
 class _Frame:
-    """An entry of the parser's stack: an open collection, or a prefix (``#tag``, ``#_``, ``^``) that awaits its
-    value.
+    """An entry of the parser's stack.
+
+    It is either an open collection, or a prefix (``#tag``, ``#_``, ``^``) whose value has not been read yet.
     """
 
     opener: str
@@ -137,7 +140,7 @@ def _placed(stack: list[_Frame], value: Any) -> Iterator[Any]:
         if frame.opener in CLOSERS:
             frame.items.append(value)
             return
-        # This value is the metadata. The value that it describes comes next.
+        # After ``^``, the first value is metadata and is ignored. The value that it describes comes next.
         if frame.opener == "^" and not frame.items:
             frame.items.append(value)
             return

@@ -40,7 +40,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
 class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The invocation or completion of an operation.
 
-    ``f`` names the operation, and ``node`` the node that answered. ``value`` depends on ``f``:
+    ``process`` numbers the client, ``f`` names the operation, and ``node`` is the node that answered. ``value`` depends
+    on ``f``:
 
     - read: None, and on ok the result. That is None for an absent key, a list for a list or set, an int for a counter.
     - write, append, add, increment: the value, element or amount.
@@ -48,10 +49,10 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     - delete: None, and on ok whether the key existed, or None if the store does not say.
     - txn: [[f, key, value], …] where f is r, w or append. On ok the reads have their results.
 
-    A ``fail`` with the error "CAS_MISMATCH" is an observation: the key did not have the expected value.
+    A ``fail`` with the error "CAS_MISMATCH" tells the checker something: the key did not have the expected value.
 
     A run keeps hundreds of thousands of events. They have no reference cycles, so the garbage collector does not track
-    them (``gc=False``): its search would hold up the clients for 60 ms.
+    them (``gc=False``). A collection that traversed them would stall the clients for 60 ms.
     """
 
     process: int

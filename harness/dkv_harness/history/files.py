@@ -43,8 +43,11 @@ class History:
     """A history that was read from a file.
 
     ``format`` names the format for the user, and says whether the rows were sorted or simplified. ``header`` is None
-    for a format without one. ``times.Ordered`` explains ``loose`` and ``processes``, and ``intervals.Unfolded``
-    explains ``beginnings`` and ``sessions``.
+    for a format without one.
+
+    If equal times leave the order of some events open, ``loose`` has the events with only the order that the times
+    prove, and ``processes`` maps its process numbers to the real ones (see ``times.Ordered``). ``beginnings`` is
+    whether the file says when operations began, and ``sessions`` whether it says which operations belong to one client.
     """
 
     format: str
@@ -104,7 +107,7 @@ def parse(content: bytes) -> History:
         found = _recognised(text)
         if found is None and COMMENT.search(text):  # Comments are emptied, not removed, to keep the line numbers.
             found = _recognised(COMMENT.sub("", text))
-    except RecursionError:  # The readers recurse over nothing but nested values.
+    except RecursionError:  # The only recursion in the readers is over nested values, so the cause is certain.
         raise HistoryError(limits.TOO_DEEP) from None
     if found is None:
         raise HistoryError(UNKNOWN)
@@ -113,7 +116,8 @@ def parse(content: bytes) -> History:
 
 def _recognised(text: str) -> History | None:
     if JSON_START.match(text):
-        if limits.long_line(text, limits.TOKEN_CHARACTERS_MAX) is not None:  # A JSON token never spans lines.
+        # A JSON token never spans lines, so tokens need checking only if some line is too long.
+        if limits.long_line(text, limits.TOKEN_CHARACTERS_MAX) is not None:
             limits.refuse_long_tokens(text)
         return _own(text) if OWN.match(text) else _foreign("JSON", jepsen.of_json(text), _as_json)
     if jepsen.is_plain(text):
@@ -153,7 +157,7 @@ def _history(name: str, header: Header | None, told: Ordered, done: str = "") ->
 
 
 def _unpacked(content: bytes) -> bytes:
-    """Decompress the content if it is gzip. A truncated file gives as much as it has."""
+    """Decompress the content if it is gzip. A truncated file is decompressed as far as it goes."""
     if not content.startswith(GZIP):
         return content
     try:

@@ -1,7 +1,8 @@
-"""Turns a history with one row for each operation into one with two, an invocation and a completion, as Jepsen has.
+"""Converts a history with one row per operation into Jepsen's form, with an invocation and a completion for each.
 
 A row may give the times at which its operation began and ended. If it gives only the end, the operation began at some
-moment after the previous one of its process ended. The earliest such moment is taken, which never creates a violation.
+moment after the previous operation of its process ended. The earliest such moment is taken, because a longer interval
+can never create a false violation.
 """
 
 from __future__ import annotations
@@ -30,16 +31,16 @@ OUTCOMES = {"ok": "ok", "success": "ok", "fail": "fail", "info": "info", "unknow
 VALUE_IS_RESULT = ("read", "get", "dequeue", "watch", "acquire", "delete")
 """The operations for which ``value``, in a row without ``result``, is the result and not an argument."""
 ENDLESS = 2**63 - 1
-"""Go's largest time, which Porcupine's users give to operations that never returned."""
+"""Go's largest time, which users of the checker Porcupine give as the end of operations that never returned."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unfolded:
     """A history's rows as invocations and completions.
 
-    ``closed`` says that operations are closed intervals of time: only the times give the order, and operations that
-    touch overlap. ``beginnings`` says whether the file tells when operations began, and ``sessions`` whether it tells
-    which of them are of one client.
+    ``closed`` is whether operations are closed intervals of time. Then only the times give the order, and two
+    operations overlap if one ends at the moment when the other begins. ``beginnings`` is whether the file says when
+    operations began. ``sessions`` is whether it says which operations belong to one client.
     """
 
     rows: Sequence[Map]
@@ -99,7 +100,10 @@ def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
 
 
 def _has_keys(row: Map) -> bool:
-    """Whether a read's value may be Jepsen's [key value] or [[r key value] …], which its invocation needs too."""
+    """Whether a read's value may contain its key, as in Jepsen's [key value] or [[r key value] …].
+
+    In that case the invocation needs the value too.
+    """
     return row.get("f") in ("read", "get") and "key" not in row and isinstance(row.get("value"), tuple)
 
 

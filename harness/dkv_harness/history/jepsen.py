@@ -1,9 +1,9 @@
 """Reads the histories of Jepsen and Knossos, and converts them into this project's events.
 
 First the text becomes *rows*, which are maps with Jepsen's fields: ``rows`` reads logs and ``history.txt``, ``of_edn``
-reads EDN, and ``of_json`` reads JSON. Then ``events`` converts the rows. The nemesis's rows are left out, and the
-tuples of ``jepsen.independent`` become keys. Anything that could be read in two ways with different verdicts is refused
-with a reason.
+reads EDN, and ``of_json`` reads JSON. Then ``events`` converts the rows. It leaves out the rows of the nemesis
+(Jepsen's fault injector), and splits the [key value] tuples of ``jepsen.independent`` into key and value. Anything that
+could be read in two ways with different verdicts is refused with a reason.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ WORDS = r"(?P<process>-?\d+|:[\w.-]+)\s+:(?P<type>invoke|ok|fail|info)\s+(?P<res
 PLAIN = re.compile(rf"\s*+(?P<bracket>\[?)\s*+{WORDS}")
 PREAMBLE = re.compile(r"(?:\s++|;[^\n]*+)*+")
 BEGINNING_CHARACTERS = 4096
-"""How much of the first line is used to recognise the format. A process, a type and a function need some tens."""
+"""How many characters of the first line are used to recognise the format. Its process, type and function need only a
+few dozen.
+"""
 LOGGED = re.compile(rf"(?P<before>.*?\bjepsen\.(?:util|print)\b\s*(?P<mark>[-:]+)\s*)(?:\[ ?\d+ ?\]\s*)?{WORDS}")
 MOMENT = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d[.,]\d{3}")
 LOG = re.compile(r"^[^\S\n]*+INFO\b|\[[^\[\]\n]*+\]\s++jepsen\.\w", re.MULTILINE)
@@ -97,10 +99,10 @@ def _words(rest: str) -> Sequence[Any]:
 def _row(process: str, kind: str, words: Sequence[Any], *, told: bool) -> Map:
     """Make the row of one line. An operation that timed out has ``:timed-out`` in place of its value.
 
-    A failed cas has two meanings. The old log (``jepsen.util - ``) is that of Jepsen's etcd test, where it means a
-    mismatch and so is an observation. ``told`` is true for that log. Everywhere else ``:fail`` only says that the cas
-    did not happen. That is also its meaning in the ``history.edn`` beside these files, and both must give the same
-    verdict.
+    A failed cas has two meanings. In the old log format (``jepsen.util - ``), which Jepsen's etcd test wrote, it means
+    that the key did not have the expected value. ``told`` is true for that format. Everywhere else ``:fail`` only says
+    that the cas did not happen. That includes the newer logs and history.txt, because they must give the same verdict
+    as the ``history.edn`` of the same run.
 
     A cas or write that "failed" by timing out has an unknown outcome.
     """
@@ -186,7 +188,8 @@ MICRO_OPERATIONS = frozenset({"r", "w", "read", "write", "append"})
 def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, closed: bool = False) -> Ordered:
     """Convert the clients' rows into events, in the order in which they happened. Raises HistoryError.
 
-    ``written`` formats a key in the file's own notation. ``times.ordered`` explains ``closed``.
+    ``written`` formats a key in the file's own notation. With ``closed``, only the times order the events of different
+    clients, and the order of the rows means nothing.
     """
     for row in rows:
         if "type" not in row:
@@ -215,7 +218,8 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
         told = times.ordered(found, when, closed=closed)
     elif all(earlier <= later for earlier, later in pairwise(indices)):
         told = Ordered(found)
-    else:  # The recorder's indices are the best evidence of the order.
+    else:
+        # The rows are out of order, and the indices that the recorder gave them are the best evidence of the true one.
         told = Ordered([found[place] for place in sorted(range(len(found)), key=indices.__getitem__)], sorted=True)
     if nameless and not any("client" in row for row in nameless):
         _refuse_overlaps(told.events)
@@ -223,7 +227,10 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
 
 
 def _refuse_overlaps(these: Sequence[Event]) -> None:
-    """Raise HistoryError if operations overlap. Without processes, their ends could not be matched to them."""
+    """Raise HistoryError if operations overlap, in a history whose rows name no process.
+
+    In such a history a completion could not be matched to its invocation.
+    """
     for earlier, later in pairwise(these):
         if earlier.type is later.type is EventType.INVOKE:
             raise HistoryError(
@@ -255,7 +262,7 @@ def _is_client(process: Any, callers: Collection[Any]) -> bool:
 def without_versions(these: Sequence[Event]) -> Sequence[Event]:
     """Strip the versions if every value is [version value], as in Jepsen's test of etcd.
 
-    That form is recognised by the invocations, whose version is nil. Any other history is returned as it is.
+    That form is recognised by the invocations, whose version is nil. Any other history is returned unchanged.
     """
     asked = [event.value for event in these if event.type is EventType.INVOKE]
     reads = any(event.f in READS for event in these)
@@ -279,7 +286,10 @@ class Form(Enum):
 
 
 def _complete_reads(rows: Sequence[Row]) -> None:
-    """Expand each ``[:r key]`` to ``[:r key nil]``, if the rows are transactions and no ok row is that short."""
+    """Expand each step ``[:r key]`` to ``[:r key nil]``, in place.
+
+    This is done only if all rows are transactions, and no ok row has such a step without a value.
+    """
     short = [row for row in rows if isinstance(value := row.get("value"), tuple) and any(map(_is_short_read, value))]
     if not short or any(row["type"] == EventType.OK for row in short):
         return

@@ -1,7 +1,7 @@
-"""How long a token and a line of a history may be, checked before anything is parsed.
+"""Limits on the length of a history's tokens and lines, which are checked before anything is parsed.
 
-A file may have any size. One endless token or line is a damaged file or no history at all, and would keep the readers
-busy for minutes. Each check looks no further ahead than its limit, so it refuses such a file at once.
+A file may have any size. But an enormous token or line means that the file is damaged or is not a history, and it would
+keep the readers busy for minutes. Each check looks no further ahead than its limit, so it refuses such a file at once.
 """
 
 from __future__ import annotations
@@ -13,15 +13,20 @@ from typing import Any
 from dkv_harness.history.operations import HistoryError
 
 TOKEN_CHARACTERS_MAX = 16 * 1024 * 1024
-"""dkv's largest value has 2 MiB, and 12 MiB where each of its characters is written as an escape."""
+"""The longest token. It fits dkv's largest value, which is 2 MiB, or 12 MiB with every character written as an
+escape.
+"""
 
 LINE_CHARACTERS_MAX = 4 * TOKEN_CHARACTERS_MAX
-"""The longest line in formats with one event per line. It holds several values, of which dkv returns up to 32 MiB."""
+"""The longest line in formats with one event per line. A line may hold several values, and dkv returns up to 32 MiB of
+them in one reply.
+"""
 
 LEVELS_MAX = 100
 """How deeply lists and maps may be nested.
 
-The readers and the checker follow a value by recursion. Python allows 1,000 calls, and they need up to four a level.
+The readers and the checker traverse a value recursively. Python allows 1,000 nested calls, and they need up to four per
+level.
 """
 TOO_DEEP = f"a value is nested more than {LEVELS_MAX} levels deep, which is the limit. Record a hash or a text of it"
 
@@ -33,11 +38,11 @@ WHOLE_TOKENS = re.compile(
         )*+""",
     re.VERBOSE | re.DOTALL,
 )
-"""As many tokens of EDN or JSON as end within the searched part of the text."""
+"""Matches a run of complete EDN or JSON tokens, and stops before one that does not end in the searched range."""
 
 
 def refuse_long_tokens(text: str) -> None:
-    """Raise HistoryError if EDN or JSON has too long a token. Lines do not count: a whole history may be one."""
+    """Raise HistoryError if a token of EDN or JSON is too long. Lines may be longer: a history may be a single line."""
     place = 0
     while len(text) - place > TOKEN_CHARACTERS_MAX:
         found = WHOLE_TOKENS.match(text, place, place + TOKEN_CHARACTERS_MAX + 1)

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 EVENTS = msgspec.json.Decoder(Event, strict=False)  # Not strict: spreadsheets and scripts turn numbers into strings.
 BLOCK_CHARACTERS = 64 * 1024
-"""Small enough that the events of a block stay in the processor's cache."""
+"""The size of the blocks in which the text is decoded. The events of one block fit into the processor's cache."""
 
 
 def end_of_line(text: str, place: int) -> int:
@@ -36,7 +36,7 @@ def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -
     block = text[start:end]
     try:
         found = decoder.decode_lines(block)
-        # decode_lines also accepts two records on one line, and one record on several.
+        # Verify that there is one record per line: decode_lines also accepts two on one line, or one across several.
         if block.endswith("\n") and len(found) == block.count("\n") == block.count("}\n{") + 1:
             return found
     except msgspec.MsgspecError:
@@ -56,7 +56,7 @@ def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -
 class Events(Sequence[Event]):
     """The events of a text from position ``start`` on. The constructor raises HistoryError for a malformed line.
 
-    ``in_order`` says that their times never go back.
+    ``in_order`` is whether the events' times never decrease.
     """
 
     def __init__(self, text: str, start: int) -> None:

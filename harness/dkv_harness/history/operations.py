@@ -1,10 +1,11 @@
 """Pairs a history's events into operations: an invocation together with its completion.
 
-What happened before what is given by the order of the events, as one recorder wrote them. Times serve only for display.
-An operation without a completion, or with an ``info``, has an unknown outcome: it may take effect at any moment after
-its invocation.
+The order of the events in the history, as one recorder wrote them, decides what happened before what. Their times are
+used only for display. An operation without a completion, or with an ``info``, has an unknown outcome: it may take
+effect at any moment after its invocation.
 
-Invariant: a history in which a process does two operations at once is refused, because pairing it would be a guess.
+Invariant: a history in which a process (a client) does two operations at once is refused, because pairing its events
+would be a guess.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from typing import Any, Final
 from dkv_harness.history.events import Event, EventType
 
 NEVER: Final = 1 << 60
-"""The position of a return that never came, which is after every event."""
+"""The value of ``Operation.returned`` if the outcome is unknown. It is a position after every event."""
 MISMATCH: Final = "CAS_MISMATCH"
-"""The error of a failed cas that is an observation: the key did not have the expected value."""
+"""The error of a cas that failed because the key did not have the expected value. Like a read, that observes the
+key.
+"""
 
 
 class HistoryError(Exception):
@@ -29,8 +32,9 @@ class HistoryError(Exception):
 class Operation:
     """One operation of a client, from its invocation to its completion.
 
-    ``invoked`` and ``returned`` are positions in the order of events. ``returned`` is ``NEVER`` if the outcome is
-    unknown. ``value`` is the argument, and ``result`` the answer, which is None unless ``type`` is ok.
+    ``f`` is the operation's name. ``invoked`` and ``returned`` are the indexes of its two events in the history;
+    ``returned`` is ``NEVER`` if the outcome is unknown. ``value`` is the argument, and ``result`` the answer, which is
+    None unless ``type`` is ok.
     """
 
     process: int
@@ -100,7 +104,9 @@ class Pairing:
     events: int = 0
     _open: dict[int, Operation] = field(default_factory=dict)
     _names: dict[str, str] = field(default_factory=dict)
-    """Interned names and keys. The decoder makes a new string each time, which would be a third of the memory."""
+    """Interned operation names and keys. The decoder makes a new string for each event, and keeping those would take a
+    third of the memory.
+    """
 
     def feed(self, event: Event) -> Operation | None:
         """Add the next event, and return the operation that it begins or ends, if any. Raises HistoryError."""
@@ -112,7 +118,7 @@ class Pairing:
         operation = self._open.pop(event.process, None)
         if operation is None:
             if kind is EventType.INFO:
-                return None  # A remark by a process that is not a client.
+                return None  # An ``info`` without an invocation is a remark by a process that is not a client.
             raise HistoryError(f"event {position + 1}: process {event.process} ends an operation that it never began")
         if event.f != operation.f:
             raise HistoryError(

@@ -1,8 +1,9 @@
-"""Porcupine's ``Operation`` and ``Event`` records as Go writes them in JSON, turned into rows of whole operations.
+"""Converts the JSON records of Porcupine, a linearizability checker in Go, into rows with one operation each.
 
-Their inputs and outputs belong to the user's model. Those of Porcupine's own examples are understood: a key-value store
-(``Op``, ``Key``, ``Value``) and Jepsen's etcd register (``Op``, ``Arg1``, ``Arg2``). Any other input becomes the value
-of an operation named ``call``, for a model of the user's own.
+Both its ``Operation`` and its ``Event`` records are read. The form of their inputs and outputs depends on the user's
+model. Those of Porcupine's own examples are understood: a key-value store (``Op``, ``Key``, ``Value``) and Jepsen's
+etcd register (``Op``, ``Arg1``, ``Arg2``). Any other input becomes the value of an operation named ``call``, which a
+model of the user's own can check.
 """
 
 from __future__ import annotations

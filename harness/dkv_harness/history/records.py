@@ -23,7 +23,7 @@ class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """A line of faults.jsonl: one phase of one fault, which took from ``began_s`` to ``ended_s``.
 
     ``fault`` is the fault's number in the plan. ``links`` has the directed links that are cut or slowed. For a probe,
-    ``fired`` says whether the fault was seen to work, and is None if that cannot be observed.
+    ``fired`` says whether the fault was seen to have an effect, and is None if that cannot be observed.
     """
 
     fault: int
@@ -38,9 +38,9 @@ class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One node's replica of one group of a sharded cluster. The fields mean what those of ``NodeSample`` do.
+    """The status of one node's replica of one Raft group, in a sharded cluster. Most fields are as in ``NodeSample``.
 
-    ``slots`` counts the slots that the group owns, and ``prepared`` its transactions that wait for a decision.
+    ``slots`` counts the hash slots that the group owns, and ``prepared`` its transactions that wait for a decision.
     """
 
     group: int
@@ -90,11 +90,11 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 MESSAGES = "messages.log"
-"""The log of the messages that a Maelstrom program sent and received. A line has a time of day and a message."""
+"""The file that logs the messages which a Maelstrom program sent and received, each with its time of day."""
 LOG_NAMES = ("stderr.log", "stdout.log", MESSAGES)
 """The files in a node's folder whose lines the reports show."""
 LOG_POLL_S = 0.02
-"""How often the sizes of the logs are polled. That is the precision for a log line without a time of its own."""
+"""How often the sizes of the logs are polled. A log line without a timestamp is dated with this precision."""
 
 
 class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
@@ -142,7 +142,9 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 DISK_MODEL = "disk model"
-"""The name of an assumption that the reports show among the facts of a run."""
+"""The name of the assumption that says what the disks keep through a power loss. Reports show it among a run's
+facts.
+"""
 
 
 class Assumption(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,8 @@
-"""Reads every operation of the store model into one form, a ``Request``: compare, then, else."""
+"""Converts every operation of the checker's store model into one form, a ``Request``.
+
+A request is a conditional transaction: a list of comparisons, the commands to run if all hold, and those to run
+otherwise. A plain read or write becomes a request without comparisons.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +18,9 @@ COMMANDS = {"r": "r", "read": "r", "get": "r", "w": "w", "write": "w", "put": "w
 COMMANDS |= {"scan": "scan", "delete-prefix": "delete-prefix"}
 RELATIONS = ("=", "!=", "<", ">")
 LOST = {"lost": True}
-"""The result of a read that found a value but did not return it."""
+"""The result that a history records for a read which found a value but did not return it."""
 UNTOLD = object()
-"""The result of a command that was not answered."""
+"""The placeholder for the result of a command that got no answer."""
 Show = Callable[[Any], str]
 
 
@@ -129,7 +133,7 @@ def _items(page: Any) -> Sequence[Any]:
 def phrase(operation: Operation, shown: Show) -> str | None:
     """Format an operation on several keys in one line, with the branch that ran. Return None for other operations."""
     if operation.f in WIDE:
-        with suppress(HistoryError):  # Other models give these names a meaning of their own.
+        with suppress(HistoryError):  # Other models use the same operation names with values of another form.
             return _phrase(_request(operation), shown)
     return None
 

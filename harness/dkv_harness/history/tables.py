@@ -17,7 +17,7 @@ DELIMITERS = ",;\t|"
 TITLE_LINES_MAX = 10
 """The header must be among this many first lines. A title and remarks may stand above it."""
 HEADER_CHARACTERS_MAX = 16 * 1024
-"""Enough for a thousand columns. A longer line is not taken for a header."""
+"""The longest line that is tried as a header. It is enough for a thousand columns."""
 WORDS = {"": None, "nil": None, "null": None, "none": None, "true": True, "false": False}
 MARKERS = ("na", "n/a", "#n/a", "nan", "-", "\\n")
 """Cells that are refused as ambiguous: programs write them for a missing value, but they may also be values."""
@@ -40,7 +40,8 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
     if not {"value", "result"} & set(names):
         raise HistoryError(f"line {above}: no column is called value or result")
     found, reader = [], csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
-    limit_before = csv.field_size_limit(limits.TOKEN_CHARACTERS_MAX)  # The default is less than dkv's largest value.
+    # The csv module's default limit is smaller than dkv's largest value.
+    limit_before = csv.field_size_limit(limits.TOKEN_CHARACTERS_MAX)
     try:
         for cells in reader:
             cells, line = [cell.strip() for cell in cells], above + reader.line_num
@@ -60,7 +61,8 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
         raise HistoryError(f"line {above + reader.line_num} is not valid CSV: {error}") from error
     finally:
         csv.field_size_limit(limit_before)
-    if any(row.get("type") == "invoke" for row in found):  # An event has one value, in whichever column it stands.
+    if any(row.get("type") == "invoke" for row in found):
+        # The rows are events. An event has only one value, which may be in either of the two columns.
         for row in found:
             row["value"] = row.get("value") if row.get("result") is None else row["result"]
     return found

@@ -10,7 +10,7 @@ from __future__ import annotations
 import codecs
 
 MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # First, because it begins with UTF-16's mark.
+    (codecs.BOM_UTF32_LE, "utf-32"),  # This must come before UTF-16's mark, which is a prefix of it.
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -23,9 +23,9 @@ class NoText(ValueError):
 
 
 def decoded(content: bytes) -> str:
-    """Return the text with Unix line endings. Raises NoText.
+    """Decode a file's bytes, and return the text with Unix line endings. Raises NoText.
 
-    An incomplete last character is dropped, because the file may have been cut or may still be written.
+    An incomplete last character is dropped, because the file may have been truncated or may still be being written.
     """
     encoding = next((name for mark, name in MARKS if content.startswith(mark)), None) or _unmarked(content)
     try:
@@ -44,7 +44,7 @@ def clean(content: bytes) -> bytes:
 
 
 def _unmarked(content: bytes) -> str:
-    """Guess the encoding without a byte order mark. Our files begin with ASCII, so zero bytes reveal UTF-16."""
+    """Guess the encoding of a file without a byte order mark. It begins with ASCII, so zero bytes reveal UTF-16."""
     if content[1:2] == content[3:4] == b"\0" and content[:1] != b"\0":
         return "utf-16-le"
     if content[:1] == content[2:3] == b"\0" and content[1:2] != b"\0":

@@ -28,7 +28,7 @@ UNIX_TIMES_S = (1e9, 4.1e9)
 NANOSECONDS_MIN = 1_000_000
 """Integer times are taken for nanoseconds, as in Jepsen, if the largest is at least this.
 
-Hardly a history ends within a millisecond. So smaller times have an unknown unit, and only give the order.
+A history hardly ever ends within a millisecond. So the unit of smaller times is unknown, and they only give the order.
 """
 NUMBER = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?\s*\Z")
 INSTANT = re.compile(r"\s*(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d)?)(?:[.,](\d{1,9}))?\s*(Z|[+-]\d\d(?::?\d\d)?)?\s*\Z")
@@ -40,10 +40,11 @@ Moment = int | float
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """Events in the order in which they happened. ``sorted`` says that the file had them in another order.
+    """Events in the order in which they happened. ``sorted`` is whether the file had them in another order.
 
-    If equal times leave more than one order, ``loose`` has the same events with only the order that the times prove.
-    There each operation has a process of its own, and ``processes`` maps that to the real process.
+    If equal times leave more than one order possible, ``loose`` has the same events with only the order that the times
+    prove. In ``loose`` each operation has a process number of its own, and ``processes`` maps that number to the real
+    process.
     """
 
     events: Sequence[Event]
@@ -104,7 +105,10 @@ def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
 
 
 def _seconds(told: Sequence[Moment | None], scale: float | None) -> list[float]:
-    """Convert times into seconds. Unix times are counted from the earliest of them."""
+    """Convert times into seconds. ``scale`` is their unit in seconds, or None to guess it.
+
+    Unix times are converted into seconds since the earliest of them.
+    """
     known = [moment for moment in told if moment is not None]
     start, most = min(known), max(known)
     if scale is None:
@@ -116,7 +120,7 @@ def _seconds(told: Sequence[Moment | None], scale: float | None) -> list[float]:
 
 
 def _is_unix_time(start: Moment, most: Moment, unit: float) -> bool:
-    """Whether these are Unix times in this unit.
+    """Whether the times from ``start`` to ``most`` are Unix times in this unit.
 
     They must span only a few days. Otherwise they are more likely nanoseconds since the start of a long run.
     """
@@ -150,10 +154,10 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
 
 
 def _order_simultaneous(tick: list[Event]) -> tuple[list[Event], bool]:
-    """Order the events of one moment so that different clients overlap, and say whether the order is ambiguous.
+    """Order events with equal times so that different clients overlap. Also return whether the order is ambiguous.
 
-    Invocations come first and completions last. Between them stand the clients that end one operation and begin the
-    next. With two such clients no order lets all their operations overlap, so the order is ambiguous.
+    Invocations come first and completions last. In between come the events of clients that both end one operation and
+    begin the next. With two such clients no order lets all their operations overlap, so the order is ambiguous.
     """
     if len(tick) == 1:
         return tick, False
