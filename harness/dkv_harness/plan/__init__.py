@@ -1,1 +1,1 @@
-"""The plan of a chaos run: every fault and every operation with its time, drawn from a seed. Pure."""
+"""The plan of a chaos run: every fault and every operation with its time, drawn from a seed. No I/O."""

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 WARM_UP_S = 0.5
 """No fault begins earlier, so that the first operations find a healthy cluster."""
 KEEP_SHARE = 0.65
-"""The share of a family's kinds that an epoch uses."""
+"""The probability with which an epoch uses each kind of one of its families."""
 EPOCH_S = (5.0, 9.0)
 """The range of an epoch's length, which is long enough for a few faults of a kind to overlap."""
 FAMILIES = {
@@ -44,29 +44,33 @@ FAMILIES = {
     Family.CLOCK: 0.6,
     Family.SHARDS: 2.0,
 }
-"""The weight of each family; any other has 1.0. Faults that break a cluster up come more often than mild ones."""
+"""The weight of each family of faults; any other has 1.0. Faults that disrupt a cluster come more often than mild
+ones.
+"""
 ADD_GROUP_WEIGHT = 0.1
 GAP_S = (0.3, 1.6)
 """The range of the mean time between the starts of two faults. The mean is drawn once for each seed."""
 RECOVER_S = 1.8
 """The time allowed for a restart: a node needs a second of processor time, and must then catch up on the log."""
 MEND_S = 4.0
-"""The time that a damaged node needs to start, to join anew and to get its vote."""
+"""The time allowed for a node with damaged files to start, rejoin the cluster and become a voter again."""
 TOTAL_S_MAX = 4.0
 """The longest planned total outage, not counting the restart of all nodes."""
 SHORTEST_S = 0.2
 AT_ONCE_MAX = 4
-"""The most faults at the same time. With more, a failure could not be explained."""
+"""The most faults that are active at the same time. With more, a failure would be too hard to explain."""
 WAIT_S_MAX = 6.0
-"""How long a fault that does not fit may be delayed. Without a delay, the faults that always fit would crowd it out."""
+"""How long a fault may be postponed if it does not fit beside the faults already placed. Without postponing, the kinds
+that always fit would crowd out the others.
+"""
 FAILOVER_S_MAX = 20.0
 """The longest wait for another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
 DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
-"""The kinds that leave a former leader alive, which is how a split brain comes about."""
+"""The kinds that depose a leader but leave it alive, which is how a split brain comes about."""
 STRANDED_S, STRANDED_CHAOS_S_MIN = 24.0, 40.0
-"""A run with watchers begins with a follower cut off for ``STRANDED_S``, if it has the second number of seconds.
+"""A run with watchers begins with a follower cut off for STRANDED_S, if its faults span at least STRANDED_CHAOS_S_MIN.
 
-No other fault outlasts the 15 s for which a watcher may stay behind.
+A watcher may lag for 15 s before that counts as a violation, and no other fault lasts so long.
 """
 
 
@@ -113,9 +117,11 @@ def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family
         parts = [0.2 + rng.random() for _ in drawn]
         weights |= {kind: milli(mass * part / sum(parts)) for kind, part in zip(drawn, parts, strict=True)}
     damaging = [weight for kind, weight in weights.items() if KINDS[kind].family is Family.CORRUPTION]
-    if damaging and DamagedElection.name in kinds:  # Healthy nodes mask nearly all other damage.
+    # Healthy nodes mask nearly all other damage, so give this kind as much weight as all kinds of damage together.
+    if damaging and DamagedElection.name in kinds:
         weights[DamagedElection.name] = milli(sum(damaging))
-    if AddGroup.name in kinds:  # It comes first and then seldom, because groups are never removed.
+    # ``schedule`` places this kind first. After that it is rare, because groups are never removed.
+    if AddGroup.name in kinds:
         weights[AddGroup.name] = ADD_GROUP_WEIGHT
     if MoveSlots.name in kinds:  # Moves of slots should overlap with every other kind of fault.
         weights[MoveSlots.name] = milli(sum(weights.values()) / 2)
@@ -130,7 +136,10 @@ def schedule(
     fixed: Sequence[Fault] = (),
     lasting_s: float | None = None,
 ) -> tuple[Fault, ...]:
-    """Return ``fixed`` and drawn faults, sorted by start. All lie between the warm-up and ``end_s``."""
+    """Draw faults according to ``mix``, and return them together with ``fixed``, sorted by start time.
+
+    All lie between the warm-up and ``end_s``. ``lasting_s`` replaces the drawn durations.
+    """
     faults = list(fixed)
     now = WARM_UP_S
     epoch, due = -1, [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
@@ -161,8 +170,8 @@ def steady_schedule(
 ) -> tuple[Fault, ...]:
     """Return one fault every ``every_s``. Each lasts for ``lasting_s``, or else for at most half of the interval.
 
-    If that half is longer than any partition that is drawn, partitions last for the whole half. At run time, the
-    nemesis skips a fault that comes too soon.
+    If half of the interval is longer than any duration that a partition draws, partitions last for that whole half. At
+    run time, a fault is skipped if the nodes have not recovered from the previous one in time.
     """
     faults: list[Fault] = []
     while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
@@ -176,7 +185,7 @@ def steady_schedule(
 
 
 def until_failovers(faults: Sequence[Fault], end_s: float) -> tuple[Fault, ...]:
-    """Make every second long fault that deposes a leader last until another node leads, beginning with the first.
+    """Extend every second long fault that deposes a leader, starting with the first, until another node leads.
 
     The short ones stay short, because they test what happens around an election timeout.
     """
@@ -206,7 +215,7 @@ def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
 def _fitting(
     kind: str, draft: Draft, cluster: ClusterShape, faults: Sequence[Fault], now: float, end_s: float
 ) -> Fault | None:
-    """Place the fault at the first moment from ``now`` on at which it fits. Return None if that is too far away."""
+    """Place the fault at the first moment from ``now`` on at which it fits, or return None after WAIT_S_MAX."""
     limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, cluster) > cluster.spare else end_s
     ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
     ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
@@ -239,7 +248,7 @@ def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
     at_once = [other for other in others if overlaps(fault, other, RECOVER_S)]
     lost = KINDS[fault.kind].lost(fault, cluster)
     taken = [KINDS[other.kind].lost(other, cluster) for other in at_once]
-    if lost > cluster.spare:  # A total outage overlaps no fault that takes voters or claims nodes.
+    if lost > cluster.spare:  # A total outage must not overlap a fault that makes voters unavailable or reserves nodes.
         return not any(taken) and not any(KINDS[other.kind].claims for other in at_once)
     if any(other > cluster.spare for other in taken):
         return lost == 0 and not KINDS[fault.kind].claims
@@ -252,21 +261,27 @@ def overlaps(one: Fault, other: Fault, recover_s: float) -> bool:
 
 
 QUIET_SHARE, QUIET_S = 0.15, (1.5, 8.0)
-"""The share of a run, and its bounds in seconds, at the end of which the clients work without faults."""
+"""A run ends with a quiet period, in which the clients work without faults. It takes QUIET_SHARE of the run, within the
+bounds QUIET_S.
+"""
 TIMEOUT_S = (0.7, 2.5)
 """The range of the clients' timeout, from about one election to several. It is drawn once for each seed."""
 
 ENTRIES_S = 12.0
-"""The log entries per second of a run on a very busy machine, outages included. Other machines make ten times more."""
+"""The log entries per second that a run produces on a very busy machine, outages included. Other machines produce ten
+times as many.
+"""
 USUAL_RATE = 300.0
 """The planned operations per second at which ``ENTRIES_S`` holds."""
 CHECKPOINT_SHARES = (1 / 16, 1 / 8, 1 / 4, 1 / 2)
-"""The choices for the interval of checkpoints, as shares of a run's expected entries.
+"""The choices for the number of log entries between two checkpoints, as shares of a run's expected entries.
 
-So every run has checkpoints, and nodes that start from one.
+All are below 1, so that every run has checkpoints, and nodes that start from one.
 """
 KEEP_ENTRIES = (5, 20, 100, 1000)
-"""The choices for how many entries stay in the log: from so few that any absence needs a snapshot, to all."""
+"""The choices for how many entries a node keeps in its log after a checkpoint. With the fewest, any absent node needs a
+snapshot to catch up; with the most, all entries stay.
+"""
 
 
 def draw(
@@ -294,7 +309,7 @@ def draw(
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.
-    # A string seed gives the same numbers everywhere. Each part has its own stream, so that it affects no other.
+    # A string seed is the same on every platform. Each part has its own generator, so that it affects no other.
     for_faults, for_operations, for_clients, for_settings = (
         random.Random(f"dkv-plan {seed} {part}") for part in ("faults", "operations", "clients", "settings")
     )
@@ -304,7 +319,7 @@ def draw(
         faults_mix = draw_mix(for_faults, kinds, chaos_s)
         fixed = _stranding(workload, kinds, chaos_s)
         faults = schedule(for_faults, faults_mix, ClusterShape(nodes), chaos_s, fixed, lasting_s)
-        if system != "dkv" and lasting_s is None:  # The drawn durations were made to outlast dkv's elections.
+        if system != "dkv" and lasting_s is None:  # The drawn durations outlast only dkv's fast elections.
             faults = until_failovers(faults, chaos_s)
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
@@ -338,6 +353,9 @@ def _stranding(workload: str, kinds: Sequence[str], chaos_s: float) -> list[Faul
 
 
 def _settings(rng: random.Random, duration_s: float, rate: float) -> dict[str, int]:
-    """Draw the nodes' settings. A higher rate gets a longer interval, so that checkpoints cost the nodes no more."""
+    """Draw the nodes' checkpoint settings.
+
+    A higher rate gets more entries between checkpoints, so that checkpoints do not become more frequent.
+    """
     entries = max(10, int(duration_s * ENTRIES_S * max(1.0, rate / USUAL_RATE) * rng.choice(CHECKPOINT_SHARES)))
     return {"checkpoint_entries": entries, "keep_entries": rng.choice(KEEP_ENTRIES)}

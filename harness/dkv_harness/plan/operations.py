@@ -1,7 +1,8 @@
-"""Draws the clients' operations and their times from a seed. It is an open loop: a slow cluster gets no less work.
+"""Draws the clients' operations and their times from a seed.
 
-Written values are unique. Each key is used for a while and then replaced, so that it has at most KEY_OPERATIONS_MAX
-operations and KEY_CLIENTS_MAX clients. That keeps every key quick to judge.
+The load is an open loop: a slow cluster gets no less work. Written values are unique. Each key is used for a while and
+then replaced, so that it has at most KEY_OPERATIONS_MAX operations and KEY_CLIENTS_MAX clients. That keeps the history
+of every key quick to check.
 """
 
 from __future__ import annotations
@@ -21,14 +22,16 @@ if TYPE_CHECKING:
 KEY_OPERATIONS_MAX = 1000
 KEY_CLIENTS_MAX = 10
 CLIENTS, CLIENT_RATE = (10, 200), 30.0
-"""The bounds of the default number of clients, and each client's operations per second.
+"""CLIENTS bounds the default number of clients, which is chosen so that each does CLIENT_RATE operations per second.
 
 An operation takes 10 to 50 ms on a busy machine.
 """
 LIST_OPERATIONS_MAX = 160
-"""The limit for a key that holds a whole list, which each operation reads and writes."""
+"""The most operations on a key that holds a list. It is lower because each operation transfers the whole list."""
 STORE_OPERATIONS_MAX = 200
-"""The limit for a key that stands for a whole store. Its keys are judged together, and again after each change."""
+"""The most operations on a plan's key that stands for several keys of the store. It is lower because these keys are
+checked together, and again after each change.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,7 @@ WORKLOADS: dict[str, Workload] = {
         operations=(60, STORE_OPERATIONS_MAX),
     ),
     "bank": Workload({"transfer": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(3, 6), operations=(60, STORE_OPERATIONS_MAX)),
-    # Its keys are replaced often, since first inserts have bugs of their own.
+    # The keys of list-append are replaced often, since the first insert of a key has bugs of its own.
     "list-append": Workload({"txn": (0.8, 1.0), "read": (0.05, 0.15)}, keys=(1, 2), operations=(8, 24)),
     "lock": Workload(
         {"read": (0.3, 0.5), "write": (0.1, 0.3), "cas": (0.3, 0.5), "delete": (0.02, 0.1)},
@@ -80,7 +83,7 @@ WORKLOADS: dict[str, Workload] = {
     "counter": Workload({"increment": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(2, 6), operations=(40, 400)),
 }
 WORKLOADS["watch"] = WORKLOADS["register"]
-"""The run adds watchers to these clients."""
+"""The register workload, to which the run adds watchers."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]
 """The register workload, beside clients that send requests ahead of their replies."""
 WORKLOADS["client"] = WORKLOADS["register"]

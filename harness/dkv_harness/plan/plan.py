@@ -20,7 +20,7 @@ from dkv_harness.history.text import NoText, clean
 FORMAT = "dkv-plan"
 VERSION = 1
 DEFAULTS_EVERY = "default_clients_every"
-"""The key in a plan's mix that ``Plan.has_defaults`` reads."""
+"""The key in ``Plan.mix`` whose value ``n`` means that every n-th client has default settings (``has_defaults``)."""
 
 
 class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):
@@ -49,8 +49,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The content of plan.json.
 
     The clients work for ``duration_s``, and all faults are healed ``quiet_s`` before the end. ``settings`` are those of
-    the nodes. ``mix`` records for the reader what the seed drew. ``origin`` names the plan from which this one was
-    shrunk.
+    the nodes. ``mix`` describes the weights and rates that the seed drew, mainly for a human reader. ``origin`` names
+    the plan from which this one was shrunk.
     """
 
     format: str = FORMAT
@@ -72,7 +72,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_steady(self) -> bool:
-        """Whether the faults come one at a time, at an interval that was asked for."""
+        """Whether the faults come one at a time, at a fixed interval that the user asked for."""
         return "every_s" in self.mix
 
     @property
@@ -95,7 +95,7 @@ def to_json(plan: Plan) -> bytes:
 
 
 def from_json(data: bytes) -> Plan:
-    """Decode a plan in any encoding. Raises UsageError if it is not a plan, or is of another version."""
+    """Decode a plan, in any supported text encoding. Raises UsageError if it is not a plan of this version."""
     try:
         plan = msgspec.json.decode(clean(data), type=Plan, strict=False)
     except (msgspec.DecodeError, NoText) as error:
@@ -108,7 +108,7 @@ def from_json(data: bytes) -> Plan:
 
 
 def _numbers(told: Any) -> Any:
-    """Convert strings of digits back into numbers, in a value without a schema. An editor may have quoted them."""
+    """Convert numeric strings back into numbers, anywhere in a JSON value. An editor may have put them in quotes."""
     if isinstance(told, dict):
         return {name: _numbers(value) for name, value in told.items()}
     if isinstance(told, list):
@@ -124,7 +124,7 @@ def to_lines(operations: Sequence[PlannedOperation]) -> bytes:
 
 
 def from_lines(data: bytes, expected: Operations) -> list[PlannedOperation]:
-    """Decode operations.jsonl in any encoding. Raises UsageError if it does not match the plan's digest."""
+    """Decode operations.jsonl, in any supported text encoding. Raises UsageError if its digest is not ``expected``."""
     try:
         operations = msgspec.json.Decoder(PlannedOperation, strict=False).decode_lines(clean(data))
     except (msgspec.DecodeError, NoText) as error:
