@@ -21,8 +21,8 @@ from dkv_harness.workloads.recorder import Recorder
 
 NAME = FOLDER = "backups"
 EVERY_S, USUAL_MAX = 20.0, 10
-"""The default number of backups: one per ``EVERY_S`` of the run, up to ``USUAL_MAX``. Restoring and reading one takes
-about two seconds, so they make a run a tenth longer at most.
+"""By default a run takes one backup per ``EVERY_S``, up to ``USUAL_MAX``. Restoring and reading one takes about two
+seconds, so backups make a run at most a tenth longer.
 """
 AGAIN_S = 0.2
 """The pause after a node has refused a backup, before the next node is asked."""
@@ -39,7 +39,7 @@ def backups_for(duration_s: float) -> int:
 
 
 def moments(plan: Plan, count: int) -> list[float]:
-    """Choose when to take backups: one time in each of ``count`` equal parts of the run before its quiet end.
+    """Choose when to take backups: one time in each of ``count`` equal parts of the period in which faults occur.
 
     The time lies in the second half of a fault if the part has one, and otherwise in the middle of the part. The choice
     has its own random generator, so a seed's plan is the same with any number of backups.

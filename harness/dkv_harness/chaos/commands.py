@@ -190,7 +190,10 @@ class Setting:
 
 
 def chaos(*, as_json: bool, **options: Any) -> int:
-    """Run the command and return its exit code. Raises HarnessError for trouble other than a finding in the system."""
+    """Run the command and return its exit code. Raises HarnessError if the run itself cannot be done.
+
+    A violation in the system under test is not an error: it is reported by the exit code.
+    """
     given = options["replay"] or options["shrink"]
     former = load_manifest(given) if given else None
     setting = _setting(options, former, as_json)
@@ -212,7 +215,8 @@ def chaos(*, as_json: bool, **options: Any) -> int:
         verdict = execute(pair, out, setting)
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
         return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
-    except NodeDied as death:  # Only the nodes can tell whether a setting is valid.
+    except NodeDied as death:
+        # Only the nodes can tell whether a setting is valid, so a bad one shows as a node that exits at its start.
         if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
             raise UsageError(f"{REFUSED_SETTING}: {death.log_lines[-1]}") from death
         raise
@@ -264,9 +268,10 @@ def _refusal(log: Sequence[str], settings: Collection[str]) -> str:
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
-    """Build the ``Setting`` from the options. What they leave open comes from ``former``, a repeated run's manifest.
+    """Build the ``Setting`` from the options. When a run is repeated, its manifest ``former`` supplies the defaults.
 
-    If the kernel network is requested, or is available under ``auto``, this enters its namespace.
+    If the kernel network is requested, or is available under ``auto``, this process is replaced by the same command in
+    a new network namespace, unless it is in one already.
     """
     system = former.system if former else options["system"]
     if system != "dkv" and (
@@ -303,9 +308,10 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
 
 
 def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fuse: bool) -> float | None:
-    """Return the write-back interval of the testbed's file system, or None for never.
+    """Return the age at which unflushed writes survive a power loss on the testbed's disks, or None for never.
 
-    A repeated run keeps its recorded interval unless ``asked_s`` is given, even if its adapter's has changed since.
+    Unless ``asked_s`` is given, a repeated run keeps its recorded value, even if its adapter's default has changed
+    since.
     """
     usual_s = former.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
     if asked_s is not None and system == "dkv" and not fuse:
@@ -368,7 +374,10 @@ def _settings(typed: Sequence[str], system: str) -> dict[str, int | str]:
 def execute(
     pair: Pair, out: Path, setting: Setting, make_controller: Callable[[Target], Controller] | None = None
 ) -> Verdict:
-    """Run one plan, record it in ``out`` and return its verdict. ``make_controller`` builds an optional controller."""
+    """Run one plan, record it in ``out`` and return its verdict. ``pair`` is the plan and its operations.
+
+    ``make_controller``, if given, makes the ``Controller`` that paces the run.
+    """
     plan, operations = pair
     is_dkv = plan.system == "dkv"
     adapter = None if is_dkv else adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
@@ -453,7 +462,8 @@ def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
             shutil.rmtree(path)
         verdict = execute(pair, path, replace(setting, as_json=True))
         reports.write(path)
-        if verdict.validity is Validity.VALID:  # The nodes' data would take hundreds of megabytes for each seed.
+        if verdict.validity is Validity.VALID:
+            # Delete the nodes' data, which would take hundreds of megabytes for each seed.
             shutil.rmtree(path / CLUSTER)
         return verdict
 
@@ -522,7 +532,8 @@ class _Trials:
         path = self._out / f"trial-{self._count}"
         try:
             verdict = execute(pair, path, self._setting)
-        except (Refused, Undecided) as error:  # A cluster that did not start is no evidence, and the search goes on.
+        except (Refused, Undecided) as error:
+            # A cluster that did not start says nothing about the plan, so the search goes on.
             self._say(f"a run could not be done, and counts as one that did not fail: {error}")
             shutil.rmtree(path, ignore_errors=True)
             return Outcome(False)

@@ -1,8 +1,8 @@
-"""Finds the folder from which a kept run can be repeated.
+"""Finds the working directory in which a recorded run can be repeated.
 
-A node command such as ``./my-raft`` and an adapter such as ``my_adapter:MyStore`` name files relative to the folder
-in which the run was started. The current folder is preferred if it has them, so that a replay tries the program that
-the user is working on, which may be another checkout.
+A node command such as ``./my-raft`` and an adapter such as ``my_adapter:MyStore`` name files relative to the folder in
+which the run was started. The current folder is preferred if it has these files, so that a replay tries the program
+that the user is working on, which may be another checkout.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ PROJECT_FILES = ("Cargo.toml", "go.mod", "package.json", "pyproject.toml", "pom.
 def relative_names(system: str, node_command: str | None) -> set[str]:
     """Return the relative paths that the adapter's name and the node command may refer to.
 
-    Packages end in a slash. Most of the results are ordinary words of the command and exist nowhere.
+    Paths of Python packages end in a slash. The result is only a set of candidates: most are ordinary words of the
+    command, and no such file exists.
     """
     words = re.findall(r"""[^\s'"=;&|]+""", node_command or "")
     modules = re.findall(r"\s-m\s*([\w.]+)", node_command or "") + re.findall(r"^([\w.]+):", system)
@@ -29,11 +30,11 @@ def relative_names(system: str, node_command: str | None) -> set[str]:
 
 
 def folder_for(names: Collection[str], here: Path, started_in: str | None, run: Path) -> Path:
-    """Return the first folder that has the most of ``names``: ``here``, ``started_in``, or a folder above the run.
+    """Return the folder in which most of ``names`` exist: ``here``, ``started_in``, or a folder above the run.
 
-    The folders above the run cover a project that was moved with its runs, and runs that did not record where they were
-    started. A world-writable folder such as /tmp is not taken for a project. If no folder has any of the names,
-    ``PROJECT_FILES`` decides between ``here`` and ``started_in``.
+    On a tie the earlier one wins. The folders above the run cover a project that was moved with its runs, and runs that
+    did not record where they were started. A world-writable folder such as /tmp is not taken for a project. If no
+    folder has any of the names, ``PROJECT_FILES`` decides between ``here`` and ``started_in``.
     """
     known = [here, *([Path(started_in)] if started_in else [])]
     above = [folder for folder in run.resolve().parents if not folder.stat().st_mode & stat.S_IWOTH]
@@ -46,6 +47,6 @@ def folder_for(names: Collection[str], here: Path, started_in: str | None, run: 
 def _count(folder: Path, names: Collection[str]) -> int:
     """Count the names that exist in ``folder``.
 
-    A name without a slash counts only if it is a file: ``go run .`` means neither ~/go nor /run.
+    A name without a slash counts only if it is a file. Otherwise ``go run .`` would match the folders ~/go and /run.
     """
     return sum((os.path.exists if "/" in name else os.path.isfile)(folder / name) for name in names)

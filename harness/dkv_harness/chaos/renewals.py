@@ -27,7 +27,10 @@ class Renewals:
     count: int = 0
 
     async def run(self) -> None:
-        """Renew at even intervals. The last renewal follows the faults, so a restart cannot hide a missed reload."""
+        """Renew at even intervals.
+
+        The last renewal comes after all faults, so that no restart can hide a node's failure to reload its certificate.
+        """
         times = max(2, round(self.plan.duration_s / EVERY_S))
         for number in range(1, times + 1):
             await asyncio.sleep(self.plan.duration_s * number / times - self.clock())

@@ -1,8 +1,8 @@
-"""``Run`` is the experiment of ``dkv-harness chaos``: clients execute a plan while the nemesis injects its faults.
+"""``Run`` is the experiment of ``dkv-harness chaos``: clients execute a plan while the ``Nemesis`` injects its faults.
 
 After the last fault comes the final phase (``dkv_harness.experiment.final_phase``), then the checks of watchers,
 certificates and backups, then the verdict. Unless ``keep_going`` is set, a violation ends the run at once: every
-process is frozen, and the data stay as they were.
+process is paused ("frozen"), so that the data stay as they were.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ EMPTY_KEYS = 5
 
 @dataclass(frozen=True)
 class Progress:
-    """The current state of a run, for the progress display. ``judged`` and ``recorded`` count history events."""
+    """The current state of a run, for the progress display.
+
+    ``recorded`` counts the events of the history, and ``judged`` those that the online checker has checked.
+    """
 
     phase: str
     elapsed_s: float
@@ -67,7 +70,7 @@ class Progress:
 
 
 class Controller(Protocol):
-    """Paces a run by a signal that the run itself cannot see, such as an alert.
+    """Lets a caller decide when a run's steps happen, by a signal that the run cannot see, such as an alert.
 
     ``kinds`` are the controller's own kinds of faults, which the plan may name.
     """
@@ -257,7 +260,8 @@ class Run:
         own = self._audit.checks() if self._audit else []
         if self._pipelines is not None:
             own.append(self._pipelines.check())
-        if not experiment.is_stopped:  # A stopped run has a finding already, and was too short to test its faults.
+        # A stopped run has found a violation already, and was too short to inject all its faults.
+        if not experiment.is_stopped:
             reasons = [reason for _, reason in due if reason is not None]
             own.append(checks.harmed(len(reasons), reasons.count("")))
             if self._plan.nodes > 1:

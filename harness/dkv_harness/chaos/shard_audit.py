@@ -1,8 +1,9 @@
 """Extra checks for a sharded run: polls the nodes' slot tables, and verifies marker keys spread over all slots.
 
-A workload uses only a few slots at a time, and retries a write only within its timeout. So an extra client writes a new
-key (a *marker*) many times a second, each under an idempotency id and some with a time to live. When a marker's slot
-has moved, the client reads the key and repeats the write. It also sends transactions under one id to two nodes at once.
+Keys are hashed into slots, and the table assigns each slot to a Raft group. A workload uses only a few slots at a time,
+and retries a write only within its timeout. So an extra client writes a new key (a *marker*) many times a second, each
+under an idempotency id and some with a time to live. When a marker's slot has moved, the client reads the key and
+repeats the write, which must not be applied again. It also sends transactions under one id to two nodes at once.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ NAME, TABLES = "marker keys", "shards.jsonl"
 POLL_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5
 REQUEST_TIMEOUT_S = 2.0
 EXPIRING_EVERY, TTL_S = 3, 3.0
-"""Every third marker has a time to live, which is long enough for some of them to move before they expire."""
+"""Every third marker (EXPIRING_EVERY) has the time to live TTL_S, which lets some of them move before they expire."""
 REMEMBERED_S = 60.0
-"""A write is repeated only within this time. dkv remembers ids for ten minutes of its own clock, but faults can make
-that clock run faster.
+"""A marker's write is repeated only within this time. dkv remembers idempotency ids for ten minutes by its own clock,
+but faults can make that clock run faster.
 """
 KEYS_MAX = 2000
 """The most markers that are tracked, because all are read at the end. A longer run forgets the oldest."""
@@ -42,7 +43,8 @@ END_S = 20.0
 class Marker:
     """A key that is written once, with its own name as value and as idempotency id.
 
-    ``has_ttl`` means that it has a time to live. ``epoch`` is its slot's epoch when it was written or last checked.
+    ``has_ttl`` means that it has a time to live. ``epoch`` is its slot's epoch when it was written or last checked; a
+    different epoch later means that the slot has moved.
     """
 
     key: str
@@ -155,7 +157,8 @@ class ShardAudit:
     async def _hedge(self) -> None:
         """Keep sending a transaction to two nodes at once under one id, and check that both report the same revision.
 
-        One group of such a transaction only reads, so no key makes the two attempts exclude each other there.
+        The transaction sets one key and reads another. In the group of the key that is only read, nothing makes the two
+        attempts conflict, so only the id can keep both from being applied.
         """
         for number in itertools.count():
             await asyncio.sleep(HEDGE_S)

@@ -20,11 +20,13 @@ MARGIN_S = 1.5
 """How long a truncated plan continues after the violation, which may come a little later in a rerun."""
 SHORTEST_S = 0.2
 WHOLE = 5
-"""Until it fails, the whole plan gets this multiple of ``reruns``: if it does not fail again, nothing can be shrunk."""
+"""Until its first failure, the original plan may be run up to WHOLE times ``reruns``. It gets more runs than a
+candidate, because nothing can be shrunk unless it fails again.
+"""
 ROUNDS_MAX = 3
-"""How often a fault's duration, or the number of clients, is halved at most."""
+"""The most times that a fault's duration, or the number of clients, is halved."""
 CONFIRMATIONS = 3
-"""The number of extra runs of the best plan. Among many candidates, one will have failed its few runs by chance."""
+"""The number of extra runs of the best plan. Among many candidates, one may have failed its few runs by mere chance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,10 +106,9 @@ class Shrinker:
         self.say(f"{candidate.name}: {candidate.tally}")
 
     def _try(self, name: str, pair: Pair) -> bool:
-        """Run a candidate, and keep it if it fails at least as often as the last plan kept. Returns whether it was
-        kept.
+        """Run a candidate, and keep it if it fails at least as often as the last plan kept.
 
-        Its runs stop as soon as it can no longer reach that rate.
+        Returns whether it was kept. Its runs stop as soon as it can no longer reach that rate.
         """
         candidate, passes_max = Candidate(name, pair), self.reruns * (1 - self.kept[-1].rate)
         while candidate.runs < self.reruns:
@@ -120,8 +121,9 @@ class Shrinker:
         return True
 
     def _confirm(self) -> None:
-        """Rerun the best plan, and again if that makes another plan the best. When time is up, only the first is
-        rerun.
+        """Run the best plan CONFIRMATIONS more times. If another plan then ranks best, confirm that one too, and so on.
+
+        The first plan is confirmed even if the time is up; the others are not.
         """
         while (best := self.best) and not best.is_confirmed:
             self.say(f"running the best plan {CONFIRMATIONS} times more ({best.name})")
@@ -134,7 +136,8 @@ class Shrinker:
     def _until_violation(self) -> None:
         """Try to end the plan soon after the latest violation seen.
 
-        What follows a violation cannot have caused it, but a rerun's violation may come later and be cut off.
+        What follows a violation cannot have caused it. The shorter plan must still be tried, because in a rerun the
+        violation may come later, after the new end.
         """
         end_s = milli(max(failure.at_s for failure in self.kept[-1].failures) + MARGIN_S)
         if end_s < self._pair[0].duration_s:

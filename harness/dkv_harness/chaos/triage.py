@@ -20,8 +20,8 @@ from dkv_harness.terminal import clean, counted
 class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An entry in the file of known violations.
 
-    It matches by the check's name and by ``sentence``, a regular expression for the finding. A seed would not do,
-    because it does not reproduce an outcome.
+    It matches a violated check whose name is in ``checks`` and whose message matches the regular expression
+    ``sentence``. Violations are not identified by seed, because a seed does not reproduce an outcome.
     """
 
     name: str
@@ -35,8 +35,9 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"`sentence` is not a regular expression: {error}") from error
 
     def covers(self, check: Check) -> bool:
-        """Whether this entry matches the check. If the check lists several findings, such as crashes, all must
-        match.
+        """Whether this entry matches the check.
+
+        If the check lists several findings, such as crashes, all of them must match.
         """
         findings = check.detail.get("all") or [check.sentence]
         return check.name in self.checks and all(re.search(self.sentence, finding) for finding in findings)
@@ -85,7 +86,10 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
-    """Classify one seed's verdict. It is known only if every violated check is, so an old bug cannot hide a new one."""
+    """Classify one seed's verdict.
+
+    It counts as known only if every violated check is known, so that an old bug cannot hide a new one.
+    """
     figures = verdict.statistics
     fired = [check.detail["fired"] for check in verdict.checks if check.name == HARM and check.detail]
     ok, faults = figures["ok"], fired[0] if fired else sum(figures["faults"].values())
