@@ -11,7 +11,7 @@ from dkv_harness.errors import explained
 
 
 def main() -> None:
-    """Run one verb, and exit with its exit code."""
+    """Run the subcommand that the command line names, and exit with its exit code."""
     terminal.prepare()
     signals.install()
     code: Any = 0
@@ -20,7 +20,8 @@ def main() -> None:
             verbs(prog_name="dkv-harness")
         except SystemExit as end:
             code = end.code
-        sys.stdout.flush()  # Python would flush at exit, but report a failure in its own way.
+        # Flush here: Python would do it at exit, but report a failure with its own message and exit code.
+        sys.stdout.flush()
     except OSError as error:
         print(f"dkv-harness: {explained(error)}", file=sys.stderr)
         code = code or 1

@@ -1,10 +1,11 @@
-"""Tries every kind of fault on a small real cluster, and reports which kinds work on this machine.
+"""``dkv-harness doctor``: tries every kind of fault on a small real cluster, and reports which work on this machine.
 
-A kind *works* if it was injected by the best means and had an effect. It has a *substitute* if the nodes' own hook
-stands in for the kernel's network. Otherwise it is *not available*, with a reason.
+A kind *works* if it was injected by the preferred means and had an effect. It has a *substitute* if links were cut by
+the hook in dkv's own transport, because the kernel's packet filter is unavailable. Otherwise it is *not available*,
+with a reason.
 
-Kinds that end processes are tried together, each on its own node, to save restarts. A majority does not matter here.
-The last faults are not healed, because the cluster is thrown away.
+Kinds that end processes are tried together, each on its own node, to save restarts. It does not matter here that the
+cluster loses its majority. The last faults are not healed, because the cluster is thrown away.
 """
 
 from __future__ import annotations
@@ -34,14 +35,20 @@ from dkv_harness.workloads.large_writes import press
 NODES = 3
 POLL_INTERVAL_S = 0.1
 READY_S = 20.0
-"""For all nodes to serve again."""
+"""The timeout for all nodes to serve again after their restart."""
 EFFECT_S, EFFECT_POLL_S = 15.0, 0.1
-"""For a fault to be met by a message, a write or a point. That may take an election on a busy machine."""
+"""The timeout for a fault to take effect (EFFECT_S), and the interval at which that is checked (EFFECT_POLL_S).
+
+A fault takes effect only when a message, a write or a crash point runs into it. On a busy machine that may have to wait
+for an election.
+"""
 LASTS_S = 0.1
-"""Of a fault that blinks."""
+"""The planned duration of every fault. It matters only for faults that act repeatedly for as long as they last."""
 RELAY_DELAY_S = 0.001
 BELOW_TABLE = (Family.CLIENTS, Family.RESETS)
-"""These families are tried on a link of their own, and a machine may lack them."""
+"""The fault families that ``Doctor`` leaves out. ``examine_relay`` and ``examine_reset`` try them separately, and it is
+no failure if a machine lacks them.
+"""
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)
 GENTLE = tuple(
@@ -50,9 +57,12 @@ GENTLE = tuple(
     if kind.family in (Family.LINKS, Family.CLOCK, Family.PAUSE)
     or name in ("some-messages", "disk-full", "slow-fsync", "transfer")
 )
-"""After which every process is the same as before; one after the other."""
+"""The kinds that end no process. They are tried one after the other."""
 DEADLY = (("io-error",), ("kill", "power-loss"), ("torn-write", "kill-at-fsync", "kill-at-point"))
-"""Rounds, in which each kind has a node of its own. A failing disk is met only while the others take writes."""
+"""The kinds that end a process, in rounds. The kinds of one round are tried at once, each on its own node.
+
+``io-error`` has a round to itself, because a node runs into a failing disk only while the other nodes accept writes.
+"""
 QUICK = {
     "volatile_s": 0.1,
     "voting_s": 0.1,
@@ -62,7 +72,9 @@ QUICK = {
     "point": "send.before",
     "kill_at": 1,
 }
-"""In place of what a draw gives: as little time as shows the effect; a point that every node passes at once."""
+"""Overrides of the randomly drawn parameters of a fault: the shortest times that still show an effect, and a crash
+point that every node reaches at once.
+"""
 PARTS = {
     "partition-ring": ("partition-bridge",),
     "kill-follower": ("kill",),
@@ -96,11 +108,11 @@ PARTS = {
     **dict.fromkeys(("zero-block", "cut-file", "lose-file", "damaged-election"), ("flip-bit",)),
     "purge": ("partition-minority-leader", "remove"),
 }
-"""The kinds that are not tried, each with the simpler kinds that use the same means."""
+"""The composite kinds, which are not tried themselves. Each is judged by the simpler kinds that use the same means."""
 
 
 class State(StrEnum):
-    """The verdict on a kind."""
+    """Whether a kind of fault can be injected on this machine."""
 
     WORKS = "works"
     SUBSTITUTE = "substitute"
@@ -142,7 +154,10 @@ class Doctor:
         self._world: World | None = None
 
     async def examine(self) -> list[Finding]:
-        """Every kind but those BELOW_TABLE, in the catalog's order. Raises HarnessError if no cluster starts."""
+        """Return a finding for every kind outside BELOW_TABLE, in the order of the catalog.
+
+        Raises HarnessError if the cluster does not start.
+        """
         self._say("starting a small cluster")
         await self._target.system.start()
         try:
@@ -171,7 +186,8 @@ class Doctor:
             found += await asyncio.gather(*(self._try(world, kind, (node,)) for kind, node in pairs))
             await self._wait_ports(world)
         await self._wait_ready(world)
-        self._say("changing the members")  # one comes, is damaged and removed; another leaves; two do for the rest
+        # A node is added, damaged and removed, and n3 leaves. The two remaining nodes are enough for the last faults.
+        self._say("changing the members")
         found.append(await self._try(world, "add", (), heal=False))
         await world.seen_since(world.clock())
         found.append(await self._try(world, "flip-bit", (world.system.nodes[-1],), heal=False))
@@ -217,7 +233,10 @@ class Doctor:
         return replace(finding, why="" if fired else "done; its effect cannot be seen from outside")
 
     async def _wait_effect(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """The probe's answer, as soon as it is True. A disk is met only by writes, so some are sent."""
+        """Poll the fault's probe until it reports an effect or EFFECT_S have passed, and return its last answer.
+
+        A disk fault takes effect only when the node writes, so writes are sent meanwhile.
+        """
         kind, give_up = KINDS[fault.kind], world.clock() + EFFECT_S
         while not (fired := await kind.probe(world, fault, injection)) and world.clock() < give_up:
             if kind.family is Family.DISK:
@@ -238,7 +257,7 @@ class Doctor:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _wait_ports(self, world: World) -> None:
-        """Wait until the fault port of every restarted node answers again."""
+        """Wait until the fault port (the HTTP port for injecting faults) of every restarted node answers again."""
         if world.hooks is not None:
             for name in world.view.nodes:
                 await world.tell(name, world.hooks.heal)
@@ -254,20 +273,23 @@ def _serves(view: View) -> bool:
 
 
 def examine_fuse() -> Finding:
-    """Whether programs without hooks can lose power here. dkv does not need that, so the exit code ignores it."""
+    """Check whether the FUSE disk can simulate power loss here, for systems that have no fault hooks of their own.
+
+    dkv does not need it, so the result does not affect the exit code of ``doctor``.
+    """
     reason = mounts.available()
     return Finding("power-loss", Family.POWER, State.NOT_AVAILABLE if reason else State.WORKS, "FUSE", reason or "")
 
 
 def examine_faketime() -> Finding:
-    """Whether the clocks of programs without hooks can be set here. The exit code ignores that too."""
+    """Check whether libfaketime can set the clocks of other systems here. The result does not affect the exit code."""
     reason = faketime.available()
     state = State.NOT_AVAILABLE if reason else State.WORKS
     return Finding("clock-jump", Family.CLOCK, state, "libfaketime", reason or "")
 
 
 async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str, kind: str, link: Link) -> Finding:
-    """Whether the packets of this link can be delayed here. The exit code ignores that too."""
+    """Check whether the packets of ``link`` can be delayed here. The result does not affect the exit code."""
     reason = kernel_reason
     if kernel is not None:
         try:
@@ -280,7 +302,7 @@ async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str, kind: 
 
 
 async def examine_reset(kernel: KernelNetwork | None, kernel_reason: str) -> Finding:
-    """Whether a connection can be reset here. The exit code ignores that too."""
+    """Check whether a TCP connection can be reset here. The result does not affect the exit code."""
     reason = kernel_reason
     if kernel is not None:
         await kernel.heal()
@@ -297,7 +319,7 @@ async def examine_reset(kernel: KernelNetwork | None, kernel_reason: str) -> Fin
 async def _passes(kernel: KernelNetwork, link: Link) -> bool:
     if link[1] != CLIENTS:
         return bool((await kernel.passes([link]))[link])
-    try:  # The node has ended, so its refusal is what comes over the link.
+    try:  # The node's process has ended by now, so a refused connection shows that packets pass the link.
         await asyncio.wait_for(asyncio.open_connection(kernel.addresses[link[0]], ports.LOW.rest), READY_S)
     except OSError as error:
         return isinstance(error, ConnectionRefusedError)
@@ -305,6 +327,6 @@ async def _passes(kernel: KernelNetwork, link: Link) -> bool:
 
 
 def counted(findings: Iterable[Finding]) -> dict[State, int]:
-    """How many kinds of each state."""
+    """Count the findings in each state."""
     states = [finding.state for finding in findings]
     return {state: states.count(state) for state in State}

@@ -1,4 +1,4 @@
-"""The errors with which a verb can end, each with an exit code that scripts may rely on."""
+"""The errors with which a subcommand of ``dkv-harness`` can end, each with an exit code that scripts may rely on."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ class HarnessError(Exception):
 
 
 class Refused(HarnessError):
-    """The verb was not done, or failed for certain."""
+    """The command was not carried out, or definitely failed."""
 
 
 class Undecided(HarnessError):
-    """The verb was begun, but its outcome is unknown. ``dkv-harness status`` shows more."""
+    """The command was begun, but its outcome is unknown. ``dkv-harness status`` shows the cluster's present state."""
 
     exit_code = VerbExit.UNKNOWN
 
@@ -32,11 +32,11 @@ class UsageError(HarnessError):
 
 
 class AdapterCode:
-    """The base of an adapter's classes, by which ``exits`` knows their methods in a traceback."""
+    """A marker base class, by which ``dkv_harness.exits`` recognizes an adapter's methods in a traceback."""
 
 
 class AdapterBug(Exception):
-    """An adapter broke its contract. This is no HarnessError, because polling loops would take that as temporary."""
+    """An adapter broke its contract. It is not a HarnessError, because polling loops would retry after one of those."""
 
 
 _MEANINGS = {
@@ -69,7 +69,7 @@ def explained(error: OSError) -> str:
 
 
 class NodeDied(Refused):
-    """A node ended while a verb waited for it. The message has the last lines of its log."""
+    """A node's process ended while a command waited for it. The message includes the last lines of its log."""
 
     def __init__(self, name: str, exit_code: int | None, log_lines: list[str]) -> None:
         self.name, self.exit_code_of_node, self.log_lines = name, exit_code, log_lines
@@ -85,5 +85,9 @@ def describe_exit(exit_code: int | None) -> str:
 
 
 def how_to_install(extra: str) -> str:
-    """Return the advice for a missing extra. dkv is in no package index, where its name may be another project's."""
+    """Return the advice on how to install a missing extra.
+
+    It names the checkout, because dkv is in no package index, and a package called ``dkv`` there may be another
+    project's.
+    """
     return f"run `pip install '.[{extra}]'` in the checkout of dkv"

@@ -1,8 +1,8 @@
-"""Ends the commands that give verdicts, with the right exit code.
+"""Runs the commands that give a verdict, such as ``chaos`` and ``check``, and makes them exit with the right code.
 
 Invariant: exit code 1 always means that the system under test violated a check. Python itself exits with 1 after a
-traceback, and so do libraries that cannot write, and a script would take that for a violation. So all other failures
-are caught here.
+traceback, and so do libraries that cannot write their output, and a script would take that for a violation. So all
+other failures are caught here and get another code.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ VERDICTS = {
 
 
 class Results:
-    """Tracks whether a verb could write all its results, such as its verdict and its reports."""
+    """Tracks whether a command could write all its results, such as its verdict and its reports."""
 
     def __init__(self) -> None:
         self.whole = True
@@ -36,23 +36,23 @@ class Results:
 
     @contextmanager
     def writing(self, what: str) -> Iterator[None]:
-        """Write ``what`` within the block. If that fails, print a message and go on."""
+        """Guard a block that writes the result called ``what``. If it fails, note that, print a message and go on."""
         try:
             yield
             sys.stdout.flush()
         except (HarnessError, OSError) as error:
             self.whole = False
             why = explained(error) if isinstance(error, OSError) else error
-            with suppress(OSError):  # it may be full, too
+            with suppress(OSError):  # stderr may be unwritable too (a full disk).
                 print(f"dkv-harness: {what} could not be written: {why}", file=sys.stderr)
 
     def code(self, verdict: int) -> int:
-        """Return the verdict's exit code, or TROUBLE if a result was not written. A violation outweighs that."""
+        """Return the exit code: ``verdict``, or TROUBLE if a result was not written. A violation is always reported."""
         return verdict if self.whole or verdict == VerdictExit.INVALID else VerdictExit.TROUBLE
 
 
 def wants_json(context: click.Context, output: str | None) -> bool:
-    """Whether the output is JSON, by the verb's own ``-o`` or else by the one before the verb."""
+    """Whether to print JSON. The subcommand's ``-o`` (``output``) overrides an ``-o`` given before the subcommand."""
     return (output or (context.obj or {}).get("output")) == "json"
 
 
@@ -60,7 +60,7 @@ def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
     """Run ``work`` and exit with the code that it returns. Any exception becomes a message and a code other than 1."""
     try:
         code = work(as_json)
-        sys.stdout.flush()  # what was printed is a result as well
+        sys.stdout.flush()  # A failure to write the printed output must be caught here too.
         sys.exit(code)
     except HarnessError as error:
         found, sentence = error.exit_code if isinstance(error, UsageError) else VerdictExit.TROUBLE, str(error)
@@ -68,7 +68,7 @@ def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
         found, sentence = VerdictExit.INTERRUPTED, "interrupted: every process was ended, and nothing was judged"
     except Exception as error:
         found, sentence = VerdictExit.TROUBLE, _unexpected(error)
-    with suppress(OSError):  # if that is what cannot be written, the exit code has to do
+    with suppress(OSError):  # If the message cannot be written either, only the exit code reports the failure.
         if as_json:
             print(json.dumps({"ok": False, "error": sentence, "exit_code": found}), flush=True)
         else:

@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 
 
 class MakeCluster(Protocol):
-    """Starts a cluster of ``n`` nodes, and returns it when it serves.
+    """The function that the fixtures provide: it starts a cluster of ``n`` nodes, and returns it once it serves.
 
-    - ``faults``: families and kinds as for ``dkv-harness chaos``, which are injected from the start for at most
-      ``time_s``. With "none" there are only the faults that the test makes itself.
-    - ``system``: another store than dkv, by its name or its adapter.
+    - ``faults``: the fault families and kinds, as for ``dkv-harness chaos``. They are injected from the start, for at
+      most ``time_s`` seconds. With "none" there are only the faults that the test injects itself.
+    - ``system``: a store other than dkv, given by its name or its adapter class.
     - ``more``: groups, replicas, zones, tls, tokens, fuse, writeback_s, network, node_command, port_offset, and force,
       which allows more nodes than this machine can be expected to hold.
     """
@@ -69,13 +69,16 @@ class MakeCluster(Protocol):
 
 @pytest.fixture
 def dkv_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
-    """Makes clusters, each with the test's own directory; they are stopped at the test's end."""
+    """Provide a function that starts clusters in the test's own directory. They are stopped when the test ends."""
     yield from _clusters(tmp_path, f"pytest {shlex.quote(request.node.nodeid)}")
 
 
 @pytest.fixture(scope="session")
 def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeCluster]:
-    """The same for fixtures of any scope. A cluster is stopped when the session ends, or when its ``with`` does."""
+    """Like ``dkv_cluster``, but for fixtures of any scope.
+
+    A cluster is stopped at the end of the session, or earlier if it is used in a ``with`` block.
+    """
     yield from _clusters(tmp_path_factory.mktemp("dkv"), "pytest")
 
 

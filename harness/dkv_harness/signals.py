@@ -1,8 +1,8 @@
-"""SIGTERM and SIGHUP end a verb as Ctrl-C does: by a KeyboardInterrupt, after everything was stopped in order.
+"""Makes SIGTERM and SIGHUP end a command as Ctrl-C does: with a KeyboardInterrupt, after an orderly shutdown.
 
-A handler must not raise while an event loop runs, because the loop would log the exception as that of a callback and
-go on. So the handler cancels the loop's main task, and ``run`` raises afterwards. asyncio does the same for Ctrl-C,
-but not in a shell's background, where SIGINT is ignored.
+A handler must not raise while an event loop runs, because the loop would log the exception as that of a callback and go
+on. So the handler cancels the loop's main task, and ``run`` raises afterwards. asyncio does the same for Ctrl-C, but
+not in a shell's background job, where SIGINT is ignored.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 ECHO_S = 1.0
-"""A signal within this time of the last one is ignored: `timeout` and a closing terminal each send two."""
+"""A signal this soon after the previous one is ignored, because `timeout` and a closing terminal each send two."""
 
 _signalled_s: float | None = None
 _cancel: Callable[[], None] | None = None
@@ -25,7 +25,7 @@ _cancel: Callable[[], None] | None = None
 
 
 def install() -> None:
-    """Handle both signals from now on. A SIGHUP that is ignored, as under nohup, stays ignored."""
+    """Handle SIGTERM and SIGHUP from now on. If SIGHUP is being ignored, as under nohup, it stays ignored."""
     signal.signal(signal.SIGTERM, _interrupt)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
         signal.signal(signal.SIGHUP, _interrupt)
@@ -48,7 +48,8 @@ def run(work: Coroutine[Any, Any, T], loop_factory: Callable[[], asyncio.Abstrac
 
     async def main() -> T:
         tasks.extend(filter(None, [asyncio.current_task()]))
-        if _signalled_s is not None:  # It came when no task could be cancelled, as at the end of the run before.
+        # A signal came while there was no task to cancel, for example at the end of the previous ``run``.
+        if _signalled_s is not None:
             raise asyncio.CancelledError
         return await work
 
@@ -64,7 +65,7 @@ def run(work: Coroutine[Any, Any, T], loop_factory: Callable[[], asyncio.Abstrac
     except BaseException as error:
         if _signalled_s is None:
             raise
-        # A signal to the process group ends helper processes too, and their end may be what the work raised.
+        # A signal to the process group also ends helper processes, so the error may be only a consequence of it.
         raise KeyboardInterrupt from error
     finally:
         _cancel = None

@@ -21,14 +21,19 @@ Link = tuple[str, str]
 """A directed pair of nodes: from the sender to the receiver."""
 
 CLIENTS = "clients"
-"""Stands for all clients, and the testbed itself, as one end of a link."""
+"""The name that stands for all clients, and the testbed itself, as one end of a link."""
 
 acting_process: ContextVar[int | None] = ContextVar("acting_process", default=None)
-"""The history process on whose behalf the current task is acting, for protocols in which clients have names."""
+"""The id of the history's process (logical client) for which the current task is acting.
+
+It serves protocols in which clients have names.
+"""
 
 Token = Any
-"""A version token: a number of whichever type the adapter uses. It is ``Any`` because compiled code would refuse a
-float for an int, and round an int that was declared a float.
+"""A key's version, as a cas names it: a number of whichever type the adapter uses.
+
+It is declared as ``Any`` because code compiled by mypyc would reject a float where an int is declared, and round an int
+where a float is declared.
 """
 
 
@@ -38,9 +43,9 @@ class Ability(StrEnum):
     PROCESS = "process"
     """Kill, stop, start, pause, resume and throttle processes."""
     CUT = "cut"
-    """Silence directed links between nodes, by the kernel or by the fault port."""
+    """Drop all traffic on directed links between nodes, in the kernel or through the nodes' fault-injection ports."""
     SHAPE = "shape"
-    """Delay, jitter, loss, duplication, reordering, bandwidth on directed links."""
+    """Add delay, jitter, loss, duplication, reordering or a bandwidth limit to directed links (see ``Shape``)."""
     SORT = "sort"
     """Shape only some kinds of messages (``Shape.messages``)."""
     CLIENTS = "clients"
@@ -84,7 +89,7 @@ class MessageKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The effects of a directed link on its messages.
+    """How a directed link degrades the messages that pass it. To apply a shape to a link is to *shape* the link.
 
     ``loss``, ``duplicate`` and ``reorder`` are probabilities. ``messages`` holds shapes for particular kinds of
     messages, which are applied first.
@@ -174,7 +179,7 @@ class System(Protocol):
         ...
 
     async def stop(self) -> None:
-        """End every process that was started. A process that is already gone is no error."""
+        """End every process that was started. It is not an error if a process is already gone."""
         ...
 
     @property
@@ -205,8 +210,9 @@ class System(Protocol):
         ...
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Start those nodes that are not running, from their data. It waits only for processes that are still
-        exiting.
+        """Start those of the nodes that are not running, with their existing data.
+
+        It waits for an old process that is still exiting, but not for the new one to be ready.
         """
         ...
 
@@ -215,7 +221,10 @@ class System(Protocol):
     async def resume(self, names: Sequence[str]) -> None: ...
 
     async def throttle(self, names: Sequence[str], share: float) -> None:
-        """Let these nodes run for only this share of the time. A share of 1 ends the throttling, as does any signal."""
+        """Let these nodes run for only the fraction ``share`` of the time.
+
+        A share of 1 ends the throttling, and so does any signal that is sent to the node.
+        """
         ...
 
     def crashes(self) -> Sequence[str]:
@@ -226,8 +235,8 @@ class System(Protocol):
 class Network(Protocol):
     """Cuts and shapes the links between nodes.
 
-    It provides Ability.CUT, and Ability.SHAPE unless ``shape`` raises NotImplementedError. ``name`` is "kernel" or
-    "hook".
+    It provides Ability.CUT, and Ability.SHAPE unless ``shape`` raises NotImplementedError. ``name`` is "kernel" if the
+    kernel's network does the work, or "hook" if the nodes' own transport does.
     """
 
     name: str
@@ -245,7 +254,7 @@ class Network(Protocol):
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         """Return whether traffic passes each link now, or None where that is unknown.
 
-        The kernel network tries the link; the hook asks its two ends.
+        The "kernel" network sends a probe over the link; the "hook" network asks the nodes at its two ends.
         """
         ...
 
@@ -270,7 +279,7 @@ class Members(Protocol):
         ...
 
     async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
-        """Ask the node ``at`` to remove the node ``name``, even if it is in no position to do so.
+        """Ask the node ``at`` to remove the node ``name``, even if ``at`` is not the leader or has no majority.
 
         Returns when the node has answered or the request has timed out. It never raises, and the outcome stays unknown.
         ``within_s`` is the timeout that the node is told to use instead of its default.
@@ -303,7 +312,7 @@ class Backups(Protocol):
     async def restored(self, file: Path) -> Mapping[str, str]:
         """Restore the backup into a new cluster, and return all its keys and values.
 
-        Raises Unrestorable if the system rejects the file, and HarnessError for the testbed's own trouble.
+        Raises Unrestorable if the system rejects the file, and HarnessError if the testbed itself fails.
         """
         ...
 

@@ -1,7 +1,8 @@
-r"""What others wrote (keys, values, errors, paths) on a line of ours: it stays text, whatever is in it.
+r"""Prints untrusted text (keys, values, errors, paths) safely, and sets up robust standard output and error streams.
 
-A terminal obeys escape sequences, and letters that turn the direction of writing move the words around them: a history
-could print a verdict of its own. So whatever is not for reading is written out, as ``\x1b`` or ``\u202e``.
+A terminal obeys escape sequences, and characters that change the direction of writing reorder the words around them. A
+value in a history could use either to fake a verdict on the screen. So every unprintable character is written as an
+escape, such as ``\x1b`` or ``\u202e``.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def _escape(character: str) -> str:
 
 
 def shortened(text: str, chars_max: int) -> str:
-    """Shorten a long text in the middle. The end is kept, because a traceback tells the most in its last line."""
+    """Shorten a long text by cutting out its middle. The end is kept, because a traceback's last line matters most."""
     half = chars_max // 2
     return text if len(text) <= chars_max else f"{text[: half - 2]} … {text[-half + 1 :]}"
 
@@ -73,7 +74,7 @@ def counted(how_many: int, one: str, many: str = "") -> str:
 
 
 ERRORS = "dkv-harness"
-"""The name under which ``plainly`` is registered as an error handler for encodings."""
+"""The name under which ``plainly`` is registered as a codec error handler."""
 _PLAIN = {
     **dict(zip("·–—─━×µ●○■‖▲▌█▒░┃’“”", '-----xu*o#|^|#+.|\'""', strict=True)),
     **dict(zip("┌└┘│▶▼‘", "+++|>v'", strict=True)),
@@ -95,10 +96,10 @@ _PLAIN = {
 
 
 class Outlet(io.FileIO):
-    """A file that discards all output once its reader is gone.
+    """A file that discards all output once the pipe's reader is gone.
 
-    A verb's result is its exit code, and a reader that has seen enough (``| head -1``, ``| grep -q``) must not change
-    that. A verb that would run for ever calls ``unheard`` to know when to stop.
+    A command's result is its exit code, and a reader that stops early (``| head -1``, ``| grep -q``) must not change
+    that code. A command that would run for ever calls ``unheard`` to know when to stop.
     """
 
     unheard = False
@@ -139,7 +140,7 @@ def prepare() -> None:
 
 
 def _opened(stream: TextIO | None, descriptor: int) -> TextIO:
-    if stream is None:  # it was closed before we began (`>&-`)
+    if stream is None:  # The stream was closed before the program started (`>&-`).
         return open(os.devnull, "w", encoding="utf-8")
     stream.flush()
     outlet = Outlet(descriptor, "wb", closefd=False)
@@ -153,6 +154,6 @@ def _opened(stream: TextIO | None, descriptor: int) -> TextIO:
 
 
 def unheard() -> bool:
-    """Whether standard output has lost its reader."""
+    """Whether standard output is being discarded, because its reader is gone or a write has failed."""
     raw = getattr(getattr(sys.stdout, "buffer", None), "raw", None)
     return isinstance(raw, Outlet) and raw.unheard
