@@ -1,7 +1,7 @@
-"""``AwakeClock`` counts only the time in which the testbed was running. All timeouts on the nodes use it.
+"""``AwakeClock`` counts only the time in which the testbed was running. All timeouts for waiting on nodes use it.
 
-When the machine sleeps or a container is frozen, the nodes stand still with the testbed. Counting that time against
-them would give false alarms.
+When the machine sleeps or a container is frozen, the nodes are suspended together with the testbed. Counting that time
+towards their timeouts would give false alarms.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from collections.abc import Callable
 
 BEAT_S = 0.1
 GAP_S = 1.0
-"""A gap of more than this between two readings is taken for sleep. A busy machine never delays a process that long."""
+"""A longer gap between two readings means that the process was suspended. Load alone never delays it that long."""
 
 
 class AwakeClock:
-    """A monotonic clock in seconds, for any thread. Of the gap between two readings, at most GAP_S count.
+    """A thread-safe monotonic clock in seconds, which advances by at most GAP_S between two readings.
 
-    ``lost_s`` is the time that was not counted since ``beat`` began. Before that, a gap may only mean that the clock
-    was not read.
+    ``lost_s`` is the time that was left out since ``beat`` was started. Before ``beat`` runs it means nothing, because
+    a gap may only show that the clock was not read.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -40,7 +40,7 @@ class AwakeClock:
             return now - self._behind_s
 
     async def beat(self) -> None:
-        """Read the clock every BEAT_S until cancelled, so that a gap can only mean that the process stood still."""
+        """Read the clock every BEAT_S until cancelled, so that a gap can only mean that the process was suspended."""
         self()
         self.lost_s = 0.0
         while True:
@@ -61,7 +61,10 @@ class AwakeDeadline:
 
 
 def beats(timeout_s: float) -> range:
-    """Split a timeout into turns of BEAT_S. If the process is frozen, it loses one turn and not the whole timeout."""
+    """Return one step for each BEAT_S of a timeout, for a loop that waits BEAT_S in each step.
+
+    If the process is suspended, such a loop loses one step and not the whole timeout.
+    """
     return range(max(1, round(timeout_s / BEAT_S)))
 
 

@@ -1,7 +1,8 @@
-"""A build is a dkv that the testbed can start: this installation, a checkout, an unpacked wheel or an environment.
+"""Describes the *builds*, or versions of dkv, that the testbed can start.
 
-``bench --build`` measures one beside another, and the upgrade scenario begins with an older one. ``part`` records in a
-run's manifest which commit, command and machine made the run.
+A build is this installation, a checkout, an unpacked wheel or a virtual environment. ``bench --build`` compares builds
+with one another, and the upgrade scenario begins with an older one. ``part`` returns the fields by which a run's
+manifest records its commit, command and machine.
 """
 
 from __future__ import annotations
@@ -30,12 +31,15 @@ place = os.path.dirname(dkv.__file__)
 compileall.compile_dir(place, quiet=2)
 print(json.dumps([getattr(dkv, "BUILD", dkv.__version__), place, platform.python_version()]))
 """
-"""A script that prints a build's version. It also writes the bytecode, or each node would compile 200 modules."""
+"""A script that prints a build's version, its package directory and its Python version.
+
+It also writes the build's bytecode, because otherwise each node would compile 200 modules as it starts.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Build:
-    """A dkv that can be started. ``name`` is what a run calls it; ``version`` has its commit, if that is known."""
+    """A dkv that can be started. ``name`` labels it in a run's results. ``version`` includes its commit, if known."""
 
     name: str
     version: str
@@ -46,7 +50,7 @@ class Build:
 
 
 def this_build(node_command: str | None = None) -> Build:
-    """Return this installation. It keeps its version even with a ``node_command``, whose version is not known."""
+    """Return this installation as a build. With ``node_command``, whose version is unknown, ours is still reported."""
     return Build("dkv", _version(dkv.BUILD, git()), node_command, tuple(_python_with(Path(dkv.__file__).parents[1])))
 
 

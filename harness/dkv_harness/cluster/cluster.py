@@ -1,7 +1,10 @@
-"""``Cluster`` controls a running cluster: it surveys the nodes, signals and starts them, and waits for the result.
+"""``Cluster`` controls a running cluster: it signals and starts nodes, and waits for the result.
+
+A *survey* is a snapshot of the state of all nodes. A *selector* names nodes by name or by role, as in ``n1,n2`` or
+``leader``. Each method that implements a subcommand returns sentences that tell the user what it did.
 
 A wait also watches the processes. If a node that is waited for ends, the wait fails at once with the node's last log
-lines. Each method that is a verb returns sentences that say what it did.
+lines.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is for a
 ELECTION_S = 10.0
 """The timeout for an election. One takes up to 1.2 s, and the rest is for split votes and a busy machine."""
 GRACE_S = 10.0
-"""How long a node gets to stop before it is killed (see dkv_harness.cluster.supervisor)."""
+"""The time that a node gets to stop after SIGTERM, before it is killed (see dkv_harness.cluster.supervisor)."""
 
 Say = Callable[[str], None]
 """Reports the progress of a wait to the user."""
@@ -41,7 +44,7 @@ Say = Callable[[str], None]
 class Cluster:
     """The cluster that a supervisor runs in a run directory. ``say`` is called with progress messages.
 
-    ``election_s`` is how long a verb that needs a leader waits for one. A caller that retries by itself passes 0.
+    ``election_s`` is how long a command that needs a leader waits for one. A caller that retries by itself passes 0.
     """
 
     def __init__(self, run_dir: RunDir, rng: random.Random, say: Say, election_s: float = ELECTION_S) -> None:
@@ -49,11 +52,11 @@ class Cluster:
 
     @property
     def credentials(self) -> Credentials:
-        """The credentials that the nodes demand of an operator."""
+        """The CA certificate and the root token with which to call the nodes, if they require them."""
         return security.credentials(self.run_dir)
 
     def survey(self, *, detailed: bool = False) -> Survey:
-        """Return the present state of all nodes. ``observe.survey`` explains ``detailed``."""
+        """Return the present state of all nodes. ``detailed`` adds gossip states, memory and CPU use."""
         return observe.survey(self.run_dir, detailed=detailed)
 
     def survey_for(self, *selectors: str) -> Survey:
@@ -73,7 +76,10 @@ class Cluster:
         return survey
 
     def choose(self, selector: str, able: Callable[[Member], bool], survey: Survey) -> list[Member]:
-        """Return the members that a selector means. A role, such as ``any``, is filled only with ``able`` members."""
+        """Return the members that a selector names.
+
+        A role, such as ``any``, is filled only with members for which ``able`` returns True.
+        """
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
         names = select(selector, survey.names, leader, self.rng, candidates, survey.group_leaders)
@@ -119,7 +125,7 @@ class Cluster:
         return told + self.start_named(_names(chosen))
 
     def restart_in_turn(self, selector: str) -> list[str]:
-        """A rolling restart: each node is ready again before the next one stops."""
+        """Restart the selected nodes one at a time. Each is ready again before the next one stops."""
         chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
         return [sentence for member in chosen for sentence in self.restart(member.name)]
 
@@ -142,7 +148,10 @@ class Cluster:
         return [f"started {name} (pid {survey.member(name).pid}), ready after {elapsed_s:.1f} s" for name in names]
 
     def wait_ready(self, names: Sequence[str]) -> None:
-        """Wait for the ``/readyz`` of nodes that were started, however few others run. Raises as ``wait`` does."""
+        """Wait until ``/readyz`` succeeds on these nodes. Raises as ``wait`` does.
+
+        Unlike ``start_named``, it keeps waiting while no majority runs.
+        """
         self.wait(
             lambda now: _all_ready(now, names, self.credentials), READY_S, f"{', '.join(names)} to be ready", names
         )
@@ -156,7 +165,8 @@ class Cluster:
     ) -> Survey:
         """Survey the cluster until ``condition`` holds, and return that survey.
 
-        Raises NodeDied if one of ``watched`` ends first, and Undecided on timeout. ``what`` names the condition there.
+        Raises NodeDied if a node in ``watched`` ends first, and Undecided on timeout. ``what`` describes the condition
+        in the timeout's message.
         """
         deadline, names = AwakeDeadline(timeout_s), list(watched)
         while True:

@@ -1,4 +1,4 @@
-"""The columns of the table of nodes. ``status`` and ``top`` each show a selection of them. Pure.
+"""The columns of the table of nodes. ``status`` and ``top`` each show a selection of them. This module does no I/O.
 
 To add a column, give ``NodeRow`` a field, fill it in ``node_row``, and add its cell to ``CELLS``.
 """

@@ -1,4 +1,7 @@
-"""The client of the supervisor: one JSON line as request and one as reply, on a unix socket in the run directory."""
+"""Sends requests to the supervisor, the parent process of a cluster's nodes.
+
+A request and its reply are one JSON line each, on a unix socket in the run directory.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import Refused, Undecided, explained
 
 LINE_BYTES_MAX = 1 << 20
-"""The longest line either side reads; a state of 99 nodes is about 30 KB."""
+"""The longest line that either side reads. The reply to ``state`` for 99 nodes has about 30 KB."""
 ANSWER_S = 10.0
 """The timeout for requests that the supervisor answers at once."""
 

@@ -1,4 +1,4 @@
-"""The verb ``corrupt``: damage a file of a stopped node, unless that would leave a group without a healthy majority."""
+"""The subcommand ``corrupt``: damages a stopped node's file, unless a Raft group would lose its healthy majority."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from dkv_harness.terminal import counted
 
 
 def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> tuple[Damage, list[str]]:
-    """Damage a stopped node, and return the damage with sentences about it. Raises Refused or UsageError.
+    """Damage a file of the stopped node ``name``. Return the damage, and sentences that describe it to the user.
 
-    The rest of the cluster may be running or stopped.
+    The rest of the cluster may be running or stopped. Raises Refused or UsageError.
     """
     roster = run_dir.load()
     if roster is None:
@@ -44,7 +44,7 @@ def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> 
 
 
 def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Damage:
-    """Damage a file of a stopped node of dkv, and note that for later commands. Raises Refused."""
+    """Damage a file of a stopped dkv node, and record that in its ``stdout.log`` for later commands. Raises Refused."""
     damage = data_files.corrupt(run_dir.data(name), aim, rng, data_files.SET_ASIDE)
     damage_log.note_corrupted(run_dir.out(name), damage.sentence)
     return damage
@@ -62,7 +62,10 @@ def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]
 
 
 def _groups(roster: Roster, survey: Survey | None, damaged: list[str]) -> dict[str, tuple[str, ...]]:
-    """Return each group's voters. Without a shard table, assume the worst: that one group has all damaged nodes."""
+    """Return the voters of each Raft group, by the group's name in messages.
+
+    If a sharded cluster's table is unavailable, assume the worst case: one group that contains all ``damaged`` nodes.
+    """
     groups = {"the cluster": survey.voters if survey else roster.names}
     if survey is not None and survey.table is not None:
         return groups | {f"group {number}": its.voters for number, its in survey.groups.items()}

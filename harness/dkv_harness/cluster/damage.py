@@ -1,8 +1,8 @@
 """Chooses the damage that is done to a data directory: which file, where, and what happens to it.
 
-Pure: descriptions of files and a seeded generator go in, and one ``Damage`` comes out. It knows no file's name or
-format, so it serves any system. It prefers the places where damage matters most: recently written files, and bytes that
-hold data, because logs are often preallocated with zeros. Any file can still be hit.
+It does no I/O: ``choose`` takes descriptions of files and a seeded random generator, and returns one ``Damage``. It
+knows no file's name or format, so it works for any system. It prefers the places where damage matters most: recently
+written files, and non-zero bytes, because logs are often preallocated with zeros. Any file can still be hit.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ BLOCK_BYTES = 4096
 OTHER_CONTENTS_SHARE = 0.3
 """The share of overwritten blocks that get random bytes instead of zeros."""
 EMPTIED_SHARE = 0.1
-"""The share of cut files that are cut to length zero, as a file system's repair leaves them."""
+"""The share of truncated files that are cut to length zero, as a file system's repair may leave them."""
 NAMES_SHOWN_MAX = 12
 
 
@@ -45,7 +45,7 @@ class DataFile:
     size_bytes: int
     written_ns: int
     extents: tuple[range, ...]
-    """For each block that is not all zeros, the offsets from its first to its last byte that is not zero."""
+    """For each block that is not all zeros, the range of file offsets from its first to its last non-zero byte."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,9 @@ class Aim:
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """One change to one file: ``data`` is written at ``offset``, the file is cut there, or it is deleted."""
+    """One change to one file. Depending on ``kind``, bit ``bit`` of the byte at ``offset`` is flipped, ``data`` is
+    written at ``offset``, the file is truncated there, or it is deleted.
+    """
 
     kind: DamageKind
     file: DataFile
@@ -85,12 +87,12 @@ class Damage:
 
 
 def extent_of(block: bytes, offset: int) -> range:
-    """Return the offsets of the block's first to last non-zero byte. ``offset`` is where the block begins."""
+    """Return the file offsets from the block's first to its last non-zero byte. The block begins at ``offset``."""
     return range(offset + len(block) - len(block.lstrip(b"\0")), offset + len(block.rstrip(b"\0")))
 
 
 def choose(files: Sequence[DataFile], aim: Aim, rng: random.Random) -> Damage:
-    """Choose a damage to one of ``files``. Raises Refused if none fits ``aim``."""
+    """Choose one of ``files`` and the damage to do to it. Raises Refused if no file fits ``aim``."""
     able = {kind: [file for file in files if _fits(file, kind, aim)] for kind in DamageKind if aim.kind in (None, kind)}
     if not (kinds := [kind for kind in able if able[kind]]):
         raise Refused(f"{_why_not(files, aim)}; nothing was changed")
@@ -127,7 +129,11 @@ def _why_not(files: Sequence[DataFile], aim: Aim) -> str:
 
 
 def _pick(files: Sequence[DataFile], rng: random.Random) -> DataFile:
-    """Draw a file. The k-th newest weighs 1/k times the logarithm of its data, so a log outweighs a pid file."""
+    """Choose a file at random, preferring recent files and files with much data.
+
+    The k-th newest file has 1/k times the logarithm of its non-zero blocks as its weight, so a log outweighs a pid
+    file.
+    """
     newest_first = sorted(files, key=lambda file: (-file.written_ns, file.name))
     weights = [math.log2(2 + len(file.extents)) / rank for rank, file in enumerate(newest_first, 1)]
     return rng.choices(newest_first, weights)[0]
@@ -138,7 +144,7 @@ def _place(file: DataFile, rng: random.Random) -> int:
 
 
 def _overwritten(file: DataFile, start: int, rng: random.Random) -> Damage:
-    """Choose the new contents of a block. One that is all zeros gets random bytes, or nothing would change."""
+    """Choose the new contents of a block. An all-zero block always gets random bytes, or nothing would change."""
     size_bytes = min(BLOCK_BYTES, file.size_bytes - start)
     has_data = any(start <= extent.start < start + BLOCK_BYTES for extent in file.extents)
     if has_data and rng.random() >= OTHER_CONTENTS_SHARE:

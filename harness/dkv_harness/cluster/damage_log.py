@@ -1,7 +1,8 @@
 """Tracks whether a dkv node's files are damaged, by the events in its ``stdout.log``.
 
-The node prints the events ``damaged`` and ``ready``. The testbed appends ``corrupted`` while the node is stopped. So
-one file has causes and effects in order, and any later command can read them.
+The node prints the event ``damaged`` when it finds damage, and ``ready`` when it serves. The testbed appends
+``corrupted`` when it damages the stopped node. So one file has causes and effects in order, and any later command can
+read them.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ class DamageLog:
 
 
 def parse(text: str) -> DamageLog:
-    """Summarize the events. A node may notice damage late, so a cause counts until it was reported and repaired."""
+    """Summarize the events in the text of a node's ``stdout.log``.
+
+    A node may become ready before it notices damage. So a ``corrupted`` event explains all later reports, until the
+    node has reported damage and then become ready.
+    """
     is_pending = is_caused = is_reported = False
     uncaused: list[str] = []
     for line in text.splitlines():

@@ -1,4 +1,4 @@
-"""Reads a stopped node's data directory, and does to it the damage that ``damage`` chooses."""
+"""Scans a stopped node's data directory, and applies to it the damage that the module ``damage`` chooses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ZEROS = bytes(BLOCK_BYTES)
 
 
 def corrupt(directory: Path, aim: Aim, rng: random.Random, spared: Collection[str] = ()) -> Damage:
-    """Damage one file, but none that matches a pattern of ``spared``. Raises Refused unless a file has changed."""
+    """Damage one file that matches no pattern in ``spared``, and return the damage. Raises Refused if that fails."""
     with in_words():
         damage = choose(scan(directory, spared), aim, rng)
         apply(directory, damage)
@@ -36,7 +36,7 @@ def scan(directory: Path, spared: Collection[str] = ()) -> list[DataFile]:
 
 
 def apply(directory: Path, damage: Damage) -> None:
-    """Damage the file in place, and keep its times, as a failing disk would. Raises Refused or OSError."""
+    """Damage the file in place. Its timestamps stay, as they would on a failing disk. Raises Refused or OSError."""
     path = directory / damage.file.name
     if damage.kind is DamageKind.LOSE_FILE:
         path.unlink()

@@ -1,7 +1,7 @@
-"""``exchange`` is the testbed's one blocking HTTP client: it sends a request to a node and returns the whole reply.
+"""``exchange`` is the testbed's only blocking HTTP client: it sends a request to a node and returns the whole reply.
 
-The verbs, the observer, the live views and the backups of a chaos run use it, alone or for many nodes at once. It needs
-only the standard library, so that commands start fast.
+The subcommands, the observer, the live views and the backups of a chaos run use it, for one node or for many at once.
+It needs only the standard library, so that commands start fast.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 from dkv_harness.cluster.awake_clock import is_heard
 
 BODY_BYTES_MAX = 8 << 20
-"""The default limit of a reply. It is above any status reply, and protects against another program on the port."""
+"""The default size limit of a reply. Any status reply fits; it guards against another program on the node's port."""
 PARALLEL_MAX = 32
 
 
@@ -41,7 +41,7 @@ class Reply:
     body: Any
     headers: dict[str, str] = field(default_factory=dict)
     raw: bytes = field(default=b"", repr=False)
-    """The body as it came."""
+    """The undecoded body."""
 
     @property
     def error(self) -> str:
@@ -70,7 +70,7 @@ class Credentials:
         return None if self.ca is None else _trusting(self.ca.read_text())
 
     def connection(self, address: str, timeout_s: float) -> http.client.HTTPConnection:
-        """A connection to ``host:port`` that is not open yet."""
+        """Return a connection to ``address`` (``host:port``) that is not open yet."""
         if self.ca is None:
             return http.client.HTTPConnection(address, timeout=timeout_s)
         return http.client.HTTPSConnection(address, timeout=timeout_s, context=self.context())
@@ -81,13 +81,13 @@ ANONYMOUS = Credentials()
 
 @lru_cache(maxsize=8)
 def _trusting(authority: str) -> ssl.SSLContext:
-    from dkv.runtime.certificates import trusting  # Only a cluster with TLS pays for this import.
+    from dkv.runtime.certificates import trusting  # Imported late, because only a cluster with TLS needs it.
 
     return trusting(pem=authority)
 
 
 class KeptConnections:
-    """A pool of idle connections by address, for any number of threads. It saves TLS handshakes of milliseconds.
+    """A thread-safe pool of idle connections, by address. Reuse saves TLS handshakes, which take milliseconds.
 
     An address has at most as many connections as were in use at one time.
     """
@@ -111,7 +111,7 @@ class KeptConnections:
         return connection
 
     def keep(self, address: str, connection: http.client.HTTPConnection) -> bool:
-        """Put a connection into the pool. Return False if it was not taken, and the caller has to close it."""
+        """Put a connection into the pool. Return False if it or the pool is closed; the caller then has to close it."""
         with self._lock:
             if is_kept := connection.sock is not None and not self._is_closed:
                 self._idle.setdefault(address, []).append(connection)
@@ -195,9 +195,10 @@ def exchange_all(
 
 
 def body_of(reply: Reply | None, **expected: Any) -> Mapping[str, Any]:
-    """The JSON object of a reply with status 200, else an empty one.
+    """Return the JSON object in a reply with status 200, or else an empty mapping.
 
-    It is empty too unless its fields have the ``expected`` values: another process may have got the node's port.
+    The result is also empty if a field differs from its value in ``expected``. Callers check the pid in this way,
+    because another process may have taken the node's port.
     """
     if reply is None or reply.status != 200 or not isinstance(reply.body, dict):
         return {}

@@ -14,7 +14,7 @@ from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError
 
 WATCH_S = 0.5
-"""The interval of polls. A request to ``/status`` and one to the fault port cost a node next to nothing."""
+"""The interval at which nodes are polled. The two requests, for status and for faults, cost a node next to nothing."""
 
 
 class Ended(Exception):
@@ -22,7 +22,10 @@ class Ended(Exception):
 
 
 def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey, view: View) -> None:
-    """Print every change until standard output is closed. Raises Ended, or KeyboardInterrupt on a signal."""
+    """Print every change in the cluster until standard output is closed.
+
+    Raises Ended if the supervisor ends, and KeyboardInterrupt on a signal.
+    """
     broken = Broken()
     while not terminal.unheard():
         time.sleep(WATCH_S)

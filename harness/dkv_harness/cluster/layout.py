@@ -1,4 +1,4 @@
-"""How the nodes of a local cluster are told to shard: groups, replicas and zones."""
+"""The sharding options with which the nodes of a local cluster are started: Raft groups, replicas and zones."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from dkv_harness.errors import Refused, UsageError
 
 AUTO, PER_NODE = "auto", "per-node"
 GROUPS_MAX, REPLICAS_MAX = 64, 9
-"""The nodes' own limits."""
+"""The most groups that a cluster can have, and the most replicas that a group can have, as dkv itself limits them."""
 REPLICAS = 5
-"""The nodes' own default."""
+"""The number of replicas of each group that dkv uses by default."""
 _ZONE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The sharding options of a cluster. None means the nodes' default. Nodes take the ``zones`` in turn."""
+    """The sharding options of a cluster. None means dkv's default. The ``zones`` are assigned to nodes round-robin."""
 
     groups: int | str | None = None
     replicas: int | None = None
@@ -34,16 +34,19 @@ class Layout:
 
     @property
     def groups_min(self) -> int:
-        """How many groups the cluster has at least once it has settled, if it has several nodes."""
+        """The least number of groups that a cluster of several nodes has once its sharding has finished."""
         return 2 if self.groups in (AUTO, PER_NODE) else int(self.groups or 1)
 
     def groups_for(self, nodes: int) -> int:
-        """Return how many groups a settled cluster of this many nodes has at least."""
+        """Return the least number of groups that a cluster of ``nodes`` nodes has once its sharding has finished."""
         return min(nodes, GROUPS_MAX) if self.groups == PER_NODE else self.groups_min
 
     @property
     def environment(self) -> dict[str, str]:
-        """The nodes' environment. One group is asked for here, because older versions would refuse the flag."""
+        """The environment variables for the nodes.
+
+        A single group is requested by a variable, because older versions of dkv would reject the flag ``--groups``.
+        """
         return {"DKV_GROUPS": "1"} if self.groups == 1 else {}
 
     def zone(self, node: str) -> str:
@@ -54,7 +57,10 @@ class Layout:
         return [word for flag, value in values.items() if value for word in (flag, str(value))]
 
     def changed_by(self, asked: Layout) -> Layout:
-        """Return the layout for restarting a cluster with these options. Raises Refused for fewer groups."""
+        """Return the layout for a restart, in which the options given in ``asked`` override these.
+
+        Raises Refused if ``asked`` has fewer groups.
+        """
         if isinstance(asked.groups, int) and asked.groups < self.groups_min:
             raise Refused(
                 f"this cluster was started with --groups {self.groups}, and groups only grow: `dkv-harness up` starts "

@@ -1,4 +1,6 @@
-"""Works out which directed links a partition cuts, and what each node's fault port must be sent for that. Pure.
+"""Works out which directed links a partition cuts, and what to send to each node's fault port for that.
+
+The fault port is the HTTP port through which faults are injected into a node. This module does no I/O.
 
 A cut is sent to both ends of a link, so that it holds when one of them restarts and forgets it. A *shape*, such as a
 delay or a loss rate, is sent only to the sender, because at both ends it would apply twice.
@@ -15,7 +17,7 @@ import msgspec
 from dkv_harness.system import Link, Shape
 
 Document = dict[str, dict[str, dict[str, Any]]]
-"""The body of one node's ``PUT /faults/links``: peer → ``send`` and ``receive`` → ``cut`` and the fields of a shape."""
+"""The body of one node's ``PUT /faults/links``: ``{peer: {"send" or "receive": {"cut" or a Shape field: value}}}``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +66,7 @@ def around(names: Collection[str], nodes: Collection[str]) -> frozenset[Link]:
 
 
 def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, Shape]) -> dict[str, Document]:
-    """Return the document for each node. It is ``{}`` for a node whose links have no faults."""
+    """Return the ``Document`` to send to each node. It is ``{}`` for a node whose links have no faults."""
     told: dict[str, Document] = {node: {} for node in nodes}
 
     def tell(node: str, peer: str, direction: str, fields: Mapping[str, Any]) -> None:
@@ -105,6 +107,6 @@ def _fields(shape: Shape) -> dict[str, Any]:
 
 
 def _drawn(of: Collection[Link], both: str, one: str) -> list[str]:
-    """Format links: ``n1 ↮ n2`` for both directions, and ``n1 ↛ n2`` for one."""
+    """Format links with the symbol ``both`` where both directions are given (``n1 ↮ n2``), and else with ``one``."""
     pairs = [f"{a} {both} {b}" for a, b in sorted(of) if a < b and (b, a) in of]
     return pairs + [f"{a} {one} {b}" for a, b in sorted(of) if (b, a) not in of]

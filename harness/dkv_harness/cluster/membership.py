@@ -1,7 +1,7 @@
-"""The verbs ``add``, ``leave``, ``remove`` and ``transfer`` change the members or the leader, by HTTP as an operator
-does.
+"""The subcommands ``add``, ``leave``, ``remove`` and ``transfer``, which change the members or the leader.
 
-The command line calls them, and so do the membership faults, through ``DkvSystem``.
+They use the nodes' HTTP API, as an operator would. The command line calls them, and so do the membership faults,
+through ``DkvSystem``. The *roster* is the testbed's own list of the cluster's nodes.
 """
 
 from __future__ import annotations
@@ -21,11 +21,14 @@ CHANGE_S = 30.0
 """The timeout for a change of members. A new node first catches up, and a leader that leaves first hands over."""
 
 NO_MEMBER = 404
-"""The status if the node is no member any more, perhaps by the autopilot. Its process must still be stopped."""
+"""The HTTP status of a removal if the node is no longer a member, perhaps because the leader's autopilot removed it.
+
+The node's process must still be stopped.
+"""
 
 
 def add(cluster: Cluster, place: Place = HERE, timeout_s: float = CHANGE_S) -> list[str]:
-    """Start a node of the next name and wait until it votes."""
+    """Start a new node under the next unused name, and wait until it is a voter."""
     with security.next_node_certified(cluster.run_dir, place.host):
         name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
     cluster.say(f"waiting until {name} is a voter")
@@ -54,7 +57,7 @@ def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[
 def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str]:
     """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
 
-    A node that is no member any more, as after a removal whose reply was lost, is only stopped and dropped.
+    A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
     """
     survey = cluster.survey_for("leader")
     gone, leader = survey.member(_known(survey, name)), _leader(survey)
@@ -123,7 +126,7 @@ def _best_follower(survey: Survey, leader: Member) -> Member:
 def _call(
     cluster: Cluster, member: Member, method: str, path: str, body: Any = None, *, timeout_s: float
 ) -> Reply | None:
-    """Send a request to a node. Return None if it was sent and not answered, as when a leaving node ends first."""
+    """Send a request to a node. Return None if it was sent but not answered, as when a leaving node exits first."""
     try:
         reply = exchange(member.rest, method, path, body, timeout_s=timeout_s, credentials=cluster.credentials)
     except Unanswered as error:

@@ -1,4 +1,8 @@
-"""The subcommands that move slots, replicas and leaderships of a sharded cluster, by HTTP to group 1's leader."""
+"""The subcommands that move slots, replicas and leaderships in a sharded cluster.
+
+A *slot* is one of the 256 hash classes of keys, and belongs to one Raft group. Every move is requested by HTTP from the
+leader of group 1. A cluster has *settled* when nothing is left to move.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +78,10 @@ def _move(cluster: Cluster, survey: Survey, order: Mapping[str, Any], what: str)
 
 
 def command(address: str, method: str, path: str, body: Any, timeout_s: float, credentials: Credentials) -> Table:
-    """Send an admin's request, and return the new table. Raises Refused if nothing was done, or else Undecided."""
+    """Send an admin request about sharding, and return the new shard table.
+
+    Raises Refused if the request definitely had no effect, and Undecided if its outcome is unknown.
+    """
     headers = {"X-DKV-Timeout": f"{timeout_s:g}"}
     try:
         reply = exchange(address, method, path, body, timeout_s + ANSWER_S, headers, credentials)
@@ -92,7 +99,8 @@ def command(address: str, method: str, path: str, body: Any, timeout_s: float, c
 def is_settled(survey: Survey, groups_min: int = 1) -> bool:
     """Return whether a sharded cluster has nothing left to move, and each group has a leader.
 
-    Its table of slots must also cover all present voters, and have at least ``groups_min`` groups.
+    The shard table must also list exactly the present voters as replicas of group 1, and have at least ``groups_min``
+    groups.
     """
     table = survey.table
     if table is None:
@@ -105,7 +113,7 @@ def is_settled(survey: Survey, groups_min: int = 1) -> bool:
 
 
 def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -> Survey:
-    """Wait until ``is_settled``, and say meanwhile what moves. Raises as ``Cluster.wait`` does."""
+    """Wait until ``is_settled`` holds, and report the moves in progress meanwhile. Raises as ``Cluster.wait`` does."""
 
     def is_done(survey: Survey) -> bool:
         if survey.table is not None and (moving := survey.table.moving()):
@@ -116,7 +124,10 @@ def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -
 
 
 def after_change(cluster: Cluster) -> list[str]:
-    """Wait until the groups have settled after a change of members. With a node down they may never, so do not wait."""
+    """Wait until the groups have settled after a change of members, and return sentences for the user.
+
+    If a node does not answer, return at once, because the groups may then never settle.
+    """
     began, survey = time.monotonic(), cluster.survey()
     if not survey.groups or any(member.status is None for member in survey.members):
         return []

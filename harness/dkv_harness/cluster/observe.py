@@ -1,6 +1,7 @@
-"""``survey`` looks at a running cluster from outside, for the verbs of ``dkv-harness`` and for ``Cluster``'s waits.
+"""``survey`` collects the state of a running cluster, for the subcommands and for the waits of ``Cluster``.
 
-It puts together the supervisor's facts, each node's ``/status`` and the operating system's counters.
+It combines what the supervisor (the nodes' parent process) knows about each process, each node's ``/status``, and the
+operating system's counters.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ CPU_SAMPLE_S = 0.1
 
 
 def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
-    """Ask the supervisor and every node once. ``detailed`` adds gossip, memory and CPU, and takes CPU_SAMPLE_S."""
+    """Query the supervisor and every node once, and return the result.
+
+    ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer.
+    """
     facts = ask(run_dir, "state")["nodes"]
     running = [node for node in facts if node["running"]]
     paths = ("/status", "/nodes") if detailed else ("/status",)
@@ -57,7 +61,7 @@ def _table(found: Survey, credentials: Credentials) -> shards.Table | None:
 
 
 def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
-    """Whether the supervisor's child answers at the node's address. Another process may have got the port."""
+    """Whether the process that answers at the node's address is the supervisor's child, and not some other process."""
     (reply,) = get_all([(node["rest"], "/status")], STATUS_S, credentials)
     return status_of(reply, pid=node["pid"]) is not None
 
@@ -65,7 +69,7 @@ def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
 def member_of(
     node: dict[str, Any], state: State, status: NodeStatus | None, seen: Sightings, usage: tuple[int, float] | None
 ) -> Member:
-    """Make a ``Member`` of the supervisor's facts in ``node``, a status, and (resident bytes, per cent of a core)."""
+    """Build a ``Member``. ``node`` is the supervisor's record of it, and ``usage`` is (resident bytes, % of a core)."""
     memory_bytes, cpu_percent = usage or (None, None)
     return Member(
         name=node["name"],
@@ -85,7 +89,7 @@ def member_of(
 
 
 def state_of(node: dict[str, Any]) -> State:
-    """Return the state of a node's process, from the supervisor's facts and the kernel."""
+    """Return the state of a node's process, from the supervisor's record ``node`` and from the kernel."""
     if node["running"]:
         return State.PAUSED if cpu_share(node) == 1 and is_paused(node["pid"]) else State.RUNNING
     if node["asked"] == "kill":
@@ -94,13 +98,13 @@ def state_of(node: dict[str, Any]) -> State:
 
 
 def cpu_share(node: dict[str, Any]) -> float:
-    """Return the share of the time for which the node may run. An older supervisor does not report one."""
+    """Return the fraction of the time for which the node may run. It is 1 if an older supervisor does not report it."""
     return float(node.get("cpu_share", 1))
 
 
 def is_paused(pid: int) -> bool:
     """Whether the process is stopped by SIGSTOP."""
-    import psutil  # Imported late: it takes 60 ms of processor time from nodes that are starting.
+    import psutil  # Imported late: it takes 60 ms of CPU time, which starting nodes need more.
 
     try:
         return bool(psutil.Process(pid).status() == psutil.STATUS_STOPPED)

@@ -1,8 +1,8 @@
-"""A process that kills its parent's other children when the parent ends, for systems whose kernel cannot.
+"""A helper process that kills its parent's other children when the parent ends, where the kernel cannot (not Linux).
 
-Each child writes its id to this program's standard input before it begins. Only the parent keeps that pipe open, so the
-input ends when the parent does, in whatever way. psutil knows a process by its id and its start, and so never kills one
-that got a recycled id. The program runs by its path and imports nothing of ours.
+Each child writes its pid to this program's standard input before it calls exec. Only the parent keeps that pipe open,
+so the input ends when the parent does, in whatever way. psutil identifies a process by its pid and its start time, and
+so never kills one that got a recycled pid. The program is run by its path and imports nothing from the testbed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import psutil
 def main() -> None:
     children: list[psutil.Process] = []
     for line in sys.stdin.buffer:
-        with suppress(psutil.Error):  # It has ended already.
+        with suppress(psutil.Error):  # The child has ended already.
             children = [*(child for child in children if child.is_running()), psutil.Process(int(line))]
     for child in children:
         with suppress(psutil.Error):

@@ -1,7 +1,8 @@
-"""The verbs that cut or slow the links, disks and processors of a running cluster, and the query of these faults.
+"""The subcommands that cut or slow the links, disks and processors of a running cluster, and the query of these faults.
 
-They use the nodes' own fault ports and signals, so they need no root. No file records the faults: the nodes are asked
-each time. A restarted node has forgotten its faults, but a cut link stays cut at its other end until it is healed.
+They use signals and each node's *fault port*, an HTTP port for injecting faults, so they do not need root. No file
+records the faults: the nodes are asked each time. A restarted node has forgotten its faults, but a cut link stays cut
+at its other end until it is healed.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from dkv_harness.errors import Refused, UsageError
 from dkv_harness.system import Link, Shape
 
 FAULT_S = 1.0
-"""The timeout of a request to a fault port, which only stores it. A paused node handles the request when it resumes."""
+"""The timeout of a request to a fault port, which only has to store the fault. A paused node does so on resuming."""
 DELAY_S_MAX = 60.0
-"""The longest delay. It is above every timeout in dkv, so a slower link would be the same as a cut one."""
+"""The longest delay that can be injected. It exceeds every timeout in dkv, so a slower link would act as a cut one."""
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 
@@ -50,9 +51,9 @@ def survey_with_faults(cluster: Cluster, *, detailed: bool = False) -> tuple[Sur
 
 
 def partition(cluster: Cluster, sides: str) -> list[str]:
-    """Cut the links between sides such as ``n1,n2/n3,n4,n5``, in place of all earlier cuts.
+    """Cut the links between sides such as ``n1,n2/n3,n4,n5``, replacing all earlier cuts.
 
-    A single side is cut off from the rest.
+    If only one side is given, it is cut off from all other nodes.
     """
     groups = _groups(cluster, sides)
     cuts = links.between(groups)
@@ -97,7 +98,7 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
 
 
 def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
-    """Delay each flush of the selected nodes."""
+    """Add ``delay`` to each fsync of the selected nodes."""
     delay_s, names = parse_duration(delay), _running(cluster, selector)
     failures = _ask_nodes(cluster, lambda _: ("PUT", "/faults/disk", {"fsync_delay_s": delay_s}), names)
     return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
@@ -111,7 +112,7 @@ def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
 
 
 def heal(cluster: Cluster) -> list[str]:
-    """Heal every fault of every node: links, clocks, disks, kill points and throttling."""
+    """Heal every fault of every node: links, clocks, disks, armed crash points and throttling."""
     nodes = ask(cluster.run_dir, "state")["nodes"]
     if throttled := [node["name"] for node in nodes if cpu_share(node) < 1]:
         ask(cluster.run_dir, "throttle", names=throttled, share=1)
@@ -122,7 +123,7 @@ def heal(cluster: Cluster) -> list[str]:
 
 
 def parse_share(text: str) -> float:
-    """Parse ``10%`` into 0.1, or raise UsageError. Below 1 %, a timer's error would be most of the share."""
+    """Parse ``10%`` into 0.1, or raise UsageError. The minimum is 1%, below which timer errors would dominate."""
     if not re.fullmatch(r"(100|[1-9][0-9]?)%", text):
         raise UsageError(f"{text!r} is not a share of the time: write 1% to 100%")
     return int(text[:-1]) / 100
@@ -173,9 +174,10 @@ def _set_links(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
 
 
 def _ask_nodes(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:
-    """Send a request to the fault port of every running node, or of ``only`` these.
+    """Send a request to the fault port of every running node, or of the nodes in ``only`` if that is not empty.
 
-    Return a warning for each node that failed. Raises Refused if all did.
+    ``request(name)`` returns the method, path and body for a node. Return a warning for each node that did not accept
+    its request. Raises Refused if none did.
     """
     running = [node for node in ask(cluster.run_dir, "state")["nodes"] if node["running"]]
     running = [node for node in running if node["name"] in only] if only else running

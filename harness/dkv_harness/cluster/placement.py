@@ -1,4 +1,4 @@
-"""The table of which nodes hold and lead each group, as ``status``, ``top`` and ``ui`` show it. Pure."""
+"""The table of which nodes hold and lead each Raft group, as ``status``, ``top`` and ``ui`` show it. It does no I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ DECISIONS_SHOWN = 3
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One group. ``seats`` has the role of each node with a replica, and ``lag`` is that of the slowest replica."""
+    """The row of one group.
+
+    ``seats`` maps each node with a replica to its role. ``lag`` is that of the slowest replica, in log entries.
+    """
 
     id: int
     leader: str | None
@@ -28,7 +31,11 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """``slots`` has each slot's group. ``decisions`` are the balancer's last ones, oldest first."""
+    """All that is shown about the groups of a sharded cluster.
+
+    ``slots[i]`` is the group that owns slot i (a hash class of keys). ``decisions`` are the balancer's latest, oldest
+    first.
+    """
 
     settled: bool
     balance: bool

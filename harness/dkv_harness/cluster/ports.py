@@ -3,7 +3,7 @@
 A node's port is a base for its purpose, plus the cluster's offset, plus the node's number. The ports of one offset are
 a *block*. All bases in ``LOW`` lie below the range from which the kernel takes the source ports of outgoing connections
 (32768-60999 on Linux). Otherwise any connection could get the port of a node that is down at the moment. From offset
-2,700 on the REST port lies in that range anyway, and these blocks keep their older bases, ``HIGH``.
+2,700 on, the REST port lies in that range anyway, and these blocks use the bases in ``HIGH``.
 
 The process that chooses a block holds it from then on, and hands the holding sockets over to the supervisor:
 
@@ -33,11 +33,11 @@ from dkv_harness.errors import Refused, UsageError
 
 HOST = "127.0.0.1"
 OFFSET_STEP = 100
-"""Room for nodes n1..n99 in a block."""
+"""The distance between the offsets of two blocks, which leaves room for the nodes n1 to n99."""
 OFFSET_MAX = 4_800
-"""The last block: its ports end at 24,899, 34,899, 44,899 and 49,899, short of the next base."""
+"""The offset of the last block. Its ports end at 24,899, 34,899, 44,899 and 49,899, each below the next base."""
 LOW_OFFSET_MAX = 2_600
-"""The last block whose REST ports lie below 32768."""
+"""The offset of the last block whose REST ports lie below 32768."""
 
 
 class Ports(NamedTuple):
@@ -46,7 +46,7 @@ class Ports(NamedTuple):
     rest: int
     raft: int
     gossip: int
-    """UDP and TCP."""
+    """The gossip port, for both UDP and TCP."""
     gossip_rpc: int
     """The port of Serf's RPC, as in ``serf members -rpc-addr=…``."""
     fault: int
@@ -90,7 +90,7 @@ class Held:
 
 
 def ports_of(number: int, offset: int) -> Ports:
-    """The ports of node ``number`` (from 1) in the block that begins at ``offset``."""
+    """Return the ports of node ``number`` (counted from 1) in the block at ``offset``."""
     bases = LOW if offset <= LOW_OFFSET_MAX else HIGH
     return Ports(*(base + offset + number for base in bases))
 
@@ -99,7 +99,7 @@ def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list
     """Return the offsets of all blocks in the order in which they are tried. Raises UsageError for a bad ``first``.
 
     A requested block (``first`` above 0) comes first, then those after it, then those before it. Within each of these
-    parts, the safe blocks come first.
+    parts, the blocks for which ``is_safe`` returns True come first.
     """
     if not 0 <= first <= OFFSET_MAX:
         raise UsageError(f"a port offset is a number from 0 to {OFFSET_MAX}, not {first}")
@@ -108,7 +108,11 @@ def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list
 
 
 def ephemeral(port_range: str, reserved: str) -> frozenset[int]:
-    """Return the kernel's source ports, given its two settings, such as "32768 60999" and "8080,9000-9100"."""
+    """Return the ports that the kernel uses as source ports.
+
+    The arguments are Linux's ``ip_local_port_range`` and ``ip_local_reserved_ports``, such as "32768 60999" and
+    "8080,9000-9100".
+    """
     first, last = map(int, port_range.split())
     kept: set[int] = set()
     for part in filter(None, reserved.strip().split(",")):
@@ -118,17 +122,18 @@ def ephemeral(port_range: str, reserved: str) -> frozenset[int]:
 
 
 def ephemeral_here() -> frozenset[int]:
-    """Return the source ports of this machine."""
+    """Return the ports that this machine's kernel uses as source ports of outgoing connections."""
     try:
         return ephemeral(*linux.source_port_settings())
-    except ValueError:  # not Linux, or a sandbox that does not show it
+    except ValueError:  # Not Linux, or a sandbox that hides these settings.
         return frozenset(USUAL_EPHEMERAL)
 
 
 def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -> Held:
-    """Hold the ports of these nodes in the first free block. Raises Refused, or UsageError for a bad offset.
+    """Hold the ports of the nodes with these numbers, in the first block in which they are free.
 
-    With ``ours`` the cluster has claimed its block already, so only the nodes' ports are claimed.
+    ``ours`` means that the cluster has claimed its block already, so only the nodes are claimed. Raises Refused if no
+    block is free, and UsageError for a bad offset.
     """
     wanted, given_away = tuple(numbers), ephemeral_here()
 
@@ -154,7 +159,7 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
 
 
 def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
-    """Hold exactly these ports, given node by node with the REST port first. Raises Taken."""
+    """Hold exactly these ports. ``nodes`` has the ports of each node, with its REST port first. Raises Taken."""
     with ExitStack() as stack:
         held = [kept for ports in nodes for kept in _kept(stack, ports)]
         if (block := claim(offset)) is not None:  # Another cluster may have claimed the block meanwhile.
@@ -180,7 +185,7 @@ def _kept(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
 
 
 def is_free(port: int) -> bool:
-    """Whether one could listen on this port of the loopback address now, by TCP and by UDP (gossip needs both)."""
+    """Whether both TCP and UDP (gossip needs both) can listen on this port of the loopback address now."""
     with socket.socket() as probe, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -193,7 +198,10 @@ def is_free(port: int) -> bool:
 
 
 def claim(name: int | str) -> Holder | None:
-    """Claim a block (by its offset) or a node for as long as the result is open. Return None if it is claimed."""
+    """Claim a block (by its offset) or a node, for as long as the returned object is open.
+
+    Return None if it is claimed already.
+    """
     try:
         return linux.bind_abstract(f"dkv-harness/ports/{name}")
     except OSError as error:
@@ -201,7 +209,10 @@ def claim(name: int | str) -> Holder | None:
 
 
 def _lock(name: str) -> FileIO | None:
-    """Claim by locking a file, among this user's clusters. It is never deleted, or two could each lock their own."""
+    """Claim ``name`` by locking a file, which excludes only this user's other clusters. Return None if it is locked.
+
+    The file is never deleted, because two processes could then each lock a different file of that name.
+    """
     directory = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}")
     directory.mkdir(mode=0o700, exist_ok=True)
     holder = FileIO(os.open(directory / name, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
@@ -214,7 +225,7 @@ def _lock(name: str) -> FileIO | None:
 
 
 def reserve(port: int) -> socket.socket | None:
-    """Keep a port from becoming a source port while the socket lives; None if it is in use."""
+    """Bind a socket to the port, so that it cannot become a source port. Return None if the port is in use."""
     holder = socket.socket()
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:

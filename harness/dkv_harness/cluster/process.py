@@ -1,4 +1,4 @@
-"""One node as a child process: started so that it cannot outlive its parent, its output going to files.
+"""Runs a node as a child process that cannot outlive its parent, with its output going to files.
 
 Signals go only to a child that was not yet reaped, so its process id cannot have been given to another process.
 """
@@ -17,9 +17,9 @@ from pathlib import Path
 from dkv.runtime import linux
 
 POLL_S = 0.05
-"""The interval of polls for a process whose end the kernel cannot signal to us."""
+"""The interval at which a watched process is polled, where the kernel cannot notify us of its end."""
 THROTTLE_PERIOD_S = 0.1
-"""A throttled process runs once in this time, as in a control group with Linux's default period."""
+"""The length of one stop-and-run cycle of a throttled process. It equals the default period of a Linux cgroup."""
 _orphans: subprocess.Popen[bytes] | None = None
 
 
@@ -39,7 +39,7 @@ def die_with_parent(parent_pid: int) -> Callable[[], None]:
 
 
 def _orphan_registration() -> Callable[[], bool]:
-    """Start ``orphans.py`` unless it runs. Return the function by which a child registers there."""
+    """Start ``orphans.py`` unless it is running. Return a function that a child calls to register its pid there."""
     global _orphans
     if _orphans is None or _orphans.poll() is not None:
         program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
@@ -60,7 +60,7 @@ def module_command(name: str) -> tuple[str, ...]:
 
 
 def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment without ``DKV_*``. The user set those for a client or a node of another cluster."""
+    """Return the environment without ``DKV_*`` variables, which the user set for a client or for another cluster."""
     return {name: value for name, value in environ.items() if not name.startswith("DKV_")}
 
 
@@ -95,7 +95,10 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
 
 
 def _signal_trees(leaders: Sequence[int], number: int) -> None:
-    """Signal these process groups, and those descendants of their leaders that have left them, as PostgreSQL's do."""
+    """Signal the process groups of ``leaders``, and also any descendants that have left those groups.
+
+    PostgreSQL's child processes leave theirs, for example.
+    """
     import psutil  # Imported late: it takes 60 ms, and dkv's own nodes never need it.
 
     def signal_groups(number: int) -> None:
@@ -119,7 +122,7 @@ def _signal_trees(leaders: Sequence[int], number: int) -> None:
 class Child:
     """A node's process, across all its restarts under this supervisor.
 
-    ``asked`` is the last thing that was done to it (start, stop or kill), which tells why it ended.
+    ``asked`` is the last thing that was done to it ("start", "stop" or "kill"), which explains why it ended.
     """
 
     def __init__(self, name: str, log: Path, out: Path, cwd: str, environment: Mapping[str, str]) -> None:
@@ -128,10 +131,10 @@ class Child:
         self.ended.set()
         self.asked = "nothing"
         self.is_ending = False
-        """Whether the process still runs, but SIGKILL was sent or will be after the grace period."""
+        """Whether the process still runs, but has been sent SIGKILL or will be after the grace period."""
         self.exit_code: int | None = None
         self.log_start = self.log_end = 0
-        """The byte offsets in the log between which the last process wrote. The end is set when the process ends."""
+        """The byte offsets in the log between which the latest process wrote. ``log_end`` is set when it ends."""
         self.cpu_share = 1.0
         """The share of the time for which ``throttle`` lets the process run."""
         self._throttling: asyncio.TimerHandle | None = None
@@ -152,13 +155,14 @@ class Child:
         return self._process.pid if self._process is not None and self.running else None
 
     def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
-        """Start the process; ``on_end`` is called by ``reap`` when it has ended. Must not be running."""
+        """Start the process, which must not be running. ``reap`` calls ``on_end`` once it has ended."""
         self._begin(command, self._out, on_end)
 
     def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
-        """Start a node of a foreign system. All output goes to its log, and it ends when any of its processes does.
+        """Start a node of a system other than dkv, with one process for each command.
 
-        Signals go to all their descendants too, because such a command is often a script that starts the real server.
+        All output goes to the node's log, and the node ends when any of its processes does. Signals go to all their
+        descendants too, because such a command is often a script that starts the real server.
         """
         self._together = [self._begin(commands[0], self._log, on_end)]
         for command in commands[1:]:
@@ -188,12 +192,12 @@ class Child:
             )
 
     def _reap_together(self) -> int | None:
-        """If one of the node's processes has ended, kill the rest and return its exit code.
+        """If one of the node's processes has ended, kill the rest and return the ended one's exit code.
 
-        After SIGTERM only the first process counts, so that it gets its time to stop.
+        After SIGTERM only the first process is checked, so that the end of another does not cut its shutdown short.
         """
         for process in self._together[:1] if self.asked == "stop" else self._together:
-            # It stays unreaped until its group is killed, so that the group's id cannot be reused.
+            # The process stays unreaped until its group is killed, so that the group's id cannot be reused.
             if linux.has_ended(process.pid):
                 self.signal(signal.SIGKILL)
                 while self._together:
@@ -215,16 +219,16 @@ class Child:
         self._on_end(self)
 
     def signal(self, number: int) -> None:
-        """Send a signal to the living process; nothing if it has ended."""
+        """Send a signal to the process. Do nothing if it has ended."""
         if self._together:
             _signal_trees([process.pid for process in self._together], number)
         if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)
 
     def throttle(self, share: float) -> None:
-        """Let the process run for only this share of the time, by SIGSTOP and SIGCONT, which need no privilege.
+        """Let the process run for only the fraction ``share`` of the time, by alternating SIGSTOP and SIGCONT.
 
-        A share of 1 ends the throttling, and so does the end of the process.
+        This needs no privilege. A share of 1 ends the throttling, and so does the end of the process.
         """
         if self._throttling is not None:
             self._throttling.cancel()

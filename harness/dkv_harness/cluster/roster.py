@@ -19,30 +19,33 @@ from dkv_harness.errors import Refused, UsageError
 FORMAT = 2
 """The version of ``cluster.json``. In version 1, nodes did not gossip."""
 NODES_MAX = 99
-"""A block of ports has room for this many nodes (dkv_harness.cluster.ports)."""
+"""The most nodes that a cluster can have: a block of ports has room for no more (see dkv_harness.cluster.ports)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a node runs: the ``host`` that it listens on, and ``entry``, a prefix that runs a command there."""
+    """Where a node runs. It listens on ``host``. ``entry`` is a command prefix that runs a program in that place, such
+    as a network namespace.
+    """
 
     host: str = ports.HOST
     entry: tuple[str, ...] = ()
 
 
 HERE = Place()
-"""This machine's loopback address, where nodes differ only in their ports."""
+"""The default place: this machine's loopback address, where nodes differ only in their ports."""
 
 Places = Callable[[int], Place]
-"""A node's number → its place."""
+"""A function that returns the place of the node with a given number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One node of the roster. Each address is ``host:port``, or "" if the node has none. ``Place`` explains ``entry``.
+    """One node of the roster. Each address is ``host:port``, or "" if the node has none.
 
-    ``gossip_rpc`` answers ``serf members -rpc-addr=…``. For another system, ``commands`` has the whole command line of
-    each of the node's processes.
+    ``gossip_rpc`` answers ``serf members -rpc-addr=…``, and ``fault`` is the port for injecting faults. ``entry`` is
+    the command prefix of its ``Place``. For a system other than dkv, ``commands`` has the whole command line of each of
+    the node's processes.
     """
 
     name: str
@@ -97,7 +100,7 @@ class Roster:
         return tuple(node.name for node in self.nodes)
 
     def node(self, name: str) -> Node:
-        """The node of that name; UsageError if there is none."""
+        """Return the node of that name. Raises UsageError if there is none."""
         for node in self.nodes:
             if node.name == name:
                 return node
@@ -105,7 +108,7 @@ class Roster:
 
 
 def check_count(count: int) -> None:
-    """Raises UsageError for a number of nodes that no cluster has."""
+    """Raise UsageError unless ``count`` is from 1 to NODES_MAX."""
     if not 1 <= count <= NODES_MAX:
         raise UsageError(f"a cluster has 1 to {NODES_MAX} nodes, not {count}")
 
@@ -128,7 +131,7 @@ def new_roster(
 
 
 def with_new_node(roster: Roster, offset: int, place: Place = HERE) -> tuple[Roster, Node]:
-    """The roster with one node more, named by the next number that was never used."""
+    """Return the roster with one more node, and that node. Its name has the next number that was never used."""
     if roster.next_number > NODES_MAX:
         raise Refused(f"this run directory has used all {NODES_MAX} names; begin a new one")
     node = _node(roster, roster.next_number, offset, place)
@@ -136,7 +139,7 @@ def with_new_node(roster: Roster, offset: int, place: Place = HERE) -> tuple[Ros
 
 
 def without_node(roster: Roster, name: str) -> Roster:
-    """The roster without that node; its name stays used."""
+    """Return the roster without that node. Its name is not given out again."""
     gone = roster.node(name)
     return replace(roster, nodes=tuple(node for node in roster.nodes if node != gone))
 
@@ -156,11 +159,11 @@ def _node(roster: Roster, number: int, offset: int, place: Place) -> Node:
 
 
 def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -> Roster:
-    """Return the roster with ``given`` as its command. ``own`` is the default, which uses this Python.
+    """Return the roster with ``given`` as the command that starts its nodes. ``own`` is the default command.
 
-    If ``given`` is empty, the stored command stays. But the environment in which the cluster was made may be gone or
-    outdated, so unless the user chose the command, its Python is replaced by this one. Further arguments, such as
-    ``--config``, are kept.
+    If ``given`` is empty, the stored command stays. But the virtual environment in which the cluster was made may be
+    gone or outdated, so unless the user chose the command, its Python is replaced by the running one. Further
+    arguments, such as ``--config``, are kept.
     """
     if given:
         return replace(roster, command=given, told=given[: len(own)] != own)
@@ -171,7 +174,7 @@ def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -
 
 
 def encode(roster: Roster) -> str:
-    """The text of ``cluster.json``."""
+    """Return the text of ``cluster.json``."""
     fields = asdict(roster)
     for name in ("told", "tls", "tokens"):
         if not fields[name]:
@@ -214,7 +217,7 @@ def _decoded_node(fields: dict[str, Any]) -> Node:
 
 
 def _validated(read: Roster) -> Roster:
-    """Return the roster if it is plausible. Otherwise raise ValueError, or whatever a wrong type causes."""
+    """Return the roster if it is plausible. Otherwise raise ValueError, or whatever error a wrong type causes."""
     numbers = (read.offset, read.next_number, *(port for node in read.nodes for port in node.ports))
     if not read.nodes or not all(isinstance(number, int) and number >= 0 for number in numbers):
         raise ValueError("there are no nodes in it, or they have no ports")

@@ -30,9 +30,12 @@ from dkv_harness.errors import Refused, UsageError
 ENVIRONMENT = "DKV_RUN_DIR"
 DEFAULT = ".dkv"
 LOCK_ATTEMPTS, LOCK_PAUSE_S = 10, 0.01
-"""Taking the lock is retried, because a command that only checks it holds it for microseconds."""
+"""How many times the lock is tried (LOCK_ATTEMPTS), and the pause between tries (LOCK_PAUSE_S).
+
+A first failure need not mean that a supervisor runs: a command that only checks the lock holds it for microseconds.
+"""
 READY = re.compile(r'"event": ?"ready"')
-"""Matches the ready event in a node's standard output, which gets only a few lines for each start."""
+"""Matches the ``ready`` event in a node's standard output, to which each start adds only a few lines."""
 GOSSIP_KEY_BYTES = 32
 """The size of an AES-256 key, as `serf keygen` makes them."""
 LOG_LINE_BYTES_MAX = 4096
@@ -52,12 +55,12 @@ class RunDir:
 
     @property
     def supervisor_log(self) -> Path:
-        """Where the supervisor writes what it does."""
+        """The supervisor's log."""
         return self.path / "supervisor.log"
 
     @property
     def gossip_key(self) -> Path:
-        """The key by which all nodes encrypt their gossip, in base64; where no cluster does, there is no such file."""
+        """The file of the key with which the nodes encrypt their gossip, in base64. It exists only if they do."""
         return self.path / "gossip.key"
 
     @property
@@ -67,7 +70,7 @@ class RunDir:
 
     @property
     def authority(self) -> Path:
-        """The certificate that signed those of the nodes. A cluster without TLS has no such file."""
+        """The CA certificate that signed the nodes' certificates. A cluster without TLS has no such file."""
         return self.secrets / "ca.pem"
 
     @property
@@ -96,7 +99,7 @@ class RunDir:
         return self.path / "nodes" / name / "stderr.log"
 
     def out(self, name: str) -> Path:
-        """The node's standard output: its ready lines."""
+        """The node's standard output, which has its events such as ``ready``."""
         return self.path / "nodes" / name / "stdout.log"
 
     def was_ready(self, name: str) -> bool:
@@ -108,18 +111,18 @@ class RunDir:
 
     @property
     def is_used(self) -> bool:
-        """Whether a cluster lies here, of whatever version."""
+        """Whether the directory holds a cluster, made by any version of the testbed."""
         return any((self.path / name).exists() for name in ("cluster.json", "nodes"))
 
     def load(self) -> Roster | None:
-        """The roster, or None where no cluster was ever made."""
+        """Return the roster (the list of nodes and their options), or None if the directory has no cluster."""
         try:
             return rosters.decode((self.path / "cluster.json").read_bytes())
         except FileNotFoundError:
             return None
 
     def save(self, roster: Roster) -> None:
-        """Write the roster so that a reader sees the old one or the new one."""
+        """Write the roster atomically, so that a reader sees either the old one or the new one."""
         self.path.mkdir(parents=True, exist_ok=True)
         draft = self.path / "cluster.json.new"
         draft.write_text(rosters.encode(roster))
@@ -151,11 +154,11 @@ class RunDir:
         """Whether the file that ``take_lock`` opened is still this directory's: not deleted, moved or replaced."""
         try:
             return os.path.samestat(os.fstat(descriptor), os.stat(self.path / "lock"))
-        except OSError as error:  # A disk that fails for a moment has deleted nothing.
+        except OSError as error:  # A transient disk error does not mean that the file is gone.
             return not isinstance(error, FileNotFoundError | NotADirectoryError)
 
     def supervisor_pid(self) -> int | None:
-        """The living supervisor's process id, None if there is none."""
+        """Return the process id of the running supervisor, or None if there is none."""
         try:
             descriptor = os.open(self.path / "lock", os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -169,7 +172,7 @@ class RunDir:
         return None
 
     def log_tail(self, name: str, count: int, start: int = 0) -> list[str]:
-        """The last ``count`` lines of the node's log, none of them from before byte ``start``."""
+        """Return the last ``count`` lines of the node's log, leaving out everything before byte ``start``."""
         try:
             with self.log(name).open("rb") as file:
                 end = file.seek(0, os.SEEK_END)
@@ -179,14 +182,14 @@ class RunDir:
             return []
 
     def why_silent(self, name: str) -> list[str]:
-        """Return a line that explains an empty log by a full disk, or no line if the disk has room."""
+        """Return a line that blames a full disk for the node's empty log, or an empty list if the disk has room."""
         place = self.log(name).parent
         if not place.is_dir() or shutil.disk_usage(place).free >= LOG_LINE_BYTES_MAX:
             return []
         return [f"(it could not log why: no space is left on the disk of {place})"]
 
     def remove(self) -> None:
-        """Delete what the harness made, and nothing else; the directory itself only if it is then empty."""
+        """Delete the files that the harness made, and no others. Then delete the directory if it is empty."""
         if self.supervisor_pid() is not None:
             raise Refused(f"a cluster is running in {self.path}: `dkv-harness down` stops it")
         for folder in (self.path / "nodes", self.secrets):
@@ -201,7 +204,8 @@ class RunDir:
 def find(given: str | None) -> RunDir:
     """Return the run directory: ``--dir``, else ``DKV_RUN_DIR``, else ``.dkv`` in the current directory.
 
-    An empty ``--dir``, which a shell makes of an unset variable, raises UsageError: it must not mean another cluster.
+    An empty ``--dir`` raises UsageError. It usually comes from an unset shell variable, and falling back to the default
+    could hit another cluster.
     """
     if given == "":
         raise UsageError("--dir is empty: it wants a folder")

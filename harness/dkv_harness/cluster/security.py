@@ -24,10 +24,13 @@ HANDSHAKE_S = 2.0
 
 
 def prepare(run_dir: RunDir, roster: Roster) -> None:
-    """Make what the nodes need to start. Certificates are always new, since a stopped cluster's may have expired."""
+    """Create the certificates and the root token that the nodes need to start.
+
+    Certificates are always issued anew, because those of a stopped cluster may have expired.
+    """
     if roster.tls or roster.tokens:
         run_dir.secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if not roster.tls:  # An `up` that failed may have left these, and `credentials` goes by the files.
+    if not roster.tls:  # A failed `up` may have left these files, and `credentials` would use them.
         run_dir.authority.unlink(missing_ok=True)
     if not roster.tokens:
         run_dir.root_token.unlink(missing_ok=True)
@@ -47,19 +50,21 @@ def credentials(run_dir: RunDir) -> Credentials:
 
 
 def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
-    """Have the running cluster make a token that reads and writes all keys and administers nothing."""
+    """Return credentials for clients. With tokens, create one that may read and write all keys, but is no admin."""
     root = credentials(run_dir)
     if not roster.tokens:
         return root
-    name = f"testbed-{secrets.token_hex(4)}"  # A restored cluster has the token of its origin already.
+    # The name is random, because a cluster restored from a backup has the original cluster's token already.
+    name = f"testbed-{secrets.token_hex(4)}"
     grants = ("--read", "", "--write", "")
     return replace(root, token=run_dkv("token", "create", name, *grants, *flags(run_dir, roster)).strip())
 
 
 def own_names(host_name: str) -> list[str]:
-    """Return the names by which a user reaches this machine, without a look-up that could hang.
+    """Return the host names by which a user reaches this machine, without a DNS look-up, which could hang.
 
-    Nodes that accept only these in ``Host`` are safe from a web page whose own name resolves to 127.0.0.1.
+    Nodes that accept only these names in the ``Host`` header are safe from DNS rebinding, that is, from a web page
+    whose own name resolves to 127.0.0.1.
     """
     short = host_name.lower().partition(".")[0]
     names = ("localhost", host_name.lower().rstrip("."), short, f"{short}.local")
@@ -67,7 +72,7 @@ def own_names(host_name: str) -> list[str]:
 
 
 def flags(run_dir: RunDir, roster: Roster) -> list[str]:
-    """The options by which a ``dkv`` command reaches this cluster."""
+    """Return the options with which a ``dkv`` command reaches this cluster."""
     return [
         *("--nodes", ",".join(node.rest for node in roster.nodes)),
         *(("--tls-ca", str(run_dir.authority)) if roster.tls else ()),
@@ -76,13 +81,13 @@ def flags(run_dir: RunDir, roster: Roster) -> list[str]:
 
 
 def exports(run_dir: RunDir, roster: Roster) -> list[str]:
-    """The lines that give a shell's ``dkv`` commands the authority and the root token."""
+    """Return the shell ``export`` lines that give ``dkv`` commands the CA certificate and the root token."""
     files = (("DKV_TLS_CA", run_dir.authority, roster.tls), ("DKV_TOKEN_FILE", run_dir.root_token, roster.tokens))
     return [f"export {name}={shlex.quote(str(path))}" for name, path, is_on in files if is_on]
 
 
 def curl(roster: Roster) -> str:
-    """How a ``curl`` command for this cluster begins, in a shell that has the ``exports``."""
+    """Return the beginning of a ``curl`` command for this cluster. It uses the variables that ``exports`` sets."""
     authority = ("--cacert", '"$DKV_TLS_CA"') if roster.tls else ()
     token = ("-H", '"Authorization: Bearer $(cat "$DKV_TOKEN_FILE")"') if roster.tokens else ()
     return " ".join(("curl", "-sS", *authority, *token))
@@ -96,7 +101,10 @@ def renew(run_dir: RunDir, roster: Roster) -> None:
 
 @contextmanager
 def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
-    """Issue a certificate for the next node, and keep any other ``add`` from taking its name within the block."""
+    """Issue a certificate for the node that will be added next, if the cluster uses TLS.
+
+    A lock is held during the block, so that no concurrent ``add`` takes that node's name.
+    """
     if not run_dir.authority.exists():
         yield
         return
@@ -107,7 +115,7 @@ def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
 
 
 def serves_newest(run_dir: RunDir, node: Node) -> bool:
-    """Whether the node shows a new connection the certificate that is in its file now."""
+    """Whether the node presents the certificate that is now in its file to a new connection."""
     context, (host, _, port) = credentials(run_dir).context(), node.rest.rpartition(":")
     assert context is not None, "only a cluster with TLS is asked for its certificates"
     newest = ssl.PEM_cert_to_DER_cert(run_dir.certificate(node.name).read_text())

@@ -1,7 +1,8 @@
-"""Resolves a *selector*, such as ``leader``, ``minority`` or ``n1,n2``, into the names of nodes. Pure.
+"""Resolves a *selector*, such as ``leader``, ``minority`` or ``n1,n2``, into the names of nodes. It does no I/O.
 
-A name must be a member's. A role is filled from ``candidates``, the members that the verb can act on, so that ``kill
-any`` never picks a dead node. The sizes of ``minority`` and ``majority`` are counted over all members, as a quorum is.
+A name must be a member's. A role is filled from ``candidates``, the members that the subcommand can act on, so that
+``kill any`` never picks a dead node. The sizes of ``minority`` and ``majority`` are counted over all members, as a
+quorum is.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     import random
 
 _Choice = Callable[[Sequence[str], Sequence[str], str | None, "random.Random"], list[str]]
-"""(members, candidates, leader, rng) → names."""
+"""A function that fills one role: it takes (members, candidates, leader, rng) and returns the chosen names."""
 
 
 def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
@@ -59,7 +60,7 @@ def _terms(selector: str) -> list[str]:
 
 
 def _pick(term: str, members: Sequence[str], able: Sequence[str], leader: str | None, rng: random.Random) -> list[str]:
-    if term in members:  # a node may be called "any"; its name wins
+    if term in members:  # A node may be called "any", and its name takes precedence over the role.
         return [term]
     if term not in _ROLES:
         roles = _listed((*ROLES, "leader:GROUP"))

@@ -1,4 +1,7 @@
-"""These structs are what nodes say of sharding: the table of ``GET /v1/shards``, and the replicas in ``/status``."""
+"""The structs in which nodes report on sharding: the table of ``GET /v1/shards``, and the replicas in ``/status``.
+
+Keys are hashed into 256 *slots*. The shard table assigns each slot to a Raft group, and each group to some nodes.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,10 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Table(msgspec.Struct, frozen=True):
-    """The shard table as ``node`` has it. ``slots`` has each slot's group. ``version`` is 0 before any sharding."""
+    """The shard table as ``node`` knows it.
+
+    ``slots[i]`` is the group that owns slot i. ``version`` is 0 before any sharding.
+    """
 
     version: int
     settled: bool
@@ -112,7 +118,7 @@ def newest(tables: Iterable[Table | None], leader: str | None) -> Table | None:
 
 
 def named(slots: Iterable[int]) -> str:
-    """Format slots as ``slot 7`` or ``slots 0-3,9``, or only their number if that would be long."""
+    """Format slots as ``slot 7`` or ``slots 0-3,9``, or as a count if they form more than RANGES_SHOWN_MAX ranges."""
     ordered = sorted(slots)
     runs = [[slot for _, slot in run] for _, run in groupby(enumerate(ordered), lambda pair: pair[1] - pair[0])]
     if len(runs) > RANGES_SHOWN_MAX:
@@ -122,7 +128,7 @@ def named(slots: Iterable[int]) -> str:
 
 
 def parse_slots(text: str) -> list[int]:
-    """Reads ``7`` or ``0-3,9``. Raises UsageError."""
+    """Parse ``7`` or ``0-3,9`` into a sorted list of slots. Raises UsageError."""
     slots = set[int]()
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,3})(?:-([0-9]{1,3}))?", part.strip())

@@ -33,14 +33,15 @@ from dkv_harness.terminal import counted
 NODE_COMMAND = (*module_command("dkv"), "serve")
 NODES_DEFAULT = 3
 NODES_PER_PROCESSOR = 10
-"""A node needs 0.7 s of a processor to start, and 0.02 of one at rest, more with each peer.
+"""The most nodes that ``up`` starts for each processor without ``--force``.
 
-Nine nodes are enough to watch a quorum at work.
+A node needs 0.7 s of CPU time to start, and at rest 2 % of a processor, plus more for each peer. The limit lets even
+one processor run nine nodes, which are enough to watch a quorum at work.
 """
 NODE_BYTES = 100 << 20
-"""The memory that is reckoned for a node: 62 MiB at rest, and room for some data."""
+"""The memory that is budgeted for a node: 62 MiB at rest, and room for some data."""
 SERVE_S = 60.0
-"""The timeout for the first write. It can be generous, because a node that fails ends, which is noticed at once."""
+"""The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
 VOTERS_S = 30.0
 """The timeout, after the first write, for all nodes to become voters. Five need some seconds on a busy machine."""
 WRITE_S = 2.0
@@ -48,20 +49,23 @@ WRITE_S = 2.0
 ATTEMPT_PAUSE_S = 0.02
 """The pause between attempts, so that they do not compete with the starting nodes for the processor."""
 REFUSED_S = 3.0
-"""How long a definite refusal must last to count. A leader with a full disk may hand over to one that has room."""
+"""How long a node must keep refusing the first write with a non-retryable error before the start fails.
+
+The wait lets a leader with a full disk hand over to a node that has room.
+"""
 NO_SPACE = "NO_SPACE"
-"""Nodes report this error as retryable, but here it counts as definite: waiting makes no room."""
+"""The error code for a full disk. Nodes report it as retryable, but here it is not, because waiting frees no space."""
 PROBE_KEY = "dkv-harness/up"
 SUPERVISOR_LOG_LINES = 20
 STOP_SLACK_S = 5.0
-"""The time after the grace period for SIGKILL to work and for the supervisor's reply to come."""
+"""The extra wait after the grace period, for SIGKILL to work and for the supervisor's reply to arrive."""
 
 
 @dataclass(frozen=True, slots=True)
 class PreparedCluster:
-    """A cluster that is ready for ``launch``: its roster, and its ports, which are ``held``.
+    """A cluster that is ready for ``launch``: its roster, and the reservation of its ports (``held``).
 
-    ``is_known`` says that the directory held a cluster already. It is ``resumed`` if that cluster also has data.
+    ``is_known`` says that the directory held a cluster already. ``resumed`` says that this cluster also has data.
     """
 
     roster: Roster
@@ -82,7 +86,7 @@ class Serving:
     """The time until all nodes were voters, or None if that took longer than VOTERS_S."""
     survey: Survey
     settled_s: float | None = None
-    """When the groups had settled, or None if they did not."""
+    """The time until the Raft groups had settled (nothing was left to move), or None if they did not."""
 
 
 def prepare(
@@ -98,10 +102,11 @@ def prepare(
     layout: Layout = ONE_GROUP,
     places: Places = lambda _: roster.HERE,
 ) -> PreparedCluster:
-    """Load or make the roster, hold its ports, and make its keys and certificates.
+    """Load or create the roster, reserve the cluster's ports, and create its keys and certificates.
 
     Raises Refused if the directory's cluster is running, or differs from the one that is asked for. ``encrypted`` gives
-    a new cluster a gossip key, and cannot be switched on later. ``tls`` and ``tokens`` can, and then stay on.
+    a new cluster a gossip key, and cannot be switched on later. ``tls`` and ``tokens`` can be switched on later, and
+    then stay on.
     """
     if (pid := run_dir.supervisor_pid()) is not None:
         raise Refused(
@@ -145,7 +150,7 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
 
 
 def check_room(count: int) -> None:
-    """Raises Refused for more new nodes than this machine can be expected to hold."""
+    """Raise Refused if ``count`` new nodes are more than this machine can be expected to hold."""
     roster.check_count(count)
     processors, free_bytes = linux.processors(), linux.free_memory_bytes()
     if count > (most := room(processors, free_bytes)):
@@ -157,7 +162,7 @@ def check_room(count: int) -> None:
 
 
 def room(processors: int, free_bytes: int) -> int:
-    """How many nodes a machine holds; one can always be tried."""
+    """Return how many nodes such a machine can hold. The result is at least 1."""
     return max(1, min(processors * NODES_PER_PROCESSOR, free_bytes // NODE_BYTES))
 
 
@@ -195,7 +200,7 @@ def _startable(known: Roster) -> Roster:
 
 
 def _hold_ports(known: Roster) -> Held:
-    """Hold the ports of an existing cluster. It cannot move to others, because its addresses are in its data."""
+    """Reserve the ports of an existing cluster. It cannot use other ports, because its addresses are in its data."""
     try:
         return ports.keep([node.ports for node in known.nodes], known.offset)
     except ports.Taken as taken:
@@ -216,8 +221,8 @@ def launch(
 ) -> subprocess.Popen[bytes]:
     """Start the supervisor, which starts the nodes, and hand the ``held`` ports over to it.
 
-    An ``attached`` supervisor dies with this process, however that ends. ``allowed_hosts`` are the names that the nodes
-    accept in ``Host``; if there are none, they accept all.
+    An ``attached`` supervisor dies with this process, however this process ends. ``allowed_hosts`` are the names that
+    the nodes accept in the ``Host`` header; if there are none, they accept all.
     """
     command = [*module_command("dkv_harness.cluster.supervisor"), "--dir", str(run_dir.path)]
     if attached:
@@ -236,9 +241,9 @@ def launch(
 
 
 def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: float) -> Serving:
-    """Wait for the first write, then for all voters, then for the groups. Raises NodeDied as soon as any node ends.
+    """Wait for the first write, then until all nodes are voters, then until the groups have settled.
 
-    ``began`` is ``time.time()`` at the start of the command.
+    ``began`` is ``time.time()`` at the start of the command. Raises NodeDied as soon as any node ends.
     """
     deadline = AwakeDeadline(SERVE_S)
     wait_supervisor(cluster.run_dir, supervisor, deadline)
@@ -246,7 +251,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
     try:
         writer = _first_write(cluster, deadline)
     except Refused:
-        if supervisor.poll() is not None:  # Then the refusal is only a consequence.
+        if supervisor.poll() is not None:  # Report the supervisor's end, of which the refusal is only a consequence.
             raise Refused(_with_supervisor_log(cluster.run_dir, "the supervisor ended")) from None
         raise
     first_write_s = time.time() - began
@@ -261,7 +266,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         moves.settle(cluster, known.layout.groups_for(len(names)) if known else 1, names)
         settled_s = time.time() - began
     except Undecided:
-        pass  # It serves, and the status table shows which nodes do not vote.
+        pass  # The cluster serves anyway, and the status table shows which nodes are not voters.
     _write_at_leader(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
     return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True), settled_s)
 
@@ -284,7 +289,7 @@ def _with_supervisor_log(run_dir: RunDir, what: str) -> str:
 
 
 def _answers(run_dir: RunDir, pid: int) -> bool:
-    """Whether our supervisor answers, and not that of another ``up`` which was a moment quicker."""
+    """Whether the supervisor with this pid answers, and not that of a concurrent ``up`` which got the lock first."""
     try:
         return bool(ask(run_dir, "state")["pid"] == pid)
     except Refused:
@@ -292,7 +297,10 @@ def _answers(run_dir: RunDir, pid: int) -> bool:
 
 
 def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
-    """Write until a node acknowledges, and return its address. Raises Refused if a node keeps refusing for good."""
+    """Try a write on each node until one acknowledges it, and return that node's address.
+
+    Raises Refused if a node keeps giving a non-retryable error, and Undecided at the deadline.
+    """
     refusals, credentials = Refusals(), cluster.credentials
     while not deadline.is_over:
         for node in ask(cluster.run_dir, "state")["nodes"]:
@@ -328,7 +336,8 @@ def _raise_if_majority_damaged(cluster: Cluster) -> None:
 class Refusals:
     """Tracks why nodes refuse the first write.
 
-    Most reasons pass, such as an election or a start. A full disk does not, unless another node takes over.
+    Most reasons are temporary, such as an election or a node that is starting. A full disk is not, unless another node
+    takes over as leader.
     """
 
     def __init__(self) -> None:
@@ -336,7 +345,7 @@ class Refusals:
         self._definite: dict[str, AwakeDeadline] = {}
 
     def hear(self, address: str, reply: Reply | None) -> None:
-        """Note a reply. Raises Refused once this node has given only definite refusals for REFUSED_S."""
+        """Record a node's reply. Raises Refused once that node has given only non-retryable errors for REFUSED_S."""
         if reply is None:
             return
         self.last = f"; the node at {address} says: {reply.error}"
@@ -370,7 +379,7 @@ def _location(reply: Reply) -> str:
 
 def give_up(supervisor: subprocess.Popen[bytes], grace_s: float) -> None:
     """Stop all nodes and this command's own supervisor. Returns when it has ended."""
-    supervisor.terminate()  # it stops its nodes, within its own grace
+    supervisor.terminate()  # The supervisor stops its nodes, with its own grace period.
     try:
         supervisor.wait(timeout=grace_s + STOP_SLACK_S)
     except subprocess.TimeoutExpired:
@@ -379,7 +388,10 @@ def give_up(supervisor: subprocess.Popen[bytes], grace_s: float) -> None:
 
 
 def end(run_dir: RunDir, grace_s: float) -> list[str]:
-    """Stop all nodes and the directory's supervisor, whoever started it. Returns the nodes that had to be killed."""
+    """Stop all nodes and the directory's supervisor, even if another command started it.
+
+    Return the nodes that had to be killed.
+    """
     killed: list[str] = []
     try:
         killed = ask(run_dir, "down", grace_s + STOP_SLACK_S, grace_s=grace_s)["killed"]
@@ -388,7 +400,8 @@ def end(run_dir: RunDir, grace_s: float) -> list[str]:
     deadline = time.monotonic() + STOP_SLACK_S
     while (pid := run_dir.supervisor_pid()) is not None:
         if time.monotonic() > deadline:
-            os.kill(pid, signal.SIGKILL)  # it holds the lock, so it is the supervisor; its nodes die with it
+            # This process holds the directory's lock, so it is the supervisor. Its nodes die with it.
+            os.kill(pid, signal.SIGKILL)
             deadline += STOP_SLACK_S
         time.sleep(ATTEMPT_PAUSE_S)
     return killed

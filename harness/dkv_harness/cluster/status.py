@@ -1,7 +1,7 @@
-"""``NodeStatus`` is a dkv node's answer to ``GET /status``, and ``status_of`` is the testbed's one decoder of it.
+"""``NodeStatus`` is a dkv node's answer to ``GET /status``, and ``status_of`` is the testbed's only decoder of it.
 
-The verbs (``observe``), the live views and ``DkvSystem`` all read a node through it. Every field has a default: a node
-that is starting sends few of them, and a node of an older release lacks the newer ones.
+The subcommands (through ``observe``), the live views and ``DkvSystem`` all use it. Every field has a default, because a
+node that is starting sends few of them, and a node of an older release lacks the newer ones.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dkv_harness.cluster.exchange import Reply, body_of
 from dkv_harness.cluster.shards import Leader, Replica
 
 DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
-"""Codes of the troubles that nodes report. Every election causes the second, and every new member the third."""
+"""Codes of troubles that nodes report. Every election causes NO_LEADER, and every new member causes NO_VOTE."""
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ class Trouble(msgspec.Struct, frozen=True):
 
     code: str
     message: str
-    """A clause that names the node."""
+    """A description of the trouble, as a clause that names the node."""
     check: str | None = None
     """The check of ``/readyz`` that fails because of it."""
 
@@ -54,21 +54,21 @@ class Peer(msgspec.Struct, frozen=True):
 
 
 class Speed(msgspec.Struct, frozen=True):
-    """``avoided``: whether the balancer gives the node no leadership, because it is slow or was a moment ago."""
+    """The node's speed. ``avoided`` means that it is or recently was slow, so the balancer gives it no leadership."""
 
     avoided: bool = False
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """What a node says of itself. In a sharded cluster the role, the term and the indexes are those of group 1."""
+    """A node's report on itself. In a sharded cluster the role, the term and the indexes are those of group 1."""
 
     role: str = ""
-    """Empty while the node starts, or waits with ``damage``."""
+    """The Raft role. It is empty while the node starts, or while it waits because its files are damaged."""
     term: int = 0
     commit_index: int = 0
     applied_index: int = 0
     voters: tuple[str, ...] = ()
-    """Their names, sorted."""
+    """The voters' names, sorted."""
     learners: tuple[str, ...] = ()
     first_index: int = 0
     last_index: int = 0
@@ -77,7 +77,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader_contact_s: float | None = None
     vote: str | None = None
     phase: str = ""
-    """It is "idle" between two turns, when all that the node has promised is on its disk."""
+    """The step that the node's Raft loop is in.
+
+    It is "idle" between two passes of the loop, when all that the node has promised is on its disk.
+    """
     groups: tuple[Replica, ...] = ()
     peers: dict[str, Peer] = {}
     troubles: tuple[Trouble, ...] = ()
@@ -88,14 +91,14 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: str = ""
     version: str = ""
     feature_level: int = 1
-    """Version 0.1 does not report its level, which is 1."""
+    """Which log entries and file formats all members can read. Version 0.1 does not report it, and has level 1."""
     config: dict[str, Any] = {}
     wall_ms: float | None = None
     clock_s: float | None = None
     """How far the node's clock is ahead of ours. ``status_of`` computes it from ``wall_ms``."""
 
     def in_group(self, group: int) -> NodeStatus | None:
-        """The status of the node's replica of that group, if it has one."""
+        """Return the status of the node's replica of that group, or None if it has no such replica."""
         for its in self.groups:
             if its.id == group:
                 indexes = its.commit_index, its.applied_index
@@ -109,7 +112,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 
 class Digest(msgspec.Struct, frozen=True):
-    """A node's answer to ``GET /hashkv``: equal index must mean equal digest."""
+    """A node's answer to ``GET /hashkv``: a hash of its state. Nodes at the same index must have the same digest."""
 
     index: int
     digest: str
@@ -118,7 +121,10 @@ class Digest(msgspec.Struct, frozen=True):
 
 
 def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
-    """Decode a reply that has just come. Return None if it is no status, or if a field differs from ``expected``."""
+    """Decode a reply of ``/status``. Return None if it is not a status, or if a field differs from ``expected``.
+
+    Call it as soon as the reply arrives, because the node's clock is compared with the present time.
+    """
     if not (body := body_of(reply, **expected)):
         return None
     try:
@@ -130,7 +136,7 @@ def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
 
 
 def digest_of(reply: Reply | None) -> Digest | None:
-    """Decode a reply of ``/hashkv``, or return None if it is no digest."""
+    """Decode a reply of ``/hashkv``, or return None if it is not a digest."""
     try:
         return msgspec.convert(body_of(reply), Digest)
     except msgspec.ValidationError:

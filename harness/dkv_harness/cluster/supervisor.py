@@ -1,8 +1,9 @@
 """The supervisor is the parent process of all nodes of one run directory. It starts, signals and reaps them.
 
-It knows no HTTP and no Raft. Verbs send it requests over the run directory's unix socket (``control``). The nodes die
-with it, and in the foreground it dies with the command that started it, so that nothing outlives a ``kill -9`` of
-either. It is a process of its own, with few imports, because the nodes need one parent while commands come and go.
+It knows nothing of HTTP or Raft. The subcommands send it requests over the run directory's unix socket (see
+``control``), and each request names a *verb* such as ``start``. The nodes die with the supervisor, and in the
+foreground the supervisor dies with the command that started it, so that nothing outlives a ``kill -9`` of either. It is
+a separate process, with few imports, because the nodes need one parent while commands come and go.
 """
 
 from __future__ import annotations
@@ -44,11 +45,11 @@ class Home:
 
 
 def command_line(roster: Roster, name: str, home: Home) -> list[str]:
-    """Return the command line that starts a dkv node. Those of another system are in the roster already.
+    """Return the command line that starts a dkv node. For other systems the roster has the command lines already.
 
-    A settled node gets no ``--join``: it finds the others by the gossip state in its data. Until the cluster is
-    ``founded``, the first node founds it and each other one joins through the one before it. After that, a node that is
-    not settled joins through any other, so that a wiped directory can never found a second cluster.
+    A ``settled`` node gets no ``--join``: it finds the others by the gossip state in its data. Until the cluster is
+    ``founded``, the first node founds it and each other node joins through the one before it. After that, a node that
+    is not settled joins through any other, so that a wiped directory can never found a second cluster.
     """
     node = roster.node(name)
     return [*node.entry, *roster.command, *_dkv(roster, node, home)]
@@ -81,15 +82,18 @@ def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
 GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
 FOUNDER_LEAD_S = 0.7
-"""How long the first node of a new cluster starts alone, since the others could only wait for it.
+"""The head start of the first node of a new cluster. The other nodes could only wait for it during this time.
 
-A node needs 0.7 s of processor time to start. With five nodes on two cores, this lead brings the first write to about 2
-s (2.4 s with a lead of 0.5 s), and does not delay the last voter, at 4.7 s.
+A node needs 0.7 s of processor time to start. With five nodes on two cores, this head start brings the first write to
+about 2 s (2.4 s with one of 0.5 s), and does not delay the last voter, at 4.7 s.
 """
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
 POLL_S = 0.2
-"""How often the run directory is checked. The next ``up``, which wants the same ports, takes longer to start."""
+"""The interval at which the supervisor checks that its run directory still exists.
+
+After the directory is deleted, the next ``up`` wants the same ports, but takes longer than this to start.
+"""
 
 Request = dict[str, Any]
 Verb = Callable[[Request], Awaitable[Request]]
@@ -107,11 +111,11 @@ class Supervisor:
     ) -> None:
         self._run_dir, self._roster, self._origin = run_dir, cluster, origin
         self._lock, self._parent = lock, parent
-        # A variable and not a flag, which older builds of dkv would refuse.
+        # The allowed hosts are passed in a variable, because older builds of dkv would reject the flag.
         self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
         self._held: list[ports.Held] = []
-        """The ports of added nodes. The holders of the first nodes' ports were inherited, and stay open."""
+        """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
         self._done = asyncio.Event()
         self._is_going_down = False
         self._verbs: dict[str, Verb] = {
@@ -128,13 +132,13 @@ class Supervisor:
         }
 
     async def run(self) -> None:
-        """Start every node, then serve verbs until ``down`` or SIGTERM, or until it is abandoned."""
+        """Start every node, then serve requests until ``down``, SIGTERM, or the loss of the run directory or parent."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._done.set)
-        # Children are reaped on SIGCHLD, because every system has that.
+        # Children are reaped on SIGCHLD, because that works on every operating system.
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # Our parent may have blocked it.
-        # Left by a killed supervisor. We hold the lock, so it is not in use.
+        # A killed supervisor may have left its socket. We hold the lock, so the socket is not in use.
         self._run_dir.control.unlink(missing_ok=True)
         server = await asyncio.start_unix_server(self._serve, self._run_dir.control.name, limit=LINE_BYTES_MAX)
         polling = asyncio.create_task(self._end_when_abandoned())
@@ -144,16 +148,16 @@ class Supervisor:
         finally:
             await self._down({"grace_s": GRACE_S})
             polling.cancel()
-            if self._run_dir.has_lock(self._lock):  # else the path may be the next cluster's by now
+            if self._run_dir.has_lock(self._lock):  # Otherwise the path may belong to a new cluster by now.
                 self._run_dir.control.unlink(missing_ok=True)
             server.close()
 
     async def _end_when_abandoned(self) -> None:
         """Kill the nodes and end once the run directory or the parent is gone.
 
-        Without its directory no verb can reach the cluster. The nodes are killed, because a node that stops in order
-        writes files, and their paths may be the next cluster's by now. The parent is polled for systems whose kernel
-        does not end us with it.
+        Without its directory no command can reach the cluster. The nodes get SIGKILL, because a node that shuts down
+        cleanly writes files, and their paths may belong to a new cluster by now. The parent is polled for operating
+        systems that have no parent-death signal.
         """
         while self._run_dir.has_lock(self._lock) and self._parent in (None, os.getppid()):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
@@ -177,7 +181,7 @@ class Supervisor:
             _log("a request was cut off or malformed", verb=verb, error=str(error))
         finally:
             writer.close()
-            if verb == "down":  # Only now, so that the caller has got its reply.
+            if verb == "down":  # End only now, after the caller has been sent its reply.
                 self._done.set()
 
     async def _answer(self, verb: str, request: Request) -> Request:
@@ -240,7 +244,7 @@ class Supervisor:
         return {"killed": [child.name for child, by_itself in zip(children, willing, strict=True) if not by_itself]}
 
     async def _add(self, request: Request) -> Request:
-        """Start a node of the next name on free ports, at ``host`` and by ``entry`` if given."""
+        """Start a new node under the next unused name, on free ports. ``host`` and ``entry`` may give its ``Place``."""
         place = roster.Place(request.get("host", ports.HOST), tuple(request.get("entry", ())))
         held = ports.take([self._roster.next_number], self._roster.offset, ours=True)
         self._held.append(held)
@@ -264,7 +268,7 @@ class Supervisor:
         return {}
 
     async def _install(self, request: Request) -> Request:
-        """Start nodes by another ``command`` from now on. Those that run are left alone."""
+        """Use ``command`` to start nodes from now on. Running nodes are left alone."""
         self._save(replace(self._roster, command=tuple(request["command"]), told=True))
         return {}
 
@@ -359,10 +363,11 @@ def main() -> None:
     if cluster is None or (lock := run_dir.take_lock()) is None:
         sys.exit(f"{run_dir.path}: no cluster.json, or another supervisor is at work")
     origin = os.getcwd()
-    os.chdir(run_dir.path)  # the socket is bound by a relative name: its address has room for about 100 bytes
+    # The socket is bound by a relative path, because its address has room for only about 100 bytes.
+    os.chdir(run_dir.path)
     try:
         asyncio.run(Supervisor(run_dir, cluster, origin, lock, arguments.parent, arguments.allowed_hosts).run())
-    except OSError as error:  # a folder of a node that cannot be written, say: `up` shows this line
+    except OSError as error:  # For example, a node's folder cannot be written. `up` shows this message.
         sys.exit(f"{run_dir.path}: {explained(error)}")
 
 

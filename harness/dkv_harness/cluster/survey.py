@@ -1,8 +1,9 @@
-"""A ``Survey`` is the state of a whole cluster: the supervisor's facts of each process, and each node's status.
+"""A ``Survey`` is a snapshot of a whole cluster: the state of each node's process, and the status that it reports.
 
-``status``, ``top``, the live page and ``up`` all describe a cluster by ``health`` and ``headline``. Pure. The leader is
-the node that claims the highest term among those that answer, and the voters are those that it names. A node reports
-its own troubles; lag and clock skew need a comparison of all nodes, and are found here.
+``status``, ``top``, the live page and ``up`` all describe a cluster by ``health`` and ``headline``. The leader is the
+node that claims to lead in the highest term, among those that answer, and the voters are those that it names. A node
+reports its own *troubles* (problems such as a full disk). Lag and clock skew need a comparison of all nodes, and are
+found here. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from dkv_harness.errors import Refused
 
 
 Seen = Mapping[str, tuple[str, ...]]
-"""Status (alive, leaving, left, failed) → names of the nodes that see it so."""
+"""How the nodes see one member: for each gossip status (alive, leaving, left, failed), the nodes that report it."""
 LEFT = "left"
 
 
@@ -38,18 +39,18 @@ class Stranger:
 
 @dataclass(frozen=True, slots=True)
 class Sightings:
-    """The gossip states of our ``nodes``, by name, and the ``strangers`` that have not left."""
+    """How gossip sees each of the testbed's ``nodes``, by name, and the ``strangers`` that have not left."""
 
     nodes: Mapping[str, Seen] = field(default_factory=dict)
     strangers: tuple[Stranger, ...] = ()
 
 
 def sightings(ours: Collection[str], views: Mapping[str, Any]) -> Sightings:
-    """Combine the nodes' gossip views, which are the bodies of their ``GET /nodes``. A malformed one is ignored.
+    """Combine the nodes' gossip views, which are the bodies of their ``GET /nodes``. A malformed view is ignored.
 
-    ``ours`` has the names of the testbed's nodes. A node that is just joining or leaving is listed under "others", so
-    both lists are read. A node's view of itself counts only if no other node has one, because a node that is cut off
-    sees itself alive.
+    ``ours`` has the names of the testbed's nodes. A body lists a node that is just joining or leaving under "others"
+    and not under "members", so both lists are read. A node's view of itself counts only if no other node reports on it,
+    because a node that is cut off still sees itself as alive.
     """
     seen: dict[str, dict[str, list[str]]] = {}
     facts: dict[str, Mapping[str, Any]] = {}
@@ -69,12 +70,12 @@ def sightings(ours: Collection[str], views: Mapping[str, Any]) -> Sightings:
 
 
 def statuses(view: Any) -> dict[str, str]:
-    """Return name → gossip status, from the body of one node's ``GET /nodes``."""
+    """Return the gossip status of each member by its name, from the body of one node's ``GET /nodes``."""
     return {name: str(fact.get("status")) for name, fact in (*_members(view), *_others(view))}
 
 
 def decisions(view: Any) -> tuple[Mapping[str, Any], ...]:
-    """Return the autopilot's decisions, newest last, from the body of the leader's ``GET /nodes``."""
+    """Return the automatic changes of members that the leader decided, newest last, from its ``GET /nodes``."""
     return tuple(_rows(view, "autopilot"))
 
 
@@ -109,7 +110,11 @@ def _by_others(name: str, seen: Mapping[str, list[str]]) -> Seen:
 
 
 class State(StrEnum):
-    """The state of a node's process. It was KILLED by a verb, STOPPED by a verb or by leaving, or is DEAD by itself."""
+    """The state of a node's process.
+
+    KILLED: a command sent it a signal. STOPPED: a command stopped it, or it left the cluster. DEAD: it failed by
+    itself.
+    """
 
     RUNNING = "running"
     PAUSED = "paused"
@@ -120,11 +125,14 @@ class State(StrEnum):
 
 LED_SHOWN_MAX = 4
 LAG_MAX = 10_000
-"""More entries of lag are a trouble. A node that keeps up under the heaviest load is some hundred behind."""
+"""The most entries by which a node may lag without a trouble. Under the heaviest load it lags by a few hundred."""
 DAMAGED = "damaged"
 """The trouble code of a node with damaged files, which is also shown as its role."""
 CLOCK_S_MAX = 5.0
-"""A clock that is further from the median is a trouble. The polls of a busy cluster may be a second or two apart."""
+"""The most by which a node's clock may differ from the median of all clocks without a trouble.
+
+It is generous, because the polls of a busy cluster's nodes may be a second or two apart.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +157,10 @@ class Member:
     scheme: str = "http"
     zone: str = ""
     damage: str = ""
-    """The damage that the node reports. Meanwhile it has no ``status``, and counts towards no majority."""
+    """The damage to its files that the node reports.
+
+    A damaged node has no ``status``, and counts towards no majority.
+    """
 
     @property
     def url(self) -> str:
@@ -173,7 +184,7 @@ class Survey:
 
     @cached_property
     def groups(self) -> dict[int, Survey]:
-        """Each group as a cluster of its own, by its number. There are none unless the cluster is sharded."""
+        """A survey of each Raft group, by the group's number. It is empty unless the cluster is sharded."""
         if self.table is None or len(self.table.groups) < 2:
             return {}
         return {group.id: self._of_group(group) for group in self.table.groups}
@@ -191,7 +202,7 @@ class Survey:
 
     @property
     def owners(self) -> dict[int, Survey]:
-        """The groups that have slots. One that is just being founded has none, and no key depends on it."""
+        """The groups that own slots, and so keys. A group that is just being founded owns none."""
         slots = self.table.slots if self.table else ()
         return {number: its for number, its in self.groups.items() if number in slots}
 
@@ -208,12 +219,12 @@ class Survey:
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether this is another system that has no leader, or reports none. Then ``can_lose`` has no meaning."""
+        """Whether the system (never dkv) has no leader, or reports none. Then ``can_lose`` has no meaning."""
         return {m.status.role for m in self.members if m.status is not None} == {"member"}
 
     @property
     def term(self) -> int:
-        """The highest term that any node told of, 0 if none answers."""
+        """The highest term that any node reports, or 0 if none answers."""
         return max((m.status.term for m in self.members if m.status is not None), default=0)
 
     @property
@@ -234,7 +245,7 @@ class Survey:
 
     @property
     def can_lose(self) -> int:
-        """How many more voters may fail while writes still succeed. If negative, that many must come back.
+        """How many more voters may fail while writes still succeed. A result of -n means that n voters must come back.
 
         It assumes the worst: the best connected voter fails first. With several groups, the weakest one counts.
         """
@@ -253,7 +264,10 @@ class Survey:
         return able - 1 if able else max(reaches, default=0) - needed
 
     def _reach(self, name: str, among: Collection[str]) -> int:
-        """Count the nodes in ``among`` that ``name`` can talk with, itself included. A leader needs a quorum."""
+        """Count the nodes in ``among`` whose links with ``name`` work both ways, including ``name`` itself.
+
+        A node can lead only if this count is a quorum.
+        """
         return sum(1 for other in among if not {(name, other), (other, name)} & self.cuts)
 
     def member(self, name: str) -> Member:
@@ -312,7 +326,7 @@ class Health(StrEnum):
 
 
 def quorum(voters: int) -> int:
-    """The smallest majority."""
+    """Return the size of the smallest majority of ``voters`` voters."""
     return voters // 2 + 1
 
 
@@ -345,8 +359,8 @@ def serves(survey: Survey) -> bool:
 
 
 def causes(survey: Survey) -> list[str]:
-    """Describe the nodes' troubles, with one clause for all nodes that have the same."""
-    found: dict[str, list[tuple[str, Trouble]]] = {}  # By the message without the node's name.
+    """Describe the nodes' troubles, with one clause for all nodes that have the same trouble."""
+    found: dict[str, list[tuple[str, Trouble]]] = {}  # Keyed by the message without the node's name.
     silent = [member.name for member in survey.members if member.status is not None and member.status.is_silent]
     for name, trouble in survey.troubles:
         # Leave out "no leader" if the headline says so, or if the node's full disk explains it.
@@ -359,7 +373,7 @@ def causes(survey: Survey) -> list[str]:
 
 
 def quorum_runs(survey: Survey) -> bool:
-    """Whether a quorum of healthy voters is running, even if they do not answer yet. Otherwise none can lead."""
+    """Whether a quorum of healthy voters is running, even if they do not answer yet. Without one no node can lead."""
     voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
     running = [voter for voter in voters if voter.status is None or not voter.status.is_silent]
     return len(running) >= quorum(len(survey.voters))
@@ -455,7 +469,10 @@ def new_decisions(before: Survey, after: Survey) -> list[str]:
 
 
 def trouble_changes(before: Survey, after: Survey) -> list[str]:
-    """Return a sentence for each trouble that began or ended. A missing leader or vote shows in other changes."""
+    """Return a sentence for each trouble that began or ended.
+
+    NO_LEADER and NO_VOTE are left out, because other sentences report those changes.
+    """
     was, now = (
         {
             (name, trouble.code): trouble.message

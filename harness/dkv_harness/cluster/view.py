@@ -1,6 +1,6 @@
-"""The output of the verbs: tables and sentences for a terminal, JSON lines for programs, and the nodes' logs.
+"""The output of the subcommands: tables and sentences for a terminal, JSON lines for programs, and the nodes' logs.
 
-rich is imported only when it is needed, because the nodes of a starting cluster need the processor more.
+rich is imported only when it is needed, so that the import takes no CPU time from the nodes of a starting cluster.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ ENDLESS = 1000
 """The width for a table in a file or a pipe, which is so large that no cell is cut."""
 PROMOTE = "promote"
 DECISIONS = 3
-"""How many of the autopilot's decisions are shown. `-o json` has all that the leader remembers."""
+"""How many of the leader's automatic changes of members are shown. `-o json` has all that the leader remembers."""
 _COLUMNS = ("name", "state", "role", "gossip", "term", "commit", "applied", "lag", "pid", "memory", "cpu", "url")
 _NARROW = (
     ("name", "state", "role", "gossip", "term", "lag", "address"),
@@ -67,7 +67,7 @@ _NONE_WRAPPED: Mapping[str, int] = {}
 
 
 class View:
-    """The output of one command. With ``as_json``, stdout has one JSON document a line and nothing else."""
+    """The output of one command. With ``as_json``, stdout has one JSON document per line and nothing else."""
 
     def __init__(self, *, as_json: bool) -> None:
         self.as_json = as_json
@@ -75,7 +75,7 @@ class View:
     def done(
         self, told: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
     ) -> None:
-        """Print what a verb did, and the cluster's state afterwards."""
+        """Print the sentences ``told``, which say what a command did, and then the cluster's state if it is given."""
         if self.as_json:
             state = _state(survey, broken) if survey is not None else {}
             self.line({"ok": True, "done": list(told), **fields, **state})
@@ -173,9 +173,10 @@ def _groups(survey: Survey) -> Iterator[tuple[str, str]]:
 def table_of(
     rows: Sequence[Mapping[str, Any]], columns: Sequence[str], wrapped: Mapping[str, int] = _NONE_WRAPPED
 ) -> Any:
-    """Return a rich table in which only the columns in ``wrapped`` may wrap, each with its minimum width there.
+    """Return a rich table of these rows and columns.
 
-    A row maps each column to a string or a rich text, and may have a "style".
+    Each row maps a column to a string or a rich text, and may have a "style". Only the columns in ``wrapped`` may wrap,
+    and ``wrapped`` gives the minimum width of each.
     """
     from rich import box
     from rich.cells import cell_len
@@ -226,14 +227,14 @@ Emit = Callable[[str, str], bool]
 
 
 def show(run_dir: RunDir, names: Sequence[str], count: int, emit: Emit) -> None:
-    """``emit`` the last ``count`` lines of each log."""
+    """Call ``emit`` with the last ``count`` lines of each node's log."""
     for name in names:
         for line in run_dir.log_tail(name, count):
             emit(name, line)
 
 
 def follow(run_dir: RunDir, names: Sequence[str], emit: Emit) -> None:
-    """``emit`` every line that is written from now on, until interrupted or until the output is closed."""
+    """Call ``emit`` with every new line of the nodes' logs, until interrupted or until the output is closed."""
     files = {name: _at_end(run_dir, name) for name in names}
     rest = dict.fromkeys(names, b"")
     try:
