@@ -26,15 +26,15 @@ from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.supervised import Supervised
 
 SERVE_S = 90.0
-"""How long a new cluster may take to serve. Five JVMs that start on a busy machine take a third of it."""
+"""The timeout for a new cluster to serve. Five JVMs that start on a busy machine need a third of this time."""
 WRITE_S = 2.0
 SETUP_S = 1.0
-"""The timeout of one attempt at the setup. A request sent before the first election may never be answered."""
+"""The timeout of one call of ``Adapter.setup``. A request sent before the first election may never be answered."""
 DIGEST_S = 10.0
-"""The timeout of a digest, which may read all of a node's data."""
+"""The timeout of ``Adapter.digest``, which may read all of a node's data."""
 POLL_S = 0.1
 SAY_EVERY_S = 5.0
-"""The interval between progress messages during a start. Most systems serve before the first one."""
+"""The interval between progress messages during a start. Most systems serve before the first message is due."""
 LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """The key of the first write. It has no slash, so that it can be part of a URL or a file's name."""
@@ -50,7 +50,10 @@ CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 def lay_out(
     name: str, adapter: Adapter, run_dir: RunDir, count: int, port_offset: int, places: Places = lambda _: HERE
 ) -> tuple[tuple[Node, ...], Roster, ports.Held]:
-    """Reserve ports, write the nodes' files, and build the roster from which a supervisor starts the nodes."""
+    """Reserve ports and write the nodes' configuration files.
+
+    Return the nodes as the adapter sees them, the roster from which a supervisor starts them, and the reserved ports.
+    """
     registry.check_count(name, type(adapter), count)
     held = ports.take(range(1, count + 1), port_offset)
     try:
@@ -73,14 +76,17 @@ def lay_out(
 
 
 def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
-    """Return the adapter's abilities, without CUT if the kernel's network is missing: nothing else cuts its links."""
+    """Return the classes of faults that the adapter declares.
+
+    CUT is left out without the kernel's network (a namespace for each node), since nothing else can cut these links.
+    """
     return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
 
 
 def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
-    """Return the further abilities that work from outside the system, on a machine that has the tools for them.
+    """Return the further classes of faults that the testbed can inject without support from the system.
 
-    Disk faults end nodes, so they need a system that may be killed.
+    Each also needs its tool on this machine. Disk faults end nodes, so they need a system that may be killed.
     """
     disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
     links = {Ability.SHAPE, Ability.CLIENTS, Ability.RESET} if Ability.CUT in adapter.abilities else set()
@@ -119,7 +125,7 @@ class AdaptedSystem(Supervised):
         self.clocks = FakeClocks(clock) if clock else None
         self.layout: tuple[Node, ...] = ()
         self.say: Callable[[str], None] = lambda _: None
-        """Called now and then during a start, with a message about what it still waits for."""
+        """Called every SAY_EVERY_S during a start, with a message about what the start still waits for."""
         self._awaited = ""
         self._count, self._port_offset, self._kernel = count, port_offset, kernel
         self._rng = random.Random()
@@ -129,7 +135,8 @@ class AdaptedSystem(Supervised):
     async def start(self, stopwatch: Callable[[float], Awaitable[None]] | None = None) -> None:
         """Start the cluster, and return when every node has a role and a write was acknowledged. Raises HarnessError.
 
-        ``stopwatch`` gets the ``time.monotonic()`` of the launch, and is awaited right after the adapter's setup.
+        ``stopwatch`` lets a caller time the start. It is awaited right after the adapter's setup, with the
+        ``time.monotonic()`` at which the nodes were launched.
         """
         self._fresh()
         self.layout, members, held = lay_out(
@@ -179,8 +186,10 @@ class AdaptedSystem(Supervised):
         return AdaptedClient(self.adapter, self.layout, [node for node in self.layout if node.name == name], timeout_s)
 
     async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Sample every node. ``digests`` is ignored: an adapter's have no log index, so they are compared only at
-        rest.
+        """Sample the state of every node.
+
+        ``digests`` is ignored. An adapter's digests have no log index, so they can be compared only when the load has
+        stopped (see the method ``digests``).
         """
         copies = dict(self._copies)
         processes = {name: process for name, (_, process) in (await self._processes()).items()}
@@ -188,7 +197,7 @@ class AdaptedSystem(Supervised):
         answers = await asyncio.gather(*(status_of(self.adapter, node, self.layout) for node in running))
         told = {node.name: status for node, status in zip(running, answers, strict=True) if status}
         for name in told.keys() & copies.keys():
-            self._copies.pop(name, None)  # The node may have made promises since, which the copy lacks.
+            self._copies.pop(name, None)  # The node serves again, and may have acknowledged writes that the copy lacks.
         return [_sample(name, process, told) for name, process in processes.items()]
 
     async def digests(self) -> Mapping[str, str | None]:
@@ -198,7 +207,7 @@ class AdaptedSystem(Supervised):
         return {node.name: plain(answer) for node, answer in zip(nodes, answers, strict=True)}
 
     def has_files(self) -> bool:
-        """Whether any node's data directory holds more than what the adapter wrote there."""
+        """Whether any node's data directory holds a file other than the adapter's configuration files."""
         for node in self.layout:
             given = {node.file(name) for name in self.adapter.files(node, self.layout)}
             if any(path.is_file() and path not in given for path in Path(node.data_dir).rglob("*")):
@@ -219,10 +228,10 @@ class AdaptedSystem(Supervised):
             return damage.sentence
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """Deal with a node that has exited because of damaged files. Returns whether it had.
+        """Handle a node that may have exited because of damaged files, and return whether it had exited.
 
-        Adapters cannot replace a node. So a node that has not answered since the damage gets its old files back, and
-        any other is written off.
+        Adapters cannot replace a node. So a node that has not answered since the damage gets its old files back and is
+        restarted. Any other is written off: it no longer counts as a member.
         """
         async with self._on_files:
             if not await self._has_refused(name):
@@ -236,7 +245,10 @@ class AdaptedSystem(Supervised):
             return True
 
     async def _wait_complete(self, lacking: Callable[[], Awaitable[str]], deadline: AwakeDeadline) -> None:
-        """Poll until ``lacking`` returns "". Raises Undecided, NodeDied or Refused."""
+        """Poll ``lacking``, which says what is still missing, until it returns "".
+
+        Raises Undecided, NodeDied or Refused.
+        """
         telling = asyncio.create_task(self._tell_awaited(deadline))
         try:
             while what := await lacking():
@@ -252,10 +264,10 @@ class AdaptedSystem(Supervised):
             telling.cancel()
 
     async def _tell_awaited(self, deadline: AwakeDeadline) -> None:
-        """Report now and then what the start waits for.
+        """Report every SAY_EVERY_S what the start is waiting for.
 
-        This also polls the deadline often, which would otherwise mistake an attempt of several seconds for a suspend of
-        the machine.
+        This loop also keeps reading ``deadline``. If it went unread during an attempt of several seconds, it would
+        conclude that the machine was suspended, and not count that time.
         """
         due_s = time.monotonic() + SAY_EVERY_S
         while not deadline.is_over:
@@ -291,7 +303,7 @@ class AdaptedSystem(Supervised):
 
 
 async def _first_write(client: AdaptedClient) -> NotApplied | Unknown | None:
-    """Try one write. Returns None if it was acknowledged, or else the client's error, caused by the adapter's."""
+    """Try one write. Return None if it was acknowledged, or else the error, whose ``__cause__`` is the adapter's."""
     try:
         await client.write(PROBE_KEY, "serving")
     except (NotApplied, Unknown) as error:

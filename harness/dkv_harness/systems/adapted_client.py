@@ -16,23 +16,27 @@ T = TypeVar("T")
 FAILURES = (NotApplied, Unknown, OSError, EOFError)
 """The exceptions that an adapter may raise when the system fails. A TimeoutError is an OSError."""
 ROUND_PAUSE_S = 0.05
-"""The pause after every node has refused, as they do during an election."""
+"""The pause after a round in which every node has refused, as happens during an election."""
 ATTEMPT_S = 1.0
-"""An attempt that is safe to repeat waits this long for one node, or half of the time left if that is more."""
+"""The time limit for connecting to one node, or for reading from it, before the next node is tried.
+
+The limit is half of the operation's remaining time if that is more. A write that was sent gets all the remaining time.
+"""
 STAY_OPERATIONS = 32
-"""A client moves to the next node after this many operations. If it moved after each, all clients would soon be waiting
-at the one node that hangs.
+"""The number of operations after which a client moves to the next node.
+
+If clients moved after every operation, they would all soon be waiting at the one node that hangs.
 """
 STATUS_S = 1.0
 UNREACHABLE = "UNREACHABLE"
 NODE_IS_AWAY = (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.ENETUNREACH)
-"""The errors, besides a timeout, that faults cause in an attempt to connect."""
+"""The errors, besides a timeout, that are expected when connecting to a node under faults."""
 
 
 class AdaptedClient:
-    """A ``system.Client`` for a cluster of ``nodes``. It talks to ``targets``, beginning with the first.
+    """A ``system.Client`` for a cluster of ``nodes``. It sends its requests to ``targets``, beginning with the first.
 
-    Reads, and writes that certainly did not happen, are retried at the next node until the timeout. A write of unknown
+    Reads, and writes that certainly had no effect, are retried at the next target until the timeout. A write of unknown
     outcome is never sent again.
     """
 
@@ -76,7 +80,7 @@ class AdaptedClient:
             raise NotApplied(error.code, error.node) from error
 
     async def lock(self, name: str, ttl_s: int) -> tuple[Any, float]:
-        """Acquire a lock. Returns the grant, and the loop's time just before the attempt that got it."""
+        """Acquire a lock. Return the adapter's handle, and the loop's time just before the successful attempt."""
 
         async def act(connection: Connection) -> tuple[Any, float]:
             asked_s = asyncio.get_running_loop().time()
@@ -105,7 +109,8 @@ class AdaptedClient:
                 return await self._attempt(act, soon_s, deadline_s if mutates else soon_s)
             except Mismatch:
                 raise Mismatch(node=self.node) from None
-            except Conflict as conflict:  # Not retried, so that the checker notices a read of what it wrote.
+            # Not retried, so that the checker notices if the aborted transaction's writes are ever read.
+            except Conflict as conflict:
                 raise Conflict(plain(conflict.code), self.node) from None
             except (NotApplied, Unknown) as error:
                 self._turn, failures = self._turn + 1, failures + 1
@@ -113,7 +118,8 @@ class AdaptedClient:
                     raise Unknown(plain(error.code), self.node) from error
                 if failures % len(self._targets) == 0:
                     await asyncio.sleep(ROUND_PAUSE_S)
-                if now() + ROUND_PAUSE_S >= deadline_s:  # A write that is sent this late would only end as unknown.
+                # A write that is sent this late would only time out, with an unknown outcome.
+                if now() + ROUND_PAUSE_S >= deadline_s:
                     raise NotApplied(plain(error.code), self.node) from error
 
     async def _attempt(self, act: Callable[[Connection], Awaitable[T]], connected_by_s: float, done_by_s: float) -> T:
@@ -126,7 +132,7 @@ class AdaptedClient:
         except (Mismatch, Conflict):
             raise
         except BaseException as error:
-            # A late reply must never be taken for that of the next request.
+            # Close the connection, so that a late reply is never taken for that of the next request.
             self._connections.pop(target.number, connection).close()
             if isinstance(error, OSError | EOFError):
                 raise Unknown("TIMEOUT" if isinstance(error, TimeoutError) else "CONNECTION_LOST") from error
@@ -150,8 +156,9 @@ class AdaptedClient:
 
 
 def _checked(result: T, kind: type[object], method: str) -> T:
-    """Return ``result`` if it is a ``kind``. Raises AdapterBug otherwise: a later error would look like the
-    testbed's.
+    """Return ``result``, which the adapter's ``method`` returned, or raise AdapterBug if it is not a ``kind``.
+
+    Without this check, the wrong type would cause an error later that looks like a bug in the testbed.
     """
     if not isinstance(result, kind):
         raise AdapterBug(f"its {method} returned {result!r:.60}, and must return a {kind.__name__}")
@@ -171,7 +178,10 @@ def plain(value: Any) -> Any:
 
 
 def _version(result: Version, method: str) -> Version:
-    """Check an adapter's version and make its value plain. The token is kept, since a cas passes it back."""
+    """Check the type of an adapter's version, and convert its value to a built-in type.
+
+    The token is left as it is, because a cas passes it back to the adapter.
+    """
     return Version(plain(_checked(result, Version, method).value), result.token)
 
 

@@ -1,7 +1,7 @@
-"""``AdaptedCluster`` is the ``Cluster`` that ``dkv-harness up --system`` starts. The other commands work on it too.
+"""``AdaptedCluster`` is the ``Cluster`` that ``dkv-harness up --system`` starts, for a system other than dkv.
 
-It queries each node through the adapter that the run directory's roster names. The nodes have their system's default
-settings, and run on loopback, where their links cannot be cut.
+The other subcommands work on it too. It queries each node through the adapter that the run directory's ``cluster.json``
+names. The nodes have their system's default settings, and run on loopback, where their links cannot be cut.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class AdaptedCluster(Cluster):
         return Survey(tuple(replace(member, scheme="tcp") for member in members))
 
     def start_named(self, names: Sequence[str]) -> list[str]:
-        """Start these nodes, and wait until each answers and is no candidate. Raises Undecided if no quorum runs."""
+        """Start these nodes, and wait until each answers and is not a candidate. Raises Undecided without a quorum."""
 
         def is_ready(survey: Survey) -> bool:
             statuses = (survey.member(name).status for name in names)
@@ -94,7 +94,10 @@ class AdaptedCluster(Cluster):
         return [f"started {name} (pid {survey.member(name).pid})" for name in names]
 
     def wait_serving(self, supervisor: subprocess.Popen[bytes]) -> str:
-        """Set a new cluster up, and wait for its first write. Returns the system's version. Raises HarnessError."""
+        """Run the adapter's setup if the cluster is new, and wait for the first write.
+
+        Return the system's version. Raises HarnessError.
+        """
         deadline = AwakeDeadline(SERVE_S)
         startup.wait_supervisor(self.run_dir, supervisor, deadline)
         self.say("waiting for the first write")

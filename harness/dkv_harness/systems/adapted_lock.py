@@ -1,7 +1,8 @@
-"""``LockedRegisters`` is the lock workload's client for an adapter. ``dkv_lock`` explains the workload.
+"""``LockedRegisters`` is the client of the lock workload for systems with an adapter.
 
-A lease cannot expire earlier than its TTL after it was requested, and a change is made only within that time. So a slow
-holder causes no violation, but a system that grants a lock twice does.
+The registers are in the testbed's memory, and only the system's locks protect them (see ``dkv_lock``). A lock's lease
+cannot expire earlier than its TTL after it was requested, and a register is changed only within that time. So a slow
+holder causes no violation, but a system that grants a lock to two clients at once does.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from dkv_harness.systems.adapted_client import AdaptedClient
 from dkv_harness.systems.dkv_lock import FencedRegisters
 
 WORK_S = 0.02
-"""The pause between reading a register and changing it. It lets two holders overlap at some tens of operations a
-second.
+"""The pause between reading a register and changing it.
+
+It is long enough for two simultaneous holders of a lock to overlap, at some tens of operations per second.
 """
 TTL_S = 2
-"""The shortest TTL that etcd grants. If a release is lost, other clients wait this long for the register."""
+"""The TTL of a lock's lease, the shortest that etcd grants. If a release is lost, other clients wait this long."""
 TRUSTED_S = 0.9 * TTL_S
 """How long a holder relies on its lease. The margin is for a system that rounds times or has a slightly fast clock."""
 
@@ -61,7 +63,7 @@ class LockedRegisters:
         is_held = asyncio.get_running_loop().time() < asked_s + TRUSTED_S
         matches = expected is None or expected.value == seen.value
         written = self._registers.put(key, value) if is_held and matches else None
-        with suppress(NotApplied, Unknown):  # Its lease will end.
+        with suppress(NotApplied, Unknown):  # If the release fails, the lease expires by itself.
             await self._client.unlock(held)
         if written is None:
             raise Mismatch(node=self.node) if is_held else NotApplied("LOCK_LOST", self.node)

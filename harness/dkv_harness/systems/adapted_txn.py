@@ -1,4 +1,4 @@
-"""``TxnRegisters`` is the txn workload's client for an adapter. ``dkv_txn`` explains the workload."""
+"""``TxnRegisters`` is the client of the txn workload for systems with an adapter. ``dkv_txn`` explains the workload."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dkv_harness.systems.dkv_txn import parts_of, whole
 
 
 class TxnRegisters:
-    """A ``system.Client`` for which a register is three keys, and an operation is one transaction on them."""
+    """A ``system.Client`` that stores each register in three keys, and does each operation as one transaction."""
 
     def __init__(self, client: Client) -> None:
         assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
@@ -39,7 +39,8 @@ class TxnRegisters:
     async def _change(self, key: str, expected: Version | None, value: str) -> Version:
         async def body(transaction: Transaction) -> bool:
             if expected is not None and await transaction.read(parts_of(key)[0]) != expected.value:
-                return False  # The transaction is still committed, since only then is its read valid.
+                # The transaction is still committed, because its read is valid only if the commit succeeds.
+                return False
             for part in parts_of(key):
                 await transaction.write(part, value)
             return True

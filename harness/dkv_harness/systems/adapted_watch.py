@@ -1,7 +1,7 @@
 """``AdaptedWatches`` streams the changes of an adapter's system to the watch workload, across failures of nodes.
 
-The watchers begin at different nodes, in turn. When a watch ends or falls silent, it resumes at the next node after the
-last revision received. Nothing is filtered here, so the checker sees a change that a system repeats or skips.
+Each new watcher begins at the next node. When a watch ends or falls silent, it resumes at the next node, after the last
+revision received. Nothing is filtered here, so the checker sees any change that a system repeats or skips.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from dkv_harness.systems.adapted_client import FAILURES, ROUND_PAUSE_S, plain
 from dkv_harness.systems.adapter import Adapter, Node
 
 SILENCE_S = 2.0
-"""Keys change many times a second, so a node that is silent for this long is cut off, or the cluster is down."""
+"""The time without a change after which a watch moves to the next node.
+
+Keys change many times per second, so such a silence means that the node is cut off or the cluster is down.
+"""
 
 
 class AdaptedWatches:
@@ -31,7 +34,7 @@ class AdaptedWatches:
             yield changes
 
     async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change, None]:
-        """Yield changes until the watcher is stopped, which the run's final phase does within its time limit."""
+        """Yield changes without end. The run's final phase stops the watcher, within its own time limit."""
         after = 0
         for turn in itertools.count(first):
             with suppress(*FAILURES, StopAsyncIteration):

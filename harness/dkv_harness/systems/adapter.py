@@ -29,7 +29,7 @@ VERSION_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node's address and data directory. It must listen on ``host``. Ports and directory survive restarts."""
+    """A node's addresses and data directory, which stay the same across restarts. The node must listen on ``host``."""
 
     number: int
     host: str
@@ -54,7 +54,7 @@ class Node:
         return f"{self.host}:{self.peer_port}"
 
     def file(self, name: str) -> Path:
-        """A path in the node's data directory."""
+        """Return the path of the file ``name`` in the node's data directory."""
         return Path(self.data_dir, name)
 
 
@@ -81,14 +81,17 @@ class Status:
 
 
 class Conflict(NotApplied):
-    """The system has rolled a transaction back because of another one. The connection stays in use."""
+    """The system has rolled a transaction back because it conflicted with another. The connection is kept open."""
 
     def __init__(self, code: str = "CONFLICT", node: str | None = None) -> None:
         super().__init__(code, node)
 
 
 class Unsupported(NotApplied):
-    """The system lacks this operation, so retrying cannot help. A start fails if every node refuses a write with it."""
+    """The system lacks this operation, so retrying cannot help.
+
+    The start of a cluster fails at once if every node raises this for the first write.
+    """
 
 
 class Transaction(ABC, AdapterCode):
@@ -103,10 +106,13 @@ class Transaction(ABC, AdapterCode):
 
     @abstractmethod
     async def write(self, key: str, value: str) -> None:
-        """Set a key, whether or not it is there."""
+        """Set a key, whether or not it exists."""
 
     async def append(self, key: str, text: str) -> None:
-        """Add to the end of a key's value. Under read committed this must be one atomic step, so override it there."""
+        """Append ``text`` to a key's value.
+
+        The default reads and then writes. Under read committed it must be one atomic step, so override it there.
+        """
         await self.write(key, (await self.read(key) or "") + text)
 
     @abstractmethod
@@ -136,7 +142,10 @@ class Connection(ABC, AdapterCode):
 
     @property
     def is_open(self) -> bool:
-        """False once the node is known to have closed the connection. That saves the next write an unknown outcome."""
+        """False once the node is known to have closed the connection.
+
+        The testbed then reconnects before the next write, whose outcome would otherwise be unknown.
+        """
         return True
 
     @abstractmethod
@@ -148,7 +157,7 @@ class Connection(ABC, AdapterCode):
         """Set a key, and return the new version when the system has acknowledged it."""
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        """Write if the key is as ``expected``, by value or by token. Raises Mismatch otherwise."""
+        """Write if the key still matches ``expected``, by its value or by its token. Raises Mismatch otherwise."""
         raise NotImplementedError(f"{type(self).__name__} has no cas: take it out of the adapter's `operations`")
 
     async def delete(self, key: str) -> bool | None:
@@ -160,18 +169,24 @@ class Connection(ABC, AdapterCode):
         raise NotImplementedError(f"{type(self).__name__} has no begin: take transaction out of `operations`")
 
     def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
-        """Yield in order every change under ``prefix`` whose revision is above ``after``; with 0, all there ever were.
+        """Yield in order every change under ``prefix`` whose revision is above ``after``. With 0, begin at the first.
 
         Write it as ``async def`` with ``yield``. It has the connection to itself, and may end or raise at any time.
         """
         raise NotImplementedError(f"{type(self).__name__} has no watch: take it out of the adapter's `operations`")
 
     async def lock(self, name: str, ttl_s: int) -> Any:
-        """Wait for the lock, and return what ``unlock`` needs. Its lease must last ``ttl_s`` from now, then end."""
+        """Acquire the lock ``name``, waiting if necessary, and return a handle that ``unlock`` accepts.
+
+        The lock's lease must last for ``ttl_s`` seconds from now, and then expire.
+        """
         raise NotImplementedError(f"{type(self).__name__} has no lock: take it out of the adapter's `operations`")
 
     async def unlock(self, held: Any) -> None:
-        """Release the grant ``held``, and never a later one. May be called repeatedly, also at another node."""
+        """Release the lock that ``lock`` returned as ``held``, but never a later holder's.
+
+        It may be called repeatedly, also on a connection to another node.
+        """
         raise NotImplementedError(f"{type(self).__name__} has no unlock: take lock out of the adapter's `operations`")
 
     @abstractmethod
@@ -180,8 +195,9 @@ class Connection(ABC, AdapterCode):
 
 
 class Adapter(ABC, AdapterCode):
-    """Describes how to start a system's nodes and connect to them. Subclasses define at least ``command`` and
-    ``connect``.
+    """Describes how to start a system's nodes and how to connect to them.
+
+    Subclasses define at least ``command`` and ``connect``.
     """
 
     program: Sequence[str] = ()
@@ -193,17 +209,18 @@ class Adapter(ABC, AdapterCode):
     nodes_max: ClassVar[int | None] = None
     """The most nodes that a cluster can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
-    """The kinds of fault that may be injected. These two need no support from the system."""
+    """The classes of faults that may be injected. The two defaults need no support from the system."""
     clocks: ClassVar[Sequence[str] | None] = None
-    """Which of "wall" and "monotonic" libfaketime can set without hanging the program. None means untested: clock
-    faults are then injected only if the user names them.
+    """The clocks, of "wall" and "monotonic", that libfaketime can set without hanging the program.
+
+    None means untested: clock faults are then injected only if the user names them.
     """
     cas_creates: ClassVar[bool] = True
-    """False if a cas cannot expect an absent key. The workloads then write such a key."""
+    """False if a cas cannot expect an absent key. The workloads then create such a key with a plain write."""
     survives_restarts: ClassVar[bool] = True
     """False if nodes keep nothing on disk. They are then killed or stopped only by faults that the user names."""
     reads_at_followers: ClassVar[bool] = True
-    """False if only the primary serves reads. Then no node is blamed for refusing one."""
+    """False if only the primary serves reads. It is then no violation if another node refuses a read."""
     ordered_tokens: ClassVar[bool] = False
     """Whether a later write of any key always gets a higher token. If so, the testbed checks that."""
     log_indexes: ClassVar[bool] = False
@@ -217,12 +234,15 @@ class Adapter(ABC, AdapterCode):
     usual_exit_codes: ClassVar[Sequence[int]] = ()
     """Exit codes with which a node may end by itself. Any other, including 0, counts as a crash."""
     writeback_s: ClassVar[float | None] = None
-    """Set this if the system leaves a file to the kernel's writeback. Unflushed changes of this age, and those from
-    before the load, then survive a power loss."""
+    """Set this to an age in seconds if the system relies on the kernel's writeback for some file.
+
+    Unflushed changes that are at least this old, or were made before the load began, then survive a simulated power
+    loss.
+    """
     durability: ClassVar[str] = "not stated"
     """What an acknowledged write survives, in words. Benchmarks record it with their figures."""
     linearizable_reads: ClassVar[bool] = True
-    """Whether the system claims linearizable reads. Benchmarks compare only reads of the same level."""
+    """Whether the system claims linearizable reads. Benchmarks compare only reads of the same consistency level."""
 
     def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int | str] | None = None) -> None:
         self.program = tuple(program or self.program)
@@ -238,11 +258,14 @@ class Adapter(ABC, AdapterCode):
         """Open a connection to ``node``. Raises OSError or NotApplied if the node does not serve."""
 
     def files(self, node: Node, nodes: Sequence[Node]) -> Mapping[str, str]:
-        """Names and texts of files to write into the data directory before the node's first start."""
+        """Return the files, by name and text, to write into the data directory before the node's first start."""
         return {}
 
     def sidecars(self, node: Node, nodes: Sequence[Node]) -> Sequence[Sequence[str]]:
-        """Further command lines of a node. Its processes are started, paused, cut off and killed together."""
+        """Return the command lines of a node's further processes.
+
+        All processes of a node are started, paused, cut off and killed together.
+        """
         return ()
 
     async def setup(self, nodes: Sequence[Node]) -> None:
@@ -254,18 +277,22 @@ class Adapter(ABC, AdapterCode):
         return
 
     async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
-        """Return a node's status; called four times a second. Report roles here so that faults can target the
-        leader.
+        """Return a node's status. It is called four times per second.
+
+        Report roles here, so that faults can target the leader.
         """
         with closing(await self.connect(node, nodes)):
             return Status(Role.MEMBER)
 
     async def digest(self, node: Node) -> str | None:
-        """Return a short digest of the node's own copy of the data. At rest it must become equal on all nodes."""
+        """Return a short digest of the node's own copy of the data. Once writes stop, all nodes' digests must agree."""
         return None
 
     def crash(self, line: str) -> str | None:
-        """What to report if this line of a node's output shows a crash. A node that exits is reported anyway."""
+        """Return the text to report if this line of a node's output shows a crash, or else None.
+
+        A node that exits is reported anyway.
+        """
         return None
 
     def isolation(self) -> str:

@@ -1,6 +1,6 @@
 """Base classes for connections over TCP and over HTTP/1.1.
 
-Client libraries reconnect and send requests again by themselves, which would falsify a history. These never do.
+Client libraries reconnect and resend requests by themselves, which would falsify a history. These classes never do.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dkv_harness.systems.adapter import Connection
 
 READ_BYTES = 1 << 16
 REPLY_BYTES_MAX = 128 << 20
-"""Twice the largest value that a load test may write."""
+"""The size limit of a reply: twice the largest value that a load test may write."""
 
 
 class TcpConnection(Connection):

@@ -1,9 +1,10 @@
 """Finds crashes: nodes that exited by themselves, and log lines that a healthy node never writes.
 
-The functions are pure: they take the supervisor's and the nodes' logs, and return sentences for the report. A *life* is
-one process of a node, from start to exit. A node is *armed* when it gets a fault that may end it, such as a kill point
-or a failing disk. Such an exit in that life is not a crash, but a failed assertion always is. A node that cannot repair
-its files is armed in all lives from the damage until its replacement.
+The functions do no I/O: they take the supervisor's and the nodes' logs, and return sentences for the report. A *life*
+is one process of a node, from start to exit. A node is *armed* when it gets a fault that may make it exit, such as a
+kill at a crash point or a failing disk. The exit that this fault causes in that life is not a crash, but a failed
+assertion always is. A node that cannot repair damaged files is armed in all lives from the damage until its
+replacement.
 """
 
 from __future__ import annotations
@@ -18,15 +19,17 @@ from dkv.errors import NodeExit
 from dkv_harness.errors import describe_exit
 
 STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL, 128 + signal.SIGTERM})
-"""The exit codes of a node that was asked to stop: a clean exit, SIGTERM before its handler was installed, SIGKILL
-after the grace period, and Java's code for SIGTERM.
+"""The exit codes that are expected of a node that was asked to stop.
+
+They stand for a clean exit, SIGTERM before its handler was installed, SIGKILL after the grace period, and Java's exit
+after SIGTERM.
 """
 ASSERTION = "AssertionError"
 DAMAGE, REPLACED = "damage", "replaced"
 DISK_ERRORS = "disk errors"
-"""Arms a node whose way of exiting on a failed or full disk is unknown, so that any exit is accepted."""
+"""A cause for ``Armed``: a failed or full disk, in a system whose reaction is unknown. Any exit is then accepted."""
 LEAVING = "leaving"
-"""Arms a node that was asked to leave or is being removed, in this life and all later ones."""
+"""A cause for ``Armed``: the node was asked to leave or is being removed. It may exit with code 0 in any life."""
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
@@ -42,7 +45,7 @@ class Exits:
     usual: frozenset[int] = frozenset()
     """The exit codes with which a node may end at any time."""
     farewell: bytes | None = None
-    """What a node logs before it ends with code 0 because it was signalled, has left or was removed."""
+    """The text that a node logs before it exits with code 0 because it was signalled, has left or was removed."""
     advice: str = ""
     """Appended to the report of an exit with code 0."""
     stop_advice: str = ""
@@ -56,8 +59,8 @@ DKV_EXITS = Exits(farewell=b"stopping: ")
 class Life:
     """One process of a node, from its start to its exit.
 
-    ``start`` and ``end`` are offsets in the node's log; ``end`` is None while it runs. ``asked`` is the last action
-    requested for the process.
+    ``start`` and ``end`` are byte offsets in the node's log; ``end`` is None while it runs. ``asked`` is the last
+    action requested for the process: "start", "stop" or "kill".
     """
 
     node: str
@@ -69,9 +72,10 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """Records that a node may exit by itself from offset ``at`` of its log on.
+    """Records that a node may exit by itself, from the time when its log had ``at`` bytes.
 
-    ``by`` is the cause: "points", "disk", "full", DISK_ERRORS, LEAVING or DAMAGE. REPLACED cancels DAMAGE.
+    ``by`` is the cause: "points" (a crash point), "disk" (I/O errors), "full" (a full disk), DISK_ERRORS, LEAVING or
+    DAMAGE. REPLACED cancels DAMAGE.
     """
 
     node: str
@@ -92,7 +96,7 @@ def lives(supervisor_log: str) -> list[Life]:
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
-    """Return the finished lives, plus an open one for each node that covers its log after its last exit."""
+    """Return the finished lives ``over``, plus for each node an open life that covers its log after its last exit."""
     ends = {life.node: life.end or 0 for life in over}
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
@@ -138,7 +142,10 @@ def _ending(life: Life, by: set[str], exits: Exits) -> str | None:
 
 
 def dkv_sign(line: str) -> str | None:
-    """The ``Sign`` for dkv's JSON log. It reports only tracebacks, critical lines and a broken node's last message."""
+    """Return the problem that a line of dkv's log shows, or None.
+
+    Only tracebacks, critical lines and the last message of a broken node count.
+    """
     fields = _document(line)
     if fields is None:
         return line.strip() if any(mark in line for mark in _MARKS) else None
@@ -148,7 +155,7 @@ def dkv_sign(line: str) -> str | None:
 
 
 def etcd_sign(line: str) -> str | None:
-    """The ``Sign`` for etcd's log. It reports panics and fatal errors, of etcd and of Go's runtime."""
+    """Return the problem that a line of etcd's log shows, or None. Panics and fatal errors count, also those of Go."""
     fields = _document(line)
     if fields is None:
         return line.strip() if line.startswith(("panic:", "fatal error:")) else None

@@ -51,12 +51,13 @@ from dkv_harness.systems.supervised import Supervised
 class HookNetwork:
     """A ``system.Network`` that uses the fault hook in each node's transport, set through the node's fault port.
 
-    It works on any machine, and can shape links in ways that the kernel's network cannot. It drops or delays whole
-    *messages*: nothing is left half-sent, and a one-way cut is exactly one way. A restarted node has no link faults
-    until the next ``cut`` or ``shape``, which send the whole state to every node. Meanwhile its peers still enforce the
-    cuts at their ends.
+    The fault port is the HTTP port through which faults are injected into a node. The hook works on any machine, and
+    can shape links (delay, lose or reorder their traffic) in ways that the kernel's network cannot. It drops or delays
+    whole *messages*: nothing is left half-sent, and a one-way cut is exactly one way. A restarted node has no link
+    faults until the next ``cut`` or ``shape``, which send the whole state to every node. Meanwhile its peers still
+    enforce the cuts at their ends.
 
-    ``nodes`` returns the current members. ``untold`` maps each node that missed the last update to the reason.
+    ``nodes`` returns the current members. ``untold`` maps each node that did not get the last update to the reason.
     """
 
     name = "hook"
@@ -103,19 +104,19 @@ class HookNetwork:
 
 
 CHANGE_S = 15.0
-"""The timeout of a membership change among other faults. A chaos run cannot wait half a minute for one."""
+"""The timeout of a membership change. It is half the command line's, because a chaos run cannot wait that long."""
 
 MOVE_S = 5.0
-"""The timeout of a request to move shards. A move that other faults delay for longer continues unobserved."""
+"""The timeout of a request to move shards. A move that other faults delay for longer goes on, but is not awaited."""
 ASKED_S = 2.0
-"""The timeout of a request to one particular node, which has done what it can long before."""
+"""The timeout of a request that is aimed at one particular node. The node has done what it can long before that."""
 
 
 class DkvSystem(Supervised):
-    """A dkv cluster as a ``system.System``, with ``Members`` and ``Gossip``.
+    """A dkv cluster as a ``system.System``, which also implements ``system.Members`` and ``system.Gossip``.
 
-    With ``kernel`` the nodes run in the kernel's network; without it, their own hook cuts links. ``ports`` reaches the
-    nodes' fault ports by name, and ``network`` cuts and shapes links.
+    With ``kernel`` each node runs in its own network namespace, and the kernel cuts links; without it, the nodes' own
+    fault hook does. ``ports`` reaches the nodes' fault ports by name, and ``network`` cuts and shapes links.
     """
 
     name = "dkv"
@@ -145,12 +146,16 @@ class DkvSystem(Supervised):
         self._kept = KeptConnections() if tls else None
         self.user = ANONYMOUS
         """The clients' credentials. Only the testbed's own queries and changes use the root token."""
-        # A change does not wait out an election: the caller asks again, since a late change would hit a later moment.
+        # A membership change fails at once during an election, and the caller retries. If it waited, it could take
+        # effect at a later point of the run than the caller intended.
         self.cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
         self.make_client: MakeClient = DkvClient
         self._addresses: dict[str, str] = {}
         self._refusing: set[str] = set()
-        """Nodes whose last status said that they do not repair damage: with ``--on-damage stop``, or old versions."""
+        """The nodes whose last status said that they do not repair damaged files.
+
+        These run with ``--on-damage stop``, or an old version.
+        """
         self._adding = asyncio.Lock()  # two concurrent adds would prepare the place of the same node number
         self.ports = FaultPorts(self._fault_address, self._within, self.arm)
         self.hook = HookNetwork(self.ports, lambda: self.nodes)
@@ -187,7 +192,7 @@ class DkvSystem(Supervised):
         await self._serving(wait)
 
     async def stop(self) -> None:
-        """End all processes, and close the kept connections."""
+        """End all processes, and close the pooled connections."""
         await super().stop()
         if self._kept is not None:
             self._kept.close()
@@ -218,13 +223,13 @@ class DkvSystem(Supervised):
         return self._addresses.get(address, address)
 
     def session(self, names: Sequence[str], timeout_s: float = 5.0, *, as_admin: bool = False) -> AsyncClient:
-        """Return an ``AsyncClient`` of these nodes, with a user's credentials or, ``as_admin``, an operator's."""
+        """Return an ``AsyncClient`` of these nodes, with the clients' token or, if ``as_admin``, the root token."""
         addresses = [self._facts[name]["rest"] for name in names]
         credentials = self.cluster.credentials if as_admin else self.user
         return AsyncClient(addresses, timeout_s, token=credentials.token, ca=credentials.ca)
 
     async def contents(self, name: str) -> dict[str, str]:
-        """Every key and its value, read at this node. Raises Undecided."""
+        """Return every key with its value, read at this node. Raises Undecided."""
         try:
             async with self.session([name], CHANGE_S) as client:
                 found = {item.key: str(item.value) async for item in client.scan()}
@@ -243,7 +248,10 @@ class DkvSystem(Supervised):
         return await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept)
 
     async def transact_at(self, names: Sequence[str], body: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-        """Send one transaction to all these nodes at once, as a hedging client does. Returns the answers received."""
+        """Send the same transaction to all these nodes at once, as a client that hedges its requests does.
+
+        Return the bodies of the replies with status 200.
+        """
         requests = [(self._facts[name]["rest"], "POST", "/v1/txn", body) for name in names]
         replies = await asyncio.to_thread(exchange_all, requests, ASKED_S, self.user)
         return [told for reply in replies if (told := body_of(reply))]
@@ -263,8 +271,9 @@ class DkvSystem(Supervised):
 
     @asynccontextmanager
     async def watches(self) -> AsyncIterator[Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]]:
-        """Yield a function that watches a prefix from now on. The watches share a client, which rotates over the
-        nodes.
+        """Yield a function that opens a watch of a prefix, beginning at the present.
+
+        The watches share one client, which rotates over the nodes.
         """
 
         async def told(events: AsyncWatch) -> AsyncIterator[Change]:
@@ -307,8 +316,9 @@ class DkvSystem(Supervised):
         return samples
 
     def crashes(self) -> Sequence[str]:
-        """Return the crashes, and every report of damage that the testbed did not cause: a crash must not damage
-        files.
+        """Return a sentence for each crash, and for each node that reported damage which the testbed did not cause.
+
+        Such damage is a bug, because a crash must never damage files.
         """
         outs = sorted(self.run_dir.path.glob("nodes/*"))
         uncaused = {home.name: damage_log.read(self.run_dir.out(home.name)).uncaused for home in outs}
@@ -326,10 +336,10 @@ class DkvSystem(Supervised):
             return damage.sentence
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """Replace a node that has exited because of damaged files. Returns whether it had.
+        """Replace the node if it has exited because of damaged files, and return whether it had exited.
 
-        As dkv's manual says, its files are moved away and it joins again. The data directory itself stays, since a disk
-        may be mounted on it.
+        As dkv's manual prescribes, its files are moved away and it joins again. The data directory itself stays, since
+        a disk may be mounted on it.
         """
         async with self._on_files:
             if not await self._has_refused(name):
@@ -414,19 +424,19 @@ class DkvSystem(Supervised):
         return self._on_disk(number, HERE if self.kernel is None else self.kernel.place(number))
 
     def _expect_disk_errors(self, name: str, faults: Faults) -> None:
-        """Arm the node only for the exits that the same faults may cause through its own hook."""
+        """Accept only those exits of the node that dkv's own disk fault hook may cause with the same faults."""
         self.arm(name, "disk" if faults.io_error else "full")
 
     def _fault_address(self, name: str) -> str:
         return str(self._facts[name]["fault"]) if name in self._facts else ""
 
     def _within(self, name: str, call: Call) -> Reply:
-        """Make a call in the node's network namespace, if it has one: there each node has its own loopback."""
+        """Make an HTTP call from inside the node's network namespace, if it has one, to reach that node's loopback."""
         return call() if self.kernel is None else network_kernel.inside(self.kernel.network(name), call)
 
 
 def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) -> NodeSample:
-    """Build a node's sample. A node that does not answer, is still starting or is damaged has no role."""
+    """Build a node's sample. The role is left empty if the node does not answer, is still starting or is damaged."""
     if not status.role:
         return NodeSample(time_s=0.0, node=name, process=process, damage=str(status.damage or ""))
     digests = {each.id: each for each in digest.groups} if digest else {}

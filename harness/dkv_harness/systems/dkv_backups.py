@@ -16,9 +16,12 @@ from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_client import DkvClient
 
 SILENCE_S = 3.0
-"""A run's state is saved within a fraction of a second, so a node that is silent for longer is paused or cut off."""
+"""The timeout for a node to send more of its backup.
+
+A run's data is saved within a fraction of a second, so a node that is silent for longer is paused or cut off.
+"""
 BACKUP_BYTES_MAX = 512 << 20
-"""A backup is held in memory until it is complete. That of the longest run has some tens of megabytes."""
+"""The size limit of a backup, which is held in memory until complete. The longest run's has some tens of megabytes."""
 
 
 class DkvBackups:
@@ -31,8 +34,10 @@ class DkvBackups:
         return self._system.client(timeout_s, DkvClient)
 
     async def take(self, node: str, file: Path) -> None:
-        """Save a node's backup to ``file``, over HTTP. The startup time of ``dkv backup`` would hide a slightly stale
-        one.
+        """Save a node's backup to ``file``.
+
+        It is fetched over HTTP and not with ``dkv backup``, because during that command's startup a lagging node could
+        catch up, which would hide a slightly stale backup.
         """
         roster, credentials = self._system.roster, self._system.cluster.credentials
         if node not in roster.names:

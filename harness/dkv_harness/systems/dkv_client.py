@@ -14,9 +14,9 @@ from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 T = TypeVar("T")
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)  # Transactions and locks have clients of their own.
+@mypyc_attr(allow_interpreted_subclasses=True)  # The clients for transactions and for locks are subclasses.
 class DkvClient:
-    """A ``system.Client`` for dkv. As for any user, an operation is a series of attempts under one request id."""
+    """A ``system.Client`` for dkv. As for any user, dkv's client retries an operation under one request id."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class DkvClient:
             raise as_outcome(error, self.node) from error
 
     def _hear(self, event: Event) -> None:
-        """Record which node answered, from the client's history events. An invocation has no node yet."""
+        """Record which node answered, from an event of the client's history. An invocation event names no node."""
         self.node = None if event.node is None else self._name_of(event.node)
 
 

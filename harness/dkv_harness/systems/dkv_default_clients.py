@@ -1,7 +1,8 @@
-"""dkv's Python clients as a program uses them: one ``AsyncClient`` and one blocking ``Client``, shared, with defaults.
+"""Tests dkv's Python clients as a program uses them: one shared ``AsyncClient`` and one shared blocking ``Client``,
+both with their default settings.
 
-The testbed's other clients each have an ``AsyncClient`` of their own with a short time-out. A shared client with the
-default time-out does more: it pipelines, learns which nodes are slow, asks a second node, and sends a write again to a
+The testbed's other clients each have an ``AsyncClient`` of their own with a short timeout. A shared client with the
+default timeout does more: it pipelines, learns which nodes are slow, asks a second node, and sends a write again to a
 new leader. All of that has to be linearizable too.
 """
 
@@ -25,7 +26,10 @@ _caller: ContextVar[DefaultClient] = ContextVar("caller")
 
 
 class DefaultClients:
-    """Makes ``DefaultClient``s, which are given the two shared clients in turn. Closing the last one closes both."""
+    """Owns the two shared clients, and makes ``DefaultClient`` objects that use one or the other, alternately.
+
+    When the last ``DefaultClient`` is closed, both shared clients are closed.
+    """
 
     def __init__(self, addresses: Sequence[str], name_of: Callable[[str], str], credentials: Credentials) -> None:
         self._name_of = name_of
@@ -51,7 +55,8 @@ class DefaultClients:
 class DefaultClient:
     """A ``system.Client`` that calls one of the shared clients.
 
-    With ``blocks`` it calls the blocking one in a thread of its own, since faults need the loop's few threads.
+    With ``blocks`` it calls the blocking client in a thread of its own, because the faults need the few threads of the
+    loop's default executor.
     """
 
     def __init__(self, shared: DefaultClients, *, blocks: bool) -> None:
@@ -74,7 +79,7 @@ class DefaultClient:
 
     async def close(self) -> None:
         if self._thread is not None:
-            self._thread.shutdown(wait=False)  # A call that was cancelled ends by the client's time-out.
+            self._thread.shutdown(wait=False)  # A cancelled call runs on until the client's timeout ends it.
         await self._shared.release()
 
     async def _do(self, call: Callable[[AsyncClient | Client], Any]) -> Any:

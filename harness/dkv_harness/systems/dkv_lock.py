@@ -16,7 +16,7 @@ from dkv_harness.system import Mismatch, NotApplied, Version
 from dkv_harness.systems.dkv_client import DkvClient, as_outcome
 
 TTL_S = 1.0
-"""About as long as an election, so that some holders lose their lock."""
+"""The TTL of a lock. It is about as long as an election, so that some holders lose their lock."""
 
 WORK_S = 0.005
 """The pause between reading a register and changing it."""
@@ -25,7 +25,7 @@ ABSENT = Version(None, 0)
 
 
 class FencedRegisters:
-    """The in-memory registers of one run. Every write gets a higher token."""
+    """The in-memory registers of one run. Each write gets a higher version token than all writes before it."""
 
     def __init__(self) -> None:
         self._registers: dict[str, Version] = {}

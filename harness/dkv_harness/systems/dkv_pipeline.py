@@ -1,5 +1,7 @@
-"""``DkvPipeliner`` sends the requests of the workload ``pipeline`` to dkv: pipelines as plain HTTP, and calls by one
-``AsyncClient``."""
+"""``DkvPipeliner`` sends the requests of the workload ``pipeline`` to dkv.
+
+It either writes a pipeline of raw HTTP requests to one connection, or makes calls through one shared ``AsyncClient``.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
 
 REQUEST_S, PIPELINE_S = 1.0, 3.0
-"""The node's timeout for one request, and the client's for all replies of a pipeline."""
+"""The timeout that the node is given for one request (REQUEST_S), and ours for a whole pipeline (PIPELINE_S)."""
 READ_BYTES = 64 * 1024
 
 
@@ -47,7 +49,8 @@ class DkvPipeliner:
                     target.host, target.port, ssl=self._credentials.context()
                 )
                 with ExitStack() as stack, closing(ReplyStream()) as stream:
-                    stack.callback(writer.transport.abort)  # An orderly end of TLS would wait for a paused node.
+                    # Abort, because an orderly TLS shutdown would wait for a paused node.
+                    stack.callback(writer.transport.abort)
                     transports.write(writer, data[:cut])
                     await asyncio.sleep(rng.choice((0, 0.001)))
                     transports.write(writer, data[cut:])

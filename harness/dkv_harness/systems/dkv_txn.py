@@ -1,9 +1,9 @@
-"""A client for dkv's transactions and scans. The store workload uses them directly; txn uses registers of three keys.
+"""A client for dkv's transactions and scans, for the workloads ``store`` and ``txn``.
 
-Every write sets the three keys of a register to one value in one transaction. A read takes them from one page of a
-scan, or from one batch. So the testbed's checks of registers also check transactions. If a transaction took effect in
-part, or a page mixed two states, a read would see different values. It returns them joined, a value that was never
-written.
+``store`` uses transactions and scans directly. ``txn`` uses registers that are each stored in three keys. Every write
+sets the three keys to one value in one transaction. A read takes them from one page of a scan, or from one batch. So
+the testbed's checks of registers also check transactions: if a transaction took effect in part, or a page mixed two
+states, a read would see different values. It then returns them joined, which is a value that was never written.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ABSENT = Version(None, 0)
 PARTS = ("a", "b", "c")
 CAS_MISMATCH = "CAS_MISMATCH"
 PAGE_KEYS = 100
-"""More keys than any prefix of a workload has."""
+"""The default page size of a scan. No workload has that many keys under one prefix."""
 Transacted = tuple[dict[str, Any], dict[str, Version]]
 """A transaction's answer in the history's format, and the new versions of the keys that it changed."""
 
@@ -40,7 +40,7 @@ class TxnClient(DkvClient):
         return whole(await self.snapshot(f"{key}/", parts_of(key)))
 
     async def snapshot(self, prefix: str, keys: Sequence[str]) -> list[Version]:
-        """Read keys under one prefix as of one moment, alternately from a scan's page and from a batch."""
+        """Read ``keys``, which lie under ``prefix``, atomically. Calls alternate between a scan's page and a batch."""
         if next(self._turns) % 2:
             return await self.versions(keys)
         self.node = None  # a page does not say which node served it

@@ -1,8 +1,9 @@
-"""``FakeClocks`` sets the clocks of programs that have no hook for it, by preloading libfaketime into each node.
+"""``FakeClocks`` sets the clocks of programs that have no fault hook for it, by preloading libfaketime into each node.
 
 libfaketime adds an offset, which it reads from a file at every call, either to the wall clock alone or to all clocks.
-So a cluster gets faults of only one of the two kinds. ``Skews`` computes the offsets. A rate is emulated by small
-steps, because changing the library's own rate makes a monotonic clock go back.
+So one cluster gets faults of either the wall clock or the monotonic clock, but not both. ``Skews`` computes the
+offsets. A clock's rate is emulated by changing the offset in small steps, because changing the library's own rate makes
+a monotonic clock go back.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ WALL, MONOTONIC = "wall", "monotonic"
 LIBRARY = "faketime/libfaketimeMT.so.1"
 FOLDERS = ("usr/lib/*-linux-gnu*", "usr/lib64", "usr/lib", "usr/local/lib")
 SHARED = Path("/dev/shm")
-"""libfaketime leaves two files there for each process that is killed."""
+"""The directory in which libfaketime leaves two files for each process that is killed. ``close`` deletes them."""
 STEP_S = 0.01
 TRIAL_S = 10.0
 
@@ -87,7 +88,10 @@ class FakeClocks:
         self._stepping: asyncio.Task[None] | None = None
 
     def entry(self, name: str, folder: Path) -> tuple[str, ...]:
-        """Return the command prefix that runs a program with this node's clock. ``folder`` must hold nothing else."""
+        """Return the command prefix that runs a program with this node's clock.
+
+        The node's offset file is kept in ``folder``, which must hold nothing else.
+        """
         if name not in self._files:
             with in_words():
                 folder.mkdir(parents=True, exist_ok=True)
@@ -101,7 +105,8 @@ class FakeClocks:
             f"FAKETIME_TIMESTAMP_FILE={self._files[name]}",
             "FAKETIME_NO_CACHE=1",
             f"FAKETIME_DONT_FAKE_MONOTONIC={int(self._which == WALL)}",
-            "FAKETIME_FORCE_MONOTONIC_FIX=0",  # Its manual warns that the fix ends timed waits too early or late.
+            # libfaketime's manual warns that this fix makes timed waits end too early or too late.
+            "FAKETIME_FORCE_MONOTONIC_FIX=0",
             "NO_FAKE_STAT=1",
         )
 
@@ -118,7 +123,10 @@ class FakeClocks:
             self._stepping = asyncio.create_task(self._step())
 
     async def state(self, name: str) -> Mapping[str, Any]:
-        """Return the clock's state, or {} until the node has read it since the last change. A Go program never does."""
+        """Return the state of the node's clock, or {} if the node has not read its offset since the last change.
+
+        A Go program never reads it.
+        """
         if self._was_read(name):
             self._has_read.add(name)
         told = {"rate": self._skews.rates.get(name, 1.0), "offset_s": self._jumps_s[name]}

@@ -1,7 +1,10 @@
-"""The client of the nodes' fault ports. It sets a node's clock, disk, kill points and links, by the node's name.
+"""The client of the nodes' *fault ports*, the HTTP ports through which faults are injected into dkv.
 
-A node forgets its faults when its process ends. Invariant: a fault that may make a node exit is recorded before it is
-sent, so that the exit is not taken for a crash (``dkv_harness.systems.crashes``).
+It sets a node's clock, disk, kill points (named places in the code where the node kills itself) and links, by the
+node's name. A node forgets its faults when its process ends.
+
+Invariant: a fault that may make a node exit is recorded before it is sent, so that the exit is not taken for a crash
+(``dkv_harness.systems.crashes``).
 """
 
 from __future__ import annotations
@@ -14,11 +17,11 @@ from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.errors import Refused, Undecided
 
 FAULT_S = 1.0
-"""The timeout of a request to a fault port, which only stores it. A paused node handles the request when it resumes."""
+"""The timeout of a request to a fault port, which only has to store the fault. A paused node does so on resuming."""
 
 Call = Callable[[], Reply]
 Within = Callable[[str, Call], Reply]
-"""Takes a node's name and a call, and makes the call in the network namespace of that node's loopback."""
+"""A function that takes a node's name and a call, and makes the call inside that node's network namespace."""
 
 
 def _here(_: str, call: Call) -> Reply:
@@ -26,7 +29,7 @@ def _here(_: str, call: Call) -> Reply:
 
 
 class Arm(Protocol):
-    """Called when a node may exit by itself from now on. ``by`` is the cause: "points", "disk" or "full"."""
+    """Records that a node may exit by itself from now on. ``by`` is the cause: "points", "disk" or "full"."""
 
     def __call__(self, name: str, by: str, /) -> None: ...
 
@@ -45,7 +48,7 @@ class FaultPorts:
         self._address, self._within, self._arm = address, within, arm
 
     async def state(self, name: str) -> dict[str, Any]:
-        """Return the node's current faults, and the ``hits`` of its kill points."""
+        """Return the node's current faults, and how often it has reached each kill point (``hits``)."""
         body: dict[str, Any] = (await self._ask(name, "GET", "/faults")).body
         return body
 
@@ -61,12 +64,12 @@ class FaultPorts:
         """Set the node's disk faults. ``state`` is ``{"full", "io_error", "fsync_delay_s", "volatile", "torn"}``."""
         if state.get("io_error"):
             self._arm(name, "disk")
-        if state.get("full"):  # A serving node waits for free space, but a starting one exits.
+        if state.get("full"):  # On a full disk a serving node waits for free space, but a starting one exits.
             self._arm(name, "full")
         await self._ask(name, "PUT", "/faults/disk", state)
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None:
-        """Set kill points: the node sends itself SIGKILL when it reaches a point for the k-th time from now."""
+        """Set kill points. The node sends itself SIGKILL when it has reached a point ``kill_at[point]`` more times."""
         if kill_at:
             self._arm(name, "points")
         await self._ask(name, "PUT", "/faults/points", {point: {"kill_at": k} for point, k in kill_at.items()})
@@ -76,7 +79,10 @@ class FaultPorts:
         await self._ask(name, "DELETE", "/faults")
 
     async def each(self, names: Iterable[str], told: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-        """Call ``links`` for all ``names`` concurrently. Returns the nodes for which it failed, with the reasons."""
+        """Set the links of all ``names`` concurrently, each to its state in ``told``.
+
+        Return the nodes for which that failed, with the reasons.
+        """
         wanted = list(names)
         results = await asyncio.gather(*(self.links(name, told[name]) for name in wanted), return_exceptions=True)
         return _failures(dict(zip(wanted, results, strict=True)))

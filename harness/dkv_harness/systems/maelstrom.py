@@ -1,7 +1,7 @@
 """The adapter for any program that speaks Maelstrom's protocol, tested with Maelstrom's ``lin-kv`` workload.
 
 Such a program reads and writes JSON lines and has no sockets, so ``maelstrom_node`` wraps it and carries its messages.
-Maelstrom's clients send only integers, and many programs rely on that, so keys and values are numbered here.
+Maelstrom's clients send only integers, and many programs rely on that, so keys and values are mapped to integers here.
 """
 
 from __future__ import annotations
@@ -36,24 +36,33 @@ DEFINITE = {
     PRECONDITION_FAILED: "precondition-failed",
     30: "txn-conflict",
 }
-"""The error codes that mean that nothing happened. After any other, including a program's own, the outcome is
-unknown.
+"""The error codes after which the request certainly had no effect.
+
+After any other code, including one that a program defines itself, the outcome is unknown.
 """
 INDEFINITE = {0: "timeout", 13: "crash"}
 FIRST_NODE = "first_node"
-"""The setting that numbers the nodes from 0, as Maelstrom does, or from 1."""
+"""The name of the setting that says whether nodes are numbered from 0, as in Maelstrom, or from 1."""
 TEXT_CHARS_MAX = 200
-"""The limit on an error's text, which the history stores for each failed operation."""
+"""The length limit of an error's text, which the history stores for each failed operation."""
 OTHERS_FROM = 10**9
-"""The first number for texts that are not a plan's. It is above all of a plan's, and leaves room below 2**31."""
+"""The first integer for keys and values that lack the workloads' form ``k7`` or ``v7``.
+
+It is above all integers of that form, and leaves room below 2**31.
+"""
 CLIENTS = 10**12
-"""For requests outside the history, a connection draws a client number from a range of this size above OTHERS_FROM.
-Programs remember requests by client, so no name may be used twice.
+"""The size of the range, above OTHERS_FROM, from which a connection draws a random client number.
+
+The number is used for requests that are not part of the history. Programs remember requests by client, so the range is
+large enough that no number is used twice.
 """
 
 
 class Numbering:
-    """Gives each text an integer. A plan's k7 or v7 is 7, so that the program's log can be read beside the history."""
+    """Maps texts to integers and back.
+
+    A workload's key ``k7`` or value ``v7`` becomes 7, so that the program's log is easy to compare with the history.
+    """
 
     def __init__(self, letter: str) -> None:
         self._letter = letter
@@ -68,8 +77,9 @@ class Numbering:
         return number
 
     def text(self, number: object) -> str:
-        """Return the text for a number. Any other value gives a text that was never written, which the checker
-        reports.
+        """Return the text for an integer.
+
+        For any other JSON value, return a text that was never written, so that the checker reports it.
         """
         if type(number) is not int:
             return f"the JSON value {json.dumps(number)}"
@@ -95,15 +105,16 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
 class MaelstromConnection(TcpConnection):
     """A client's connection to a ``maelstrom_node``.
 
-    The history's process 7 is the client c7, whichever node it asks. Any node may reply, and the reply comes back
-    through the node that was asked.
+    Process 7 of the history is the Maelstrom client c7, whichever node it asks. Any node may reply, and the reply comes
+    back through the node that was asked.
     """
 
     def introduce(
         self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering, serials: Iterator[int]
     ) -> None:
-        """Initialize the connection, once, before its first request. ``number`` and the keys of ``nodes`` are as the
-        program knows them.
+        """Initialize the connection, once, before its first request.
+
+        ``number`` is the connected node's number, and ``nodes`` has all nodes by name, both in the program's numbering.
         """
         self._number, self._nodes, self._keys, self._values = number, nodes, keys, values
         self._serials, self._unrecorded = serials, OTHERS_FROM + secrets.randbelow(CLIENTS)
@@ -186,7 +197,10 @@ class Maelstrom(Adapter):
         super().require()
 
     def _number(self, node: Node, nodes: Sequence[Node]) -> int:
-        """The program's number for a node. n0 is the testbed's last node, so that all others keep their names."""
+        """Return the program's number for a node.
+
+        If the program counts from 0, the testbed's last node becomes n0, so that all others keep their names.
+        """
         return node.number % len(nodes) if self.settings.get(FIRST_NODE) == 0 else node.number
 
     def _by_name(self, nodes: Sequence[Node]) -> dict[str, Node]:

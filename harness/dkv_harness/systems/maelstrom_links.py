@@ -1,8 +1,9 @@
 """Link faults for a Maelstrom program: its messages are delayed, dropped and reordered one by one.
 
-Messages travel over TCP, which would repair whatever the kernel's network did to their packets. So the sending node's
-``Carrier`` shapes them, as set by ``CarriedLinks`` in the testbed. The two communicate through files next to the node's
-data directory, which works while a node is paused or dead, and survives its restarts.
+Messages travel over TCP, which would repair whatever the kernel's network did to their packets. So the ``Carrier`` in
+the sending node applies each link's *shape* (its delay, loss and reordering), which ``CarriedLinks`` in the testbed
+sets. The two communicate through files next to the node's data directory. That works while a node is paused or dead,
+and survives its restarts.
 """
 
 from __future__ import annotations
@@ -23,14 +24,15 @@ from dkv_harness.systems.relay import Line
 SHAPES = "links.json"
 """The file with the shapes of a node's outgoing links, by the receiver's address."""
 EFFECTS = "effects-{}"
-"""One file for each receiver's address. It grows by a byte for each message that was late, lost or overtaken."""
+"""The name of a counter file, one for each receiver's address. A late, lost or overtaken message adds a byte to it."""
 WAITING_BYTES_MAX = 64 << 20
-"""The limit on delayed messages: four of the greatest length. Further ones are dropped."""
+"""The limit on the total size of delayed messages: four of the maximum length. Further messages are dropped."""
 
 
 class Carrier:
-    """Shapes the messages that one node sends. ``home`` is the folder of its files. As in Maelstrom, none is
-    duplicated.
+    """Delays, drops and reorders the messages that one node sends. As in Maelstrom, it never duplicates one.
+
+    ``home`` is the folder of the SHAPES and EFFECTS files.
     """
 
     def __init__(self, home: Path, rng: random.Random) -> None:
@@ -38,13 +40,16 @@ class Carrier:
         self._told = b""
         self._lines: dict[str, Line] = {}
         self._waiting: dict[str, list[tuple[float, int, bytes]]] = {}
-        """By address, a heap of the delayed messages with their arrival times and numbers."""
+        """For each address, a heap of its delayed messages as (arrival time, sequence number, message)."""
         self._waiting_bytes = self._sent = 0
         self._newest: dict[str, int] = {}
-        """By address, the highest number of a message that has arrived."""
+        """For each address, the highest sequence number of a message that was delivered."""
 
     def carry(self, address: str, message: bytes, deliver: Callable[[bytes], None]) -> str:
-        """Call ``deliver`` now, later or never. Returns the message's fate in words, or "" if it goes at once."""
+        """Call ``deliver`` with the message now, later or never.
+
+        Return "lost" or a text such as "5 ms late" for the log, or "" if the message was delivered at once.
+        """
         loop, line = asyncio.get_running_loop(), self._line(address)
         self._sent += 1
         now_s = loop.time()
@@ -57,13 +62,17 @@ class Carrier:
         if arrivals[0] <= now_s:
             self._arrive(address, now_s, deliver)
             return ""
-        if line is not None and not line.shape.reorder:  # Reordering has had an effect only if a message is overtaken.
+        # A delay for reordering is counted in _arrive, and only if the message was overtaken.
+        if line is not None and not line.shape.reorder:
             self._count(address)
         loop.call_at(arrivals[0], self._arrive, address, arrivals[0], deliver)
         return f"{(arrivals[0] - now_s) * 1000:.0f} ms late"
 
     def _arrive(self, address: str, until_s: float, deliver: Callable[[bytes], None]) -> None:
-        """Deliver the messages due by ``until_s``. The heap keeps those with equal times in order; timers would not."""
+        """Deliver the messages that are due by ``until_s``.
+
+        They are taken from a heap, which keeps messages with equal times in order. One timer for each would not.
+        """
         waiting = self._waiting[address]
         while waiting and waiting[0][0] <= until_s:
             _, number, message = heapq.heappop(waiting)
@@ -91,7 +100,10 @@ class Carrier:
 
 
 class CarriedLinks:
-    """The testbed's side of link faults, a ``split_network.Shaper``. ``layout`` returns the nodes once they exist."""
+    """The testbed's side of link faults, a ``split_network.Shaper``.
+
+    ``layout`` is a function that returns the nodes, because they do not exist yet when this object is made.
+    """
 
     def __init__(self, layout: Callable[[], Sequence[Node]]) -> None:
         self._layout = layout
@@ -124,4 +136,4 @@ def home_of(data_dir: str) -> Path:
 
 
 def _effects_file(home: Path, address: str) -> Path:
-    return home / EFFECTS.format(address.replace(":", "-"))  # CI systems refuse to keep a file with a colon.
+    return home / EFFECTS.format(address.replace(":", "-"))  # CI systems reject artifacts with a colon in their name.

@@ -31,19 +31,22 @@ from dkv_harness.systems.maelstrom_links import Carrier, home_of
 from dkv_harness.terminal import clean, shortened
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
-"""Large enough for a message that holds a whole log."""
+"""The limits of one message and of a connection's send buffer. They suffice for a message that holds a whole log."""
 INIT_S = 30.0
 """How long the program may take to start and to answer ``init``, on a busy machine."""
 CONNECT_S, RECONNECT_S = 0.5, 0.05
 UNACKNOWLEDGED_MS = 1000
-"""A link that was cut for this long is reconnected. TCP's own retries would keep it silent long after it is healed."""
+"""A connection whose data goes unacknowledged for this long is closed and reopened.
+
+Otherwise TCP's growing retransmission intervals would keep a link silent long after its cut is healed.
+"""
 NODES = 100
-"""The last two digits of a request's ``msg_id`` are the number of the node that was asked."""
+"""The factor in ``message_id``: the last two digits of a ``msg_id`` are the number of the node that was asked."""
 INITIATOR = "c0"
 NOTED_CHARS_MAX = 1000
-"""The limit on one message in the message log. A message may hold a program's whole log."""
+"""The length limit of one message in the message log. A message may hold a program's whole log."""
 NOTED_BYTES_MAX = 256 << 20
-"""The limit on the message log: about an hour of a busy node."""
+"""The size limit of the message log, which a busy node reaches in about an hour."""
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
 DATA_DIR = "NODE_DATA_DIR"
 """The environment variable that tells a program where it may keep files."""
@@ -53,12 +56,13 @@ Message = dict[str, Any]
 
 
 class ProtocolError(Exception):
-    """The program did what Maelstrom would not accept either, or needs what only Maelstrom has."""
+    """The program violated Maelstrom's protocol, or needs a service of Maelstrom's that the testbed lacks."""
 
 
 def message_id(serial: int, node_number: int) -> int:
-    """Return the id of a client's request. It comes back in ``in_reply_to``, and tells any node where the reply
-    goes.
+    """Return the ``msg_id`` for a client's request to this node.
+
+    The id comes back in the reply's ``in_reply_to``, from which any node can tell where to send the reply.
     """
     return serial * NODES + node_number
 
@@ -79,7 +83,10 @@ def parsed(line: bytes) -> Message:
 
 
 def destination(message: Message, names: Collection[str]) -> str | None:
-    """Return the node to which a message must go, or None for a reply to no client's request. Raises ProtocolError."""
+    """Return the node to which a message must go, or None if it is for a client but answers no known request.
+
+    Raises ProtocolError.
+    """
     dest = message["dest"]
     if dest in SERVICES:
         raise ProtocolError(f"asked Maelstrom's service {dest}, which the testbed lacks. It must keep its data itself")
@@ -103,7 +110,10 @@ class MessageLog:
         self._file, self._node = path.open("ab", buffering=0), node
 
     def sent(self, message: Message, fate: str = "", at: datetime | None = None) -> None:
-        """Log a sent message. The sender is shown if it differs: a program may forward a request as its client."""
+        """Log a sent message.
+
+        Its ``src`` is shown if that is not this node, as when a program forwards a request in its client's name.
+        """
         sender = "" if message["src"] == self._node else f" as {message['src']}"
         self._note(f"→ {message['dest']}{sender}{f' ({fate})' if fate else ''}", message, at)
 
@@ -184,7 +194,7 @@ class Router:
             raise ProtocolError(f"wrote a line of more than {LINE_BYTES_MAX >> 20} MiB") from None
 
     def _route(self, line: bytes) -> None:
-        """Send a line of the program on its way."""
+        """Route one line of the program's output to its destination."""
         message = parsed(line)
         node = destination(message, self._nodes)
         if message["dest"] == INITIATOR and not self._is_initialized.is_set():
@@ -198,7 +208,8 @@ class Router:
             self._log.sent(message)
             self._deliver(line)
         else:
-            noted_at = datetime.now(UTC)  # The receiver may note the message before the carrier returns.
+            # Take the time first: the receiver may log the message before ``carry`` returns.
+            noted_at = datetime.now(UTC)
             fate = self._carrier.carry(self._nodes[node], line, lambda late: _send(self._links.get(node), late))
             self._log.sent(message, fate, noted_at)
 
@@ -231,7 +242,8 @@ class Router:
                 with closing(writer):
                     linux.give_up_after(writer.get_extra_info("socket"), UNACKNOWLEDGED_MS)
                     self._links[other] = writer
-                    await reader.read(1)  # Nothing comes this way, so this returns when the link has ended.
+                    # The peer sends nothing on this connection, so the read returns only when it has ended.
+                    await reader.read(1)
             await asyncio.sleep(RECONNECT_S)
 
 
@@ -269,7 +281,8 @@ def _end(what: str, code: int) -> NoReturn:
 
 def main() -> None:
     """Run a node from the command line that ``maelstrom.Maelstrom`` builds."""
-    # Restart without libfaketime: only the program may get the fake clock, or be seen to read it.
+    # Re-execute without libfaketime. Only the program may get the fake clock, and a read of the clock's offset by this
+    # wrapper would be mistaken for the program's.
     if PRELOAD in os.environ:
         os.environ[PROGRAMS_PRELOAD] = os.environ.pop(PRELOAD)
         os.execv(sys.executable, sys.orig_argv)

@@ -24,15 +24,18 @@ Document = dict[str, Any]
 
 STREAM = "store"
 REPLICAS_MAX = 5
-"""NATS's own limit for a stream."""
+"""The most replicas that NATS allows for a stream."""
 SYNCS_SINCE = (2, 10)
-"""Older servers know no ``sync_interval``, and flush every two minutes."""
+"""The first release that has ``sync_interval``. Older servers flush only every two minutes."""
 DELETED = "KV-Operation: DEL\r\n"
 RACES_MAX = 20
-"""A cas on an absent key gives up, certainly not applied, after losing this many races."""
+"""The most attempts of a cas on an absent key. If it loses all these races, it fails with NotApplied."""
 NO_MESSAGE, WRONG_SEQUENCE = 10037, 10071
-"""JetStream's error codes. 10164, for a subject that is busy, is not definite: a deposed leader answers so while the
-new one applies the same write."""
+"""JetStream's error codes for an absent message and for a failed cas.
+
+The code 10164 (the subject is busy) is treated as an unknown outcome, because a deposed leader returns it while the new
+leader applies the same write.
+"""
 
 
 def subject_of(key: str) -> str:
@@ -81,7 +84,7 @@ class NatsConnection(TcpConnection):
         raise NotApplied("CONTENTION")
 
     async def delete(self, key: str) -> None:
-        """Write a delete marker, as NATS's own clients do. A purge would not be ordered with a concurrent cas."""
+        """Write a delete marker, as NATS's own clients do. A purge would not be ordered against a concurrent cas."""
         await self.call(subject_of(key), b"", DELETED)
 
     async def _last(self, key: str) -> Version:
@@ -135,11 +138,11 @@ class Nats(Adapter):
 
     program = ("nats-server",)
     install_hint = "Debian has it in nats-server"
-    clocks = ()  # Go asks the kernel for the time, and not the C library.
+    clocks = ()  # libfaketime has no effect: Go gets the time from the kernel, and not from the C library.
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     recovery_s = 60.0  # An election waits for up to 9 s, and the streams' leaders are elected after the cluster's.
-    stop_exit_codes = (1,)  # before 2.10
+    stop_exit_codes = (1,)  # Releases before 2.10 exit with 1 after SIGTERM.
     durability = "fsync on a majority of disks before the answer (sync_interval: always; not its default)"
     linearizable_reads = False
 
@@ -177,12 +180,13 @@ class Nats(Adapter):
             return Status(Role.LEADER if await stream_at(node) else Role.CANDIDATE)
         if (groups := await _monitored(node, "/raftz?acc=$G")) is not None:
             return status_of(groups, has_replica=len(nodes) <= REPLICAS_MAX)
-        # Without that page no term is known, and a deposed leader could not be told from a second one.
+        # Older servers lack /raftz, so no term is known. Report no leader then, since a deposed leader could not be
+        # told from a second leader in the same term.
         stream = await stream_at(node)
         return Status(Role.MEMBER if stream is None or stream["cluster"].get("leader") else Role.CANDIDATE)
 
     async def digest(self, node: Node) -> str | None:
-        """Describe the node's replica by its counts, since a server cannot be asked for its own copy's messages."""
+        """Describe the node's replica by its counters, because a server cannot be asked for its local messages."""
         stream = await stream_at(node)
         return "{messages} messages of {bytes} bytes up to {last_seq}".format_map(stream["state"]) if stream else None
 
@@ -204,7 +208,10 @@ class Nats(Adapter):
 
 
 def status_of(groups: Mapping[str, Any], *, has_replica: bool) -> Status:
-    """Return the status in the page ``/raftz``. ``has_replica`` is False if a node may have none and only route."""
+    """Return the status in the monitoring page ``/raftz``.
+
+    ``has_replica`` is False if the node may have no replica of the stream, and only route requests.
+    """
     for group in groups.get("$G", {}).values():
         role = Role.LEADER if group["state"] == "LEADER" else Role.FOLLOWER if group.get("leader") else Role.CANDIDATE
         return Status(role, group["term"])

@@ -9,13 +9,13 @@
 A loopback address for each node would not be enough: what a process sends over loopback comes from 127.0.0.1 unless it
 binds another source address, which etcd cannot do and no system should have to.
 
-A cut drops packets silently: established connections stall, and new ones cannot be made. **One way** refers to packets,
-as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b retransmits
-and stalls when its congestion window is full (about 14 KB); no new connection is made either way. Clients and the
-harness send from the hub, which no partition cuts off.
+A cut drops packets silently: established connections stall, and new ones cannot be made. A **one-way** cut applies to
+packets, as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b
+retransmits and stalls when its congestion window is full (about 14 KB); no new connection is made either way. Clients
+and the harness send from the hub, which no partition cuts off.
 
-The packets of a shaped link are routed through ``relay``. For a link with CLIENTS, only the packets of the node's
-client port are, so the testbed still reaches its fault port.
+The packets of a *shaped* link (one with delay, loss or the like) are routed through ``relay``. For a link between a
+node and CLIENTS, that applies only to the node's client port, so that the testbed still reaches its fault port.
 
 The hub is a namespace too, so the machine's own network is never changed. Unless the user is root, it is created inside
 a user namespace, which needs no privileges. Files, processes and unix sockets are the same inside.
@@ -60,7 +60,7 @@ table {TABLE} {{
 
 
 def cut_script(pairs: Iterable[Pair]) -> str:
-    """Return an nft script that cuts exactly these pairs. It is atomic: a packet meets the old state or the new one."""
+    """Return an nft script that cuts exactly these pairs of addresses. nft applies it atomically."""
     lines = [f"flush set {TABLE} cut"]
     if elements := ", ".join(f"{source} . {target}" for source, target in sorted(set(pairs))):
         lines.append(f"add element {TABLE} cut {{ {elements} }}")
@@ -81,7 +81,9 @@ def new_network() -> int:
 
     The namespace exists as long as a thread is in it or a descriptor of it is open.
     """
-    home = linux.open_network()  # No thread of its own: under Locust that is a greenlet, and takes the process along.
+    # This thread enters the new namespace and then returns to its own. A helper thread would not do: under Locust a
+    # thread is a greenlet, and would move the whole process.
+    home = linux.open_network()
     try:
         linux.unshare_network()
         try:
@@ -93,8 +95,9 @@ def new_network() -> int:
 
 
 def inside(network: int, function: Callable[[], T]) -> T:
-    """Call ``function`` in a network namespace and return its result. Sockets that it creates belong to that
-    namespace.
+    """Call ``function`` inside the namespace ``network`` (a descriptor), and return its result.
+
+    Sockets that the function creates belong to that namespace.
     """
 
     def enter_and_call() -> T:
@@ -107,11 +110,11 @@ def inside(network: int, function: Callable[[], T]) -> T:
 
 
 TOOL_S = 10.0
-"""The timeout of one ``ip`` or ``nft``, which takes 10 ms."""
+"""The timeout of one run of ``ip`` or ``nft``, which usually takes 10 ms."""
 _OUTSIDE = "DKV_HARNESS_OUTSIDE"
 """The environment variable that ``enter_namespace`` sets to the number of the namespace that it leaves."""
 _TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2", "nft": "nftables"}
-"""Program → the Debian package that has it."""
+"""The required programs, each with the Debian package that has it."""
 _SYSTEM_PATH = os.defpath + ":/usr/sbin:/sbin"
 """Where to find the tools if the user's PATH lacks the administrator's commands."""
 _TRIAL = f"""
@@ -165,7 +168,7 @@ def _leave_for_a_hub() -> None:
 
 
 def is_inside() -> bool:
-    """Whether this process came through ``enter_namespace``. Only then may it change its network."""
+    """Whether this process was started by ``enter_namespace``. Only then may it change its network."""
     return linux.has_networks() and os.environ.get(_OUTSIDE, "") not in ("", str(linux.network_number()))
 
 
@@ -192,8 +195,9 @@ def _path() -> str:
 
 
 def _ways_in() -> list[list[str]]:
-    """Return the flags of ``unshare`` to try. Root first avoids a user namespace, where other users' files lose
-    owners.
+    """Return the sets of flags for ``unshare``, in the order in which to try them.
+
+    Root first tries without a user namespace, because inside one the files of other users lose their owners.
     """
     return [["-n"], ["-rn"]] if os.geteuid() == 0 else [["-rn"]]
 
@@ -212,28 +216,32 @@ __all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside"]
 
 HUB = "10.0.0.254"
 POLLS_MAX, POLL_S = 30, 0.01
-"""The number and interval of polls for a datagram. It crosses two veths in microseconds; the rest is for a busy
-machine.
+"""How many times a probe datagram is polled for (POLLS_MAX), and the pause between polls (POLL_S).
+
+It crosses two veths in microseconds; the rest of the time is for a busy machine.
 """
 TOKEN_BYTES = 8
 RELAY_TABLE = 100
-"""The routing table that leads everything to the relay."""
+"""The number of the routing table that routes all packets to the relay."""
 RELAY_PRIORITY, LOCAL_PRIORITY = 100, 1000
-"""Priorities of routing rules. By default the hub's own addresses come first, so packets for clients would never be
-relayed.
+"""The priorities of the routing rules for the relay and for the hub's own addresses.
+
+By default the rule for the hub's own addresses comes first, so packets for clients would never be relayed.
 """
 CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
 
 
 class KernelNetwork:
-    """A ``system.Network`` of network namespaces, in which n7 is 10.0.0.7. Close it when the nodes have ended."""
+    """A ``system.Network`` of network namespaces, in which node n7 has 10.0.0.7. Close it when the nodes have ended."""
 
     name = "kernel"
 
     def __init__(self, *, for_this_thread: bool = False) -> None:
-        """Make the current namespace the hub. Raises Refused outside one: the machine's own network is never changed.
+        """Make the current namespace the hub.
 
-        With ``for_this_thread`` the hub is a new namespace, which this thread and those that it starts never leave.
+        Raises Refused unless the process was started by ``enter_namespace``, so that the machine's own network is never
+        changed. With ``for_this_thread`` the hub is instead a new namespace, which this thread and the threads that it
+        starts never leave.
         """
         if for_this_thread:
             _leave_for_a_hub()
@@ -249,11 +257,11 @@ class KernelNetwork:
 
     @property
     def addresses(self) -> Mapping[str, str]:
-        """The address of each node that has ever had a place here."""
+        """The IP address of each node for which ``place`` has created a namespace."""
         return {name: f"10.0.0.{name.removeprefix('n')}" for name in self._networks}
 
     def place(self, number: int) -> Place:
-        """Return the place of node ``number``: a namespace wired to the hub, which is created on first use."""
+        """Return where node ``number`` runs: in a namespace connected to the hub, which is created on first use."""
         name = f"n{number}"
         if name not in self._networks:
             self._networks[name] = new_network()
@@ -303,7 +311,7 @@ class KernelNetwork:
             for interface in ("all", INTERFACE):  # Relayed packets have the source address of a node or of the hub.
                 (settings / interface / "rp_filter").write_text("0")
                 (settings / interface / "accept_local").write_text("1")
-            # The kernel forwards no packet for which it has already found a socket of its own.
+            # With early demux, the kernel would not forward a packet that matches one of the hub's own sockets.
             settings.with_name("ip_early_demux").write_text("0")
             lines = [
                 f"link set {INTERFACE} up",
@@ -361,7 +369,7 @@ class KernelNetwork:
         token = os.urandom(TOKEN_BYTES)
         with self._datagrams(source) as voice, self._datagrams(target) as ear:
             voice.sendto(token, ear.getsockname())
-            # Count polls: if this process stalls, a deadline could pass with the datagram unread.
+            # Count polls and not time: if this process stalls, a deadline could pass with the datagram unread.
             for _ in range(POLLS_MAX):
                 try:
                     return ear.recv(TOKEN_BYTES) == token

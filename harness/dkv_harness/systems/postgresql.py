@@ -23,12 +23,14 @@ from dkv_harness.system import Mismatch, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Transaction
 
 PROMISES = {"serializable": "serializable", "repeatable-read": "snapshot-isolation", "read-committed": "read-committed"}
-"""PostgreSQL's isolation levels, and what its manual says that each gives."""
+"""PostgreSQL's isolation levels, each with the guarantee that its manual promises, by the checker's name for it."""
 USER = "harness"
 """The database user. It needs no password, so it must not be a superuser, which can run programs on the machine."""
 NAMESPACES = ("unshare", "--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child")
-"""PostgreSQL refuses to run as root, and with ``--network kernel`` the testbed is root in its namespace. In these
-namespaces PostgreSQL runs as user 65534, and neither its processes nor its shared memory outlive a kill.
+"""The command prefix that runs PostgreSQL in its own user, IPC and PID namespaces.
+
+PostgreSQL refuses to run as root, and with ``--network kernel`` the testbed is root in its namespace. With this prefix
+PostgreSQL runs as user 65534, and neither its processes nor its shared memory outlive a kill.
 """
 DEFAULTS = {"unix_socket_directories": "", "dynamic_shared_memory_type": "sysv", "max_connections": 300}
 INSERT = "INSERT INTO kv VALUES ($1, $2) ON CONFLICT (key) DO"
@@ -113,7 +115,7 @@ class Postgresql(Adapter):
     clocks = ("wall", "monotonic")
     # A deadlock would otherwise last for a second, which is longer than most clients wait.
     fault_settings: ClassVar[Mapping[str, int | str]] = {"isolation": "serializable", "deadlock_timeout": 20}
-    stop_exit_codes = (1,)  # if it is stopped while it recovers
+    stop_exit_codes = (1,)  # It exits with 1 if it is stopped during recovery.
     durability = "fsync on its one disk before the answer (its default)"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:

@@ -18,9 +18,7 @@ from dkv_harness.systems.connections import HttpConnection
 
 
 class PySyncObjConnection(HttpConnection):
-    """A connection to ``pysyncobj_node``. Reads go through the log, since the library's local ones guarantee
-    nothing.
-    """
+    """A connection to ``pysyncobj_node``. Reads go through the log, because the library's local reads may be stale."""
 
     async def read(self, key: str) -> Version:
         return Version(await self._commit(cmd="read", key=key))
@@ -48,7 +46,7 @@ class PySyncObj(Adapter):
     """The adapter for PySyncObj. Settings are arguments of ``SyncObjConf``, with JSON values: 10, 0.5, false."""
 
     program = module_command("dkv_harness.systems.pysyncobj_node")
-    clocks = ("monotonic",)  # time.sleep fails when Debian 12's libfaketime has only the wall clock.
+    clocks = ("monotonic",)  # With Debian 12's libfaketime, time.sleep fails if only the wall clock is faked.
     operations = ("read", "write", "cas", "delete")
     recovery_s = 40.0  # It waits 5 s between attempts to connect, and each of the final reads takes 0.2 s.
     durability = "none against power loss: its journal is a memory map that it never flushes; it survives kill -9"

@@ -26,7 +26,7 @@ BACKLOG = 1_024
 LEADER = 2
 """The value of ``state`` in the library's status of a leader."""
 REFUSALS = (FAIL_REASON.QUEUE_FULL, FAIL_REASON.MISSING_LEADER)
-"""The failures after which the command is in no log. After any other, its outcome is unknown."""
+"""The failures after which the command is certainly in no node's log. After any other, its outcome is unknown."""
 REASONS = {number: name for name, number in vars(FAIL_REASON).items() if name.isupper()}
 
 
@@ -88,7 +88,7 @@ class Store:
         }
 
     def digest(self) -> dict[str, Any]:
-        """Return the applied index and a hash of the data. The two match only while nothing is written."""
+        """Return the applied index and a hash of the data. They are consistent only while nothing is written."""
         content = json.dumps(self._values.rawData().copy(), sort_keys=True).encode()
         return {"applied": self._raft.raftLastApplied, "hash": hashlib.sha256(content).hexdigest()[:12]}
 
@@ -125,7 +125,7 @@ class Handler(BaseHTTPRequestHandler):
         self._reply(200, self.server.store.digest() if self.path == "/digest" else self.server.store.status())
 
     def do_POST(self) -> None:
-        """A get is answered from this node's own copy. Every other command goes through the log."""
+        """Run a command. ``get`` is answered from this node's own copy; every other command goes through the log."""
         command = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         if command["cmd"] == "get":
             value = self.server.store.get(command["key"])

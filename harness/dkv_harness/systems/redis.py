@@ -73,7 +73,7 @@ class Redis(Adapter):
 
     program = ("redis-server",)
     install_hint = "Debian and conda-forge have it in redis-server"
-    clocks = ()  # It hangs at its start under libfaketime.
+    clocks = ()  # Redis hangs at its start under libfaketime.
     operations = ("read", "write", "cas", "delete")
     fault_settings: ClassVar[Mapping[str, int]] = {"down_after_milliseconds": 500, "failover_timeout": 2000}
     # A Sentinel that was paused does nothing for 30 s (TILT), and demotes a former primary after 8 s.
@@ -110,9 +110,7 @@ class Redis(Adapter):
         return {"redis.conf": "\n".join(server) + "\n", "sentinel.conf": "\n".join(sentinel) + "\n"}
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> RedisConnection:
-        """Connect to the primary as every Sentinel client must: ask a Sentinel for it, then verify that server's
-        role.
-        """
+        """Connect to the primary as every Sentinel client must: ask a Sentinel for it, then verify its role."""
         watched = await _watched(node)
         primary = next((other for other in nodes if other.address == f"{watched['ip']}:{watched['port']}"), None)
         if primary is None:
@@ -134,7 +132,8 @@ class Redis(Adapter):
         epoch = int(watched["config-epoch"])
         if role[0] != "master":
             return Status(Role.FOLLOWER if role[3] == "connected" else Role.CANDIDATE, epoch)
-        # A former primary keeps its role for some seconds after its Sentinel has learnt of the next epoch.
+        # A former primary keeps its role for some seconds after its Sentinel has learnt of the next epoch. Report it in
+        # the previous epoch, so that one epoch never seems to have two leaders.
         is_current = node.address == f"{watched['ip']}:{watched['port']}"
         return Status(Role.LEADER, epoch if is_current else max(0, epoch - 1))
 
@@ -153,7 +152,7 @@ class Redis(Adapter):
 
 
 async def _watched(node: Node) -> dict[str, str]:
-    """What the node's Sentinel knows of the primary."""
+    """Return the fields that the node's Sentinel reports about the primary."""
     with await RedisConnection.open(node.host, node.peer_port) as sentinel:
         words = await sentinel.call("SENTINEL", "MASTER", GROUP)
     return dict(zip(words[::2], words[1::2], strict=True))

@@ -13,7 +13,7 @@ from dkv_harness.systems.adapter import Adapter
 from dkv_harness.terminal import counted
 
 DKV = "dkv"
-"""dkv's name as a system. It has no adapter, since the testbed also controls its clocks, disks and members."""
+"""dkv's name as a system. It has no adapter, because the testbed controls more of it: clocks, disks and members."""
 GROUP = "dkv_harness.systems"
 BUILT_IN = {
     "etcd": "dkv_harness.systems.etcd:Etcd",
@@ -25,7 +25,7 @@ BUILT_IN = {
     "maelstrom": "dkv_harness.systems.maelstrom:Maelstrom",
 }
 EXTRAS = {"asyncpg": "postgresql"}
-"""The libraries of built-in adapters that dkv does not always install, and the extra that has each."""
+"""The optional libraries that built-in adapters need, each with the extra of dkv that installs it."""
 OPERATIONS = ("read", "write", "cas", "delete", "transaction", "watch", "lock")
 
 
@@ -49,7 +49,7 @@ def find(system: str | type[Adapter]) -> type[Adapter]:
 
 
 def check_count(name: str, adapter: type[Adapter], count: int) -> None:
-    """Raises UsageError for more nodes than the system can have."""
+    """Raise UsageError if ``count`` is more nodes than the system can have."""
     if adapter.nodes_max is not None and count > adapter.nodes_max:
         raise UsageError(f"{name} runs on at most {counted(adapter.nodes_max, 'node')}, and {count} were asked for")
 

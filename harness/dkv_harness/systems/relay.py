@@ -1,7 +1,7 @@
-"""``Relay`` delays, drops and duplicates packets between nodes, for kernels without netem.
+"""``Relay`` delays, drops and duplicates packets between nodes. It does netem's work, for kernels without netem.
 
-The kernel's network routes the packets of shaped links into a tun device, and a thread writes each back when it is due.
-Other links bypass it. ``Line`` decides what happens to each packet, and does no I/O.
+``network_kernel`` routes the packets of faulty links into a tun device, and a thread writes each packet back when it is
+due. Other links bypass the device. ``Line`` decides what happens to each packet, and does no I/O.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Pair = tuple[str, str]
 """(source address, target address)."""
 
 QUEUE_S_MAX = 1.0
-"""A rate-limited line drops packets that would wait for longer, like a router whose buffer is full."""
+"""The longest wait on a rate-limited link. A packet that would wait longer is dropped, as by a full router."""
 
 
 @dataclass
@@ -77,10 +77,10 @@ def available() -> str | None:
 
 
 class Relay:
-    """Shapes the packets that are routed to the tun device INTERFACE.
+    """Applies each link's ``Shape`` to the packets that are routed to the tun device INTERFACE.
 
-    The device is created in this thread's network namespace, and exists until ``close``. Raises Refused if it cannot
-    be.
+    The device is created in this thread's network namespace, and exists until ``close``. Raises Refused if it cannot be
+    created.
     """
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ class Relay:
         """How many packets of each link were late, lost or doubled."""
         self._lines: Mapping[Pair, Line] = {}
         self._waiting: list[tuple[float, int, bytes]] = []
-        """A heap of packets by their arrival, and then in the order in which they came."""
+        """A heap of the packets in flight, as (arrival time, sequence number, packet)."""
         self._numbers, self._rng, self._is_closed = itertools.count(), random.Random(), False
         self._thread = threading.Thread(target=self._run, name="relay", daemon=True)
         self._thread.start()
@@ -123,7 +123,7 @@ class Relay:
                     os.write(self._device, heapq.heappop(self._waiting)[2])
 
     def _take(self, packet: bytes) -> None:
-        if packet[0] >> 4 != 4:  # The kernel's own neighbour discovery, in IPv6.
+        if packet[0] >> 4 != 4:  # Ignore IPv6: it is only the kernel's own neighbour discovery.
             return
         pair, now_s = (socket.inet_ntoa(packet[12:16]), socket.inet_ntoa(packet[16:20])), time.monotonic()
         line = self._lines.get(pair)

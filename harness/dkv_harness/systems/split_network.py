@@ -1,4 +1,7 @@
-"""``SplitNetwork`` joins the kernel's cuts with the shaping of single messages, for dkv and for Maelstrom programs."""
+"""``SplitNetwork`` cuts links in the kernel, but delays and drops single messages in the nodes themselves.
+
+It is used for dkv and for Maelstrom programs.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from dkv_harness.system import CLIENTS, Link, Network, Shape
 
 
 class Shaper(Protocol):
-    """The part of a ``system.Network`` that shapes links."""
+    """The part of a ``system.Network`` that shapes links, that is, adds delay, loss and the like to them."""
 
     async def shape(self, shapes: Mapping[Link, Shape]) -> None: ...
 
@@ -18,7 +21,10 @@ class Shaper(Protocol):
 
 
 class SplitNetwork:
-    """A ``system.Network``. ``cutter`` cuts links and shapes those of clients; ``shaper`` shapes the others."""
+    """A ``system.Network`` made of two.
+
+    ``cutter`` cuts all links, and shapes those between clients and nodes. ``shaper`` shapes the links between nodes.
+    """
 
     def __init__(self, cutter: Network, shaper: Shaper) -> None:
         self.cutter, self.shaper = cutter, shaper

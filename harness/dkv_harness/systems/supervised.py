@@ -1,7 +1,8 @@
 """``Supervised`` is the base of systems whose nodes are real processes, started and signalled by a supervisor.
 
-Every call that waits does so in a thread, since the harness's cluster functions block. Invariant: ``_launch`` is called
-in a thread that outlives the system, because the kernel ends the supervisor, and so every node, with that thread.
+Every call that waits does so in a thread, since the functions of ``dkv_harness.cluster`` block. Invariant: ``_launch``
+is called in a thread that outlives the system, because when that thread ends, the kernel kills the supervisor, and with
+it every node.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ from dkv_harness.systems.crashes import Armed, Exits, Sign
 GRACE_S = 10.0
 """How long a node that was asked to stop may take before it is killed."""
 END_GRACE_S = 2.0
-"""The same at the end of a run, when the node is no longer needed."""
+"""The shorter grace period that replaces GRACE_S at the end of a run, when the node is no longer needed."""
 STILL_S, POLL_S = 2.0, 0.01
-"""The timeout and the poll interval of waiting until a process is paused."""
+"""The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
 LOG_BYTES_MAX = 256 << 20
 """How much of a node's log is searched for crashes. A run of an hour writes some megabytes."""
 
@@ -41,8 +42,8 @@ LOG_BYTES_MAX = 256 << 20
 class Supervised:
     """Controls the processes of a cluster in ``run_dir``, which must be new, and finds their crashes.
 
-    ``sign`` recognizes bad lines in the nodes' logs. With ``fuse``, each node's data directory is on a file system of
-    the testbed's (``dkv_harness.disk``).
+    ``sign`` recognizes log lines that show a crash, and ``exits`` says which exits are not crashes. With ``fuse``, each
+    node's data directory is on the testbed's FUSE file system, which can simulate disk faults (``dkv_harness.disk``).
     """
 
     def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
@@ -67,7 +68,7 @@ class Supervised:
         return self._facts[name]
 
     async def stop(self) -> None:
-        """End every process that was started; never raises for one that is gone already."""
+        """End every process that was started. It is not an error if a process is already gone."""
         supervisor, self._supervisor = self._supervisor, None
         if supervisor is not None or self._mounts:
             await asyncio.to_thread(self._end, supervisor)
@@ -100,7 +101,7 @@ class Supervised:
         await self._signal(names, signal.SIGCONT)
 
     async def throttle(self, names: Sequence[str], share: float) -> None:
-        """Let these nodes run only for this share of the time (``system.System.throttle``)."""
+        """Let these nodes run for only the fraction ``share`` of the time. A share of 1 ends the throttling."""
         await self._ask("throttle", names=list(names), share=share)
 
     async def write_off(self, names: Sequence[str]) -> None:
@@ -109,16 +110,17 @@ class Supervised:
         await self._refresh()
 
     def arm(self, name: str, by: str) -> None:
-        """Record that the fault ``by`` may make the node exit from now on, which is then no crash
-        (``crashes.Armed``).
+        """Record that the fault ``by`` may make the node exit from now on, so that such an exit is not a crash.
+
+        ``crashes.Armed`` lists the values of ``by``.
         """
         log = self.run_dir.log(name)
         self._armed.append(Armed(name, log.stat().st_size if log.exists() else 0, by))
 
     def crashes(self) -> Sequence[str]:
-        """A sentence for every node that ended by itself or wrote an assertion, panic or traceback into its log.
+        """Return a sentence for every node that exited by itself or logged an assertion, panic or traceback.
 
-        Raises Refused if a disk of the testbed's has failed, since its node would be blamed for that.
+        Raises Refused if one of the testbed's FUSE disks has failed, because its node would wrongly be blamed for that.
         """
         for name, mount in [*self._mounts.items()]:
             if failure := mount.failure:
@@ -149,8 +151,8 @@ class Supervised:
     async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
         """Simulate a power loss of these nodes, and return what each one's disk lost.
 
-        A process that waits for a flush cannot die. So it is signalled first, then its disk fails the flush, which it
-        no longer sees, and only then is it waited for.
+        A process that is blocked in a flush cannot die. So the order is: send SIGKILL, cut the disk's power, which
+        fails the flush, and only then wait for the process to end. The killed process never sees that failure.
         """
         cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
         async with self._on_files:
@@ -173,7 +175,7 @@ class Supervised:
         self.arm(name, crashes.DISK_ERRORS)
 
     def _on_disk(self, number: int, place: Place) -> Place:
-        """Return ``place``, extended with the node's FUSE disk if the nodes have such disks. Raises Refused."""
+        """Return ``place``, plus the command prefix for the node's FUSE disk if ``fuse`` is set. Raises Refused."""
         if not self.fuse:
             return place
         if (name := f"n{number}") not in self._mounts:
@@ -184,16 +186,14 @@ class Supervised:
         await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
 
     async def _require_stopped(self, name: str) -> None:
-        """Check that a node is stopped and flush its disk, before its files are changed from outside. Raises
-        Refused.
-        """
+        """Prepare for changing a node's files from outside: raise Refused unless it is stopped, and flush its disk."""
         await self._refresh()
         if name not in self._facts or self._facts[name]["running"]:
             raise Refused("the node is running again, or is no longer a member")
         await self._flush_disk(name)
 
     async def _flush_disk(self, name: str) -> None:
-        """Flush the node's FUSE disk. Its record of unflushed changes would not fit files changed from outside."""
+        """Flush the node's FUSE disk, whose record of unflushed changes would be wrong once files change outside it."""
         if name in self._mounts:
             await asyncio.to_thread(self._mounts[name].flush_all)
 
@@ -216,15 +216,13 @@ class Supervised:
             raise Refused(f"{self.run_dir.path} holds a cluster already, and a run needs an empty directory")
 
     def _launch(self, roster: Roster, held: Held) -> None:
-        """Save the roster and start its supervisor, which dies with this thread. ``held``: the nodes' ports."""
+        """Save the roster and start its supervisor, which dies with this thread. It inherits the ports in ``held``."""
         with closing(held):
             self.run_dir.save(roster)
             self._supervisor = startup.launch(self.run_dir, held, attached=True)
 
     async def _serving(self, wait: Callable[[subprocess.Popen[bytes]], None]) -> None:
-        """Run ``wait``, which blocks until the cluster serves. On a HarnessError or cancellation, stop all
-        processes.
-        """
+        """Run ``wait``, which blocks until the cluster serves. Stop all processes on a HarnessError or cancellation."""
         assert self._supervisor is not None, "launched before it is waited for"
         try:
             await asyncio.to_thread(wait, self._supervisor)

@@ -1,7 +1,7 @@
 """The adapter for ZooKeeper, over its own protocol. It is the example for a binary protocol with sessions.
 
-The servers have the ticks and limits of the sample configuration and the heap of ``zkServer.sh``. Under faults the
-ticks are shorter, since with the usual ones a partition of less than ten seconds goes unnoticed.
+The servers use the tick time and limits of ZooKeeper's sample configuration, and the heap size of ``zkServer.sh``.
+Under faults the tick time is shorter, since with the usual one a partition of less than ten seconds goes unnoticed.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ from dkv_harness.systems.connections import TcpConnection
 ARCHIVE = Path("/usr/share/java/zookeeper.jar")
 """Debian's jar, whose manifest names all its dependencies."""
 LOGGING = Path("/usr/share/java/slf4j-simple.jar")
-"""Without it ZooKeeper logs nothing, not even why it ends."""
+"""The jar of a logging backend. Without it ZooKeeper logs nothing, not even why it exits."""
 CLASSPATH = "ZOOKEEPER_CLASSPATH"
-"""The environment variable that names the archives of another installation."""
+"""The environment variable that gives the class path of another installation of ZooKeeper."""
 MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 DEFAULTS = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5, "maxClientCnxns": 0}
 CRASHES = ("OutOfMemoryError", "Unexpected exception, exiting abnormally", "fatal error has been detected")
 SESSION_MS = 30_000
 RACES_MAX = 20
-"""A cas gives up, certainly not applied, after losing this many races with other clients."""
+"""The most attempts of a cas. If it loses all these races with other clients, it fails with NotApplied."""
 
 
 class ZooKeeperConnection(TcpConnection):
     """One ZooKeeper session. A key is a znode, and its token is the ``mzxid``.
 
-    A delete leaves a znode without data. A znode that was removed and created again would count its versions from 0,
-    and a cas could then succeed on a value that it never saw.
+    A delete only clears the znode's data. If the znode were removed and created again, it would count its versions from
+    0, and a cas could then succeed on a value that it never saw.
     """
 
     barrier = wire.set_data("", None)
-    """Sent before each read. Only a write makes a read linearizable, since a sync asks no quorum."""
+    """The request that is sent before each read to make it linearizable. It is a write, since sync asks no quorum."""
 
     async def read(self, key: str) -> Version:
         return (await self._read(key))[0]
@@ -96,12 +96,13 @@ class ZooKeeper(Adapter):
 
     program = ("java", "-Xmx1000m")
     install_hint = "Debian has one in default-jre-headless"
-    clocks = ("wall",)  # It elects no leader when libfaketime has the monotonic clock.
+    clocks = ("wall",)  # ZooKeeper elects no leader if libfaketime fakes the monotonic clock.
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     fault_settings: ClassVar[Mapping[str, int]] = {"tickTime": 200, "initLimit": 25, "maxSessionTimeout": SESSION_MS}
     recovery_s = 90.0  # Between the rounds of an election it backs off for up to a minute.
-    writeback_s = 30.0  # Linux's default. It never flushes its first snapshot, and does not start without that.
+    # This is Linux's default writeback age. ZooKeeper never flushes its first snapshot, and cannot start without it.
+    writeback_s = 30.0
     durability = "fsync on a majority of disks before the answer (forceSync, its default)"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
@@ -169,8 +170,9 @@ class ZooKeeper(Adapter):
 
 
 class SyncReads(ZooKeeper):
-    """ZooKeeper with reads by sync and getData, the common recipe. A leader that was just deposed returns stale
-    data.
+    """ZooKeeper with reads by sync and getData, the common recipe.
+
+    These reads are not linearizable: a leader that was just deposed returns stale data.
     """
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> ZooKeeperConnection:

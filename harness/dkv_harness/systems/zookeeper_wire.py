@@ -1,8 +1,8 @@
 """Encodes and decodes as much of ZooKeeper's client protocol as the testbed needs. It does no I/O.
 
 Jute, the encoding, has big-endian integers, and a length before every string, buffer and packet. Replies on a
-connection come in the order of its requests, so requests can be built in advance, all with one id (``XID``). Multis
-have another id, because their replies say in their bodies whether they failed.
+connection come in the order of its requests, so requests can be built in advance, all with one id (``XID``). A *multi*
+(ZooKeeper's transaction) has another id, so that the parser knows to look for a failure in the reply's body.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _WORLD_ANYTHING = struct.pack(">ii", 1, 31) + b"".join(_INT.pack(len(word)) + wo
 PACKET_BYTES_MAX = 1 << 20
 """The largest packet that a server accepts (jute.maxbuffer)."""
 _STAT = struct.Struct(">8xq16xi")
-"""The mzxid and the version at the beginning of a znode's stat."""
+"""The layout of the beginning of a znode's stat, from which the mzxid and the version are read."""
 
 
 class Reply(NamedTuple):
@@ -107,7 +107,7 @@ def _text_at(body: bytes, place: int) -> tuple[str | None, int]:
 
 
 def packets(body: bytes) -> int:
-    """Count the packets in the bytes of requests, which is the number of replies to expect."""
+    """Count the packets in a series of encoded requests, which is the number of replies to expect."""
     count = place = 0
     while place < len(body):
         place += 4 + _INT.unpack_from(body, place)[0]
@@ -118,8 +118,8 @@ def packets(body: bytes) -> int:
 class Replies:
     """An incremental parser that yields (error, zxid) for each complete reply.
 
-    The session's first reply has neither, and gives (OK, 0). A failed multi had no effect, so it gives ROLLED_BACK
-    whatever its error.
+    The session's first reply has neither field, and gives (OK, 0). A failed multi had no effect, so it gives
+    ROLLED_BACK whatever its error.
     """
 
     def __init__(self) -> None:
@@ -127,9 +127,7 @@ class Replies:
         self._connected = False
 
     def feed(self, data: bytes) -> Iterator[tuple[int, int]]:
-        """Take received bytes and yield the replies that they complete. Raises ValueError for bytes that are no
-        reply.
-        """
+        """Take received bytes, and yield the replies that they complete. Raises ValueError if they are malformed."""
         buffer, place = self._rest + data if self._rest else data, 0
         while len(buffer) - place >= 4:
             (length,) = _INT.unpack_from(buffer, place)
@@ -152,8 +150,10 @@ class Replies:
 
 
 def _is_failed(buffer: bytes, place: int) -> bool:
-    """Whether a multi failed, by its first result. If one operation fails, all results are errors; those before it have
-    the code OK.
+    """Whether a multi failed.
+
+    Its first result is enough: if one operation fails, every result has the type ``_ERROR``, even those before it,
+    whose code is OK.
     """
     kind, is_last, _ = _RESULT.unpack_from(buffer, place)
     return kind == _ERROR and not is_last
