@@ -1,4 +1,4 @@
-"""The verbs ``bench``, which measures dkv beside its peers, ``compare`` for two such runs, and ``loadtests``."""
+"""The subcommands ``bench``, which measures dkv and other stores, ``compare``, for two such runs, and ``loadtests``."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 
     Whatever ends it early, what was measured until then is kept.
     """
-    from dkv_harness.bench import commands  # Imported late, so that the other verbs start quickly.
+    from dkv_harness.bench import commands  # Imported late, so that the other subcommands start quickly.
 
     def work(as_json: bool) -> int:
         if not linux.has_timers():

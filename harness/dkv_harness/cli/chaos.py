@@ -1,4 +1,4 @@
-"""The verbs ``chaos``, which runs, replays or shrinks a test under faults, and ``doctor``."""
+"""The subcommands ``chaos``, which runs, replays or shrinks a test under faults, and ``doctor``."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PLANNED = (
     "system",
     "settings",
 )
-"""The options that are stored in a plan. ``--replay`` and ``--shrink`` take them from there."""
+"""The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
 WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
     *("watch", "pipeline", "client", "lock", "append", "set", "counter"),
@@ -234,7 +234,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
 
     def work(as_json: bool) -> int:
         from dkv_harness.chaos import (
-            commands,  # Imported late, so that the other verbs start quickly.
+            commands,  # Imported late, so that the other subcommands start quickly.
         )
 
         return commands.chaos(as_json=as_json, **options)
@@ -263,7 +263,7 @@ def doctor(context: click.Context, /, output: str | None, port_offset: int) -> N
     """Try every kind of fault on this machine: works, substitute, or not available; about 15 seconds."""
 
     def work(as_json: bool) -> int:
-        from dkv_harness.cli.examination import examine  # Imported late: it is as heavy as chaos itself.
+        from dkv_harness.cli.examination import examine  # Imported late: it loads as much as `chaos` does.
 
         return examine(as_json=as_json, port_offset=port_offset)
 

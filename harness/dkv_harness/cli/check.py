@@ -1,4 +1,4 @@
-"""The verb ``check``: judges histories of any store, ours or from elsewhere."""
+"""The subcommand ``check``: judges histories of operations, recorded by this testbed or by other tools."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ PROMISES = (
 
 
 def _model(context: click.Context, parameter: click.Parameter, name: str | None) -> str | Model | None:
-    """Resolve ``--model``. A user's code is imported only if the command line names it, never for a file's header."""
+    """Resolve ``--model`` to the name of a built-in model, or to a user's model.
+
+    A user's code is imported only if the command line names it, never because a history file's header does.
+    """
     if name is None or name in MODELS:
         return name
     if ":" not in name:
@@ -147,7 +150,7 @@ def check(
         raise click.UsageError("--picture needs a name that ends in .svg, one FILE, and --promise")
 
     def work(as_json: bool) -> int:
-        from dkv_harness.checker.checker import STEPS_MAX  # Imported late, so that the other verbs start quickly.
+        from dkv_harness.checker.checker import STEPS_MAX  # Imported late, so that other subcommands start quickly.
         from dkv_harness.checker.meaning import Meaning
 
         first = None if initial is None else _value(initial)
@@ -163,7 +166,8 @@ def _judge(
     """Judge each file, write the results, and return the exit code."""
     from dkv_harness.cli import checking
 
-    gc.set_threshold(1_000_000, 100, 100)  # A history is millions of objects that stay, and has no cycles.
+    # Collect garbage rarely: a history is millions of long-lived objects without reference cycles.
+    gc.set_threshold(1_000_000, 100, 100)
     verdicts, results = [], Results()
     for number, file in enumerate(files):
         try:

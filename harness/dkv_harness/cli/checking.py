@@ -31,11 +31,14 @@ from dkv_harness.terminal import clean, table
 
 WORDS = {Validity.VALID: "linearizable", Validity.INVALID: "NOT linearizable", Validity.UNKNOWN: "unknown"}
 KEYS_SHOWN_MAX = 20
-"""The table of keys is filled up to this many rows with valid keys. The other valid ones are only counted."""
+"""The table of keys lists all keys that are not valid, and then valid keys until it has this many rows.
+
+The remaining valid keys are only counted.
+"""
 
 
 def of_keys(keys: Sequence[KeyVerdict]) -> list[str]:
-    """Return the lines of the table of keys. There are none for a single valid key."""
+    """Return the lines of the table of keys. There is no table if the history has only one key and it is valid."""
     bad = [key for key in keys if key.validity is not Validity.VALID]
     good = [key for key in keys if key.validity is Validity.VALID]
     if not bad and len(keys) <= 1:
@@ -54,12 +57,12 @@ def of_keys(keys: Sequence[KeyVerdict]) -> list[str]:
 
 
 def of_operations(operations: Sequence[Operation]) -> list[str]:
-    """Return the lines of a table of operations, with times or, if the history has none, the numbers of events."""
+    """Return the lines of a table of operations. If the history has no times, event numbers are shown instead."""
     rows: list[tuple[str, ...]] = [("process", "operation", "outcome", "began", "ended", "node")]
     timeless = not any(operation.invoke_s or operation.return_s for operation in operations)
     for operation in operations:
         began, ended = f"{operation.invoke_s:.4f} s", f"{operation.return_s or 0:.4f} s"
-        if timeless:  # then the events' numbers tell the order
+        if timeless:  # The event numbers show the order instead.
             began, ended = f"#{operation.invoked + 1}", f"#{operation.returned + 1}"
         never = operation.return_s is None or (timeless and operation.returned == NEVER)
         ended = "–" if never else ended
@@ -82,7 +85,7 @@ def count(number: int, noun: str) -> str:
 
 
 SPACE_S = 0.001
-"""The time that a drawing puts between events that have no times."""
+"""The interval at which events are drawn if the history has no times."""
 TIMELESS = Assumption(
     name="times",
     held=False,
@@ -112,8 +115,8 @@ class FileVerdict:
     """The result for one file.
 
     If the file could not be understood, ``judgement`` is None and ``trouble`` says why. ``doubt`` says why the verdict
-    is unknown although every key was decided. If --promise named a consistency model, ``assessment`` gives the
-    verdict.
+    is unknown although every key was decided. If ``--promise`` named a consistency model, the verdict is that of
+    ``assessment``.
     """
 
     path: str
@@ -164,7 +167,8 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
         events, loose = as_numbers(events), as_numbers(loose)
     checker, judgement = judge(events, meaning, steps_max)
     doubt = note = ""
-    # A violation counts only if no order of the events with equal timestamps explains it.
+    # ``loose`` has the events reordered so that operations with equal timestamps overlap. A violation counts only if it
+    # remains in that order too.
     if judgement.validity is Validity.INVALID and loose:
         other, found = judge(loose, meaning, steps_max)
         if found.validity is Validity.INVALID:
@@ -179,7 +183,8 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
         doubt = NOTHING_ACKNOWLEDGED
     elif judgement.validity is Validity.VALID and not history.beginnings:
         doubt = NO_BEGINNINGS
-    # A foreign file may be valid if its operations are read differently. Our own format is unambiguous.
+    # Another tool's file may be valid under another interpretation of its operations, which the note then suggests. The
+    # testbed's own format has a header and is unambiguous.
     elif judgement.refuted and not doubt and history.header is None:
         note = other_meaning(events, meaning, steps_max)
     if not history.sessions:
@@ -255,7 +260,7 @@ def page(verdict: FileVerdict) -> str:
 
 
 def picture(verdict: FileVerdict) -> str | None:
-    """Return the cycle that violates the promise as SVG, or None if there is no such cycle."""
+    """Return an SVG drawing of the dependency cycle that violates ``--promise``, or None if there is no such cycle."""
     anomaly = verdict.assessment.standing.anomaly if verdict.assessment else None
     return drawing.svg(anomaly) if anomaly and anomaly.cycle else None
 
@@ -282,7 +287,7 @@ def _from_the_start(operations: Sequence[Operation]) -> Callable[[Operation], Op
 
 
 def _spaced(operation: Operation) -> Operation:
-    """Return the operation with times that are made from the positions of its events."""
+    """Return the operation with invented times: SPACE_S times the positions of its events in the history."""
     end_s = None if operation.returned == NEVER else operation.returned * SPACE_S
     return replace(operation, invoke_s=operation.invoked * SPACE_S, return_s=end_s)
 

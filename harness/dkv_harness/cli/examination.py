@@ -1,6 +1,6 @@
 """Implements ``dkv-harness doctor``: tries the kinds of faults on this machine and shows which of them work.
 
-It uses the kernel network if that is available.
+If the machine allows network namespaces, the command restarts itself inside one and has the kernel cut the links.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark
 REMARK = 30
 """The width, in characters, that a remark needs to be readable."""
 RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
-"""The kinds of faults that are tried through the relay, each with the link to try it on."""
+"""The kinds of faults that are tried through the packet relay (``systems.relay``), each with a link to try it on."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
 
 

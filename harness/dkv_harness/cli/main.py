@@ -1,4 +1,7 @@
-"""The entry of the command line, and the verbs that act on a local cluster. Most print its state afterwards."""
+"""The root of the command line, and the *verbs* (subcommands) that act on a local cluster.
+
+Most verbs print the cluster's state afterwards.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,7 @@ def _wrong_usage() -> Iterator[None]:
     try:
         yield
     except click.UsageError as error:
-        error.exit_code = VerbExit.USAGE  # type: ignore[misc]  # of this one: `dkv` keeps click's own
+        error.exit_code = VerbExit.USAGE  # type: ignore[misc]  # set on the instance, so that `dkv` keeps click's own
         raise
 
 
@@ -87,7 +90,7 @@ class Verbs(click.Group):
         try:
             with _wrong_usage():
                 return super().invoke(context)
-        except KeyboardInterrupt:  # click would exit with 1, which is a verdict
+        except KeyboardInterrupt:  # click would exit with 1, which means a violation.
             sys.exit(VerbExit.INTERRUPTED)
 
 
@@ -108,7 +111,10 @@ def verbs(context: click.Context, directory: str | None, output: str) -> None:
 
 
 def verb(name: str) -> Callable[[Body], click.Command]:
-    """Register a function as the verb ``name``. It gets ``view`` and ``run_dir`` first, and may raise HarnessError."""
+    """Register a function as the verb ``name``.
+
+    The function gets ``view`` and ``run_dir`` before its own arguments, and may raise HarnessError.
+    """
 
     def decorate(body: Body) -> click.Command:
         @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
@@ -135,7 +141,7 @@ def verb(name: str) -> Callable[[Body], click.Command]:
 
 
 def _system_in(run_dir: RunDir) -> str:
-    """Return the name of the directory's system. If the roster is unreadable, assume dkv and let the verb fail."""
+    """Return the name of the directory's system. If that cannot be read, assume dkv and let the verb fail later."""
     with suppress(Refused):
         if (roster := run_dir.load()) is not None:
             return roster.system
@@ -143,10 +149,10 @@ def _system_in(run_dir: RunDir) -> str:
 
 
 def _adapted(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedCluster | None:
-    """Return the run directory's cluster if it is another system's, and else None."""
+    """Return the run directory's cluster if it is of a system other than dkv, and else None."""
     if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
         return None
-    from dkv_harness.systems.adapted_cluster import AdaptedCluster  # dkv's own verbs start without these imports
+    from dkv_harness.systems.adapted_cluster import AdaptedCluster  # Late, so that verbs on dkv start faster.
 
     return AdaptedCluster(run_dir, roster, random.Random(), say)
 
@@ -293,7 +299,7 @@ def _up_adapted(
         told = [f"{terminal.counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
         survey = cluster.survey(detailed=True)
         view.done([*told, *startup.passed_over(plan, offset, None)], survey, resumed=plan.resumed)
-    except BaseException:  # An adapter may raise anything, and a detached cluster would stay.
+    except BaseException:  # An adapter may raise anything, and a detached cluster would be left running.
         startup.give_up(supervisor, GRACE_S)
         raise
     if not detach:
@@ -332,7 +338,7 @@ def _present(
         few = ("a single voter", "two voters")[len(survey.voters) - 1]
         told.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")
     told += not_done
-    if plan.roster.offset:  # The usual addresses would reach another cluster, or none.
+    if plan.roster.offset:  # The default addresses would reach another cluster, or none.
         told.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
         told.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):
@@ -429,7 +435,7 @@ def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: i
     roster = run_dir.load()
     if roster is None:
         raise Refused(f"there is no cluster in {run_dir.path}")
-    if {*selector.split(",")} & {*ROLES} - {"all"} or groups_named(selector):  # roles need a living cluster
+    if {*selector.split(",")} & {*ROLES} - {"all"} or groups_named(selector):  # Roles need a running cluster.
         cluster = _cluster(run_dir)
         names = [member.name for member in cluster.choose(selector, lambda _: True, cluster.survey_for(selector))]
     else:

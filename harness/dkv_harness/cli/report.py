@@ -1,4 +1,4 @@
-"""The verb ``report``: writes a run's reports anew, for instance with a newer version of this program."""
+"""The subcommand ``report``: writes a run's reports again, for instance with a newer version of this program."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dkv_harness.exits import wants_json
 @click.pass_context
 def report(context: click.Context, run: Path, output: str | None) -> None:
     """Write report.html, report.txt and junit.xml of the chaos run in the directory RUN."""
-    from dkv_harness.report import files  # Imported late, so that the other verbs start quickly.
+    from dkv_harness.report import files  # Imported late, so that the other subcommands start quickly.
 
     as_json = wants_json(context, output)
     try:

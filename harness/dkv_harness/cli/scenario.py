@@ -1,4 +1,4 @@
-"""The options of the verb ``scenario``. ``dkv_harness.scenarios`` does the work."""
+"""The options of the subcommand ``scenario``. ``dkv_harness.scenarios`` does the work."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The options of the verb ``sweep``. ``dkv_harness.sweep`` does the work."""
+"""The options of the subcommand ``sweep``. ``dkv_harness.sweep`` does the work."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def sweep(context: click.Context, /, output: str | None, **options: Any) -> None
 
     def work(as_json: bool) -> int:
         from dkv_harness.sweep import (
-            commands,  # Imported late, so that the other verbs start quickly.
+            commands,  # Imported late, so that the other subcommands start quickly.
         )
 
         return commands.sweep(as_json=as_json, **options)
