@@ -1,1 +1,1 @@
-"""A FUSE file system over a node's data directory, which gives disk faults to programs that have no hooks for them."""
+"""A FUSE file system over a node's data directory, which injects disk faults into programs without fault hooks."""

@@ -1,10 +1,11 @@
 """``Session`` answers the kernel's FUSE requests with the operations of a ``Disk``.
 
-The kernel names files by inode, and so does this module. libfuse's Python bindings name them by path, which gives two
-hard links two page caches and two locks, and fails the ``open`` of a file that is being replaced. The structures are
-those of ``linux/fuse.h``, version 7.31.
+The kernel identifies files by inode, and so does this module. libfuse's Python bindings are not used because they
+identify files by path. That gives two hard links separate page caches and locks, and fails the ``open`` of a file that
+is being replaced. The structures are those of ``linux/fuse.h``, version 7.31.
 
-Invariant: requests are served one at a time, so each is atomic for the node. Only flushes wait in other threads.
+Invariant: requests are served one at a time, so each is atomic for the program that uses the disk. Only flushes wait in
+other threads.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ MAJOR, MINOR = 7, 31
 WRITE_BYTES_MAX = 128 << 10
 """The largest write that the kernel sends in one request, unless it is configured for more."""
 FEATURES = 1 << 0 | 1 << 5
-"""The FUSE features that are enabled: ASYNC_READ and BIG_WRITES. Never ASYNC_DIO: with it the kernel asks for no flush
-after an asynchronous write with O_DSYNC.
+"""The FUSE features that are enabled: ASYNC_READ and BIG_WRITES.
+
+ASYNC_DIO must stay off: with it the kernel requests no flush after an asynchronous write with O_DSYNC.
 """
 ROOT = 1
 NO_REPLACE, EXCHANGE = 1, 2
@@ -40,7 +42,10 @@ _TRANSFER, _ENTRY = struct.Struct("=QQI20x"), struct.Struct("=QQII")
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One FUSE request. ``node`` identifies the file that it is about, or the folder of the name in its ``body``."""
+    """One FUSE request, with the id ``number``.
+
+    ``node`` is the FUSE node id of the file concerned. If ``body`` holds a name, it is that of the name's folder.
+    """
 
     number: int
     node: int
@@ -57,7 +62,10 @@ class Request:
 
 @dataclass(slots=True)
 class _Node:
-    """A file that the kernel has looked up. The open ``handle`` follows renames, and prevents reuse of its inode."""
+    """A FUSE node: a file that the kernel has looked up.
+
+    ``handle`` is an open descriptor of the real file. It stays valid across renames, and prevents reuse of the inode.
+    """
 
     handle: int
     key: tuple[int, int]
@@ -70,7 +78,7 @@ class Session:
 
     ``root`` is a descriptor of the disk's real folder. ``later`` runs a flush in another thread.
 
-    The kernel is told to cache no names or attributes, because the testbed changes files without going through the
+    The kernel is told not to cache names or attributes, because the testbed changes files without going through the
     mount. After a power loss every file gets a new FUSE node, so none of the kernel's cached pages survive either.
     """
 
@@ -79,7 +87,7 @@ class Session:
         self._nodes = {ROOT: _Node(root, (0, 0))}
         self._by_key: dict[tuple[int, int], int] = {}
         self._listings: dict[int, list[tuple[bytes, os.stat_result]]] = {}
-        """By the handle of an open folder, its entries when it was last read from the start."""
+        """For each open folder, by its descriptor, the entries that it had when it was last read from the start."""
         self._numbers = itertools.count(ROOT + 1)
         self._handlers: dict[int, Callable[[Request], bytes | None]] = {
             1: self._lookup,
@@ -112,10 +120,10 @@ class Session:
             43: self._fallocate,
             45: self._rename2,
         }
-        """By opcode. A handler returns its reply, or None if none is due now."""
+        """The handler of each opcode. A handler returns its reply, or None if there is none or it is sent later."""
 
     def serve(self) -> None:
-        """Answer requests until the file system is unmounted. Any exception is a bug here, and not in the node."""
+        """Answer requests until the file system is unmounted. An exception means a bug in the testbed's disk."""
         while True:
             try:
                 data = os.read(self._device, 2 * WRITE_BYTES_MAX)
@@ -166,7 +174,7 @@ class Session:
         if (number := self._by_key.get(key)) is None:
             number = self._by_key[key] = next(self._numbers)
             self._nodes[number] = _Node(handle, key)
-        else:  # Of several hard links, the name that was used last is the likeliest to still exist.
+        else:  # Keep the new handle: of several hard links, the one that was used last is the likeliest to still exist.
             os.close(self._nodes[number].handle)
             self._nodes[number].handle = handle
         self._nodes[number].lookups += 1
@@ -294,7 +302,7 @@ class Session:
         return b""
 
     def _fsync(self, request: Request) -> None:
-        """Flush and reply in another thread. The descriptor stays open, because the caller waits for the reply."""
+        """Flush and reply in another thread. The descriptor cannot be closed meanwhile, since the caller is blocked."""
         self._later(lambda: self._answer(request, self._flush))
 
     def _flush(self, request: Request) -> bytes:
@@ -311,12 +319,16 @@ class Session:
         return self._release(request)
 
     def _readdir(self, request: Request) -> bytes:
-        """Return the next entries of a folder. Offsets index a saved listing, so removals meanwhile skip no entry."""
+        """Return the next entries of a folder.
+
+        Offsets index a saved listing, so that no entry is skipped if files are removed between two calls.
+        """
         descriptor, offset, room_bytes = _TRANSFER.unpack_from(request.body)
         if offset == 0 or descriptor not in self._listings:
             names = map(os.fsencode, os.listdir(descriptor))
             entries = [(name, os.lstat(name, dir_fd=descriptor)) for name in names]
-            own = os.fstat(descriptor)  # Also for "..": the real parent may lead into this mount, and deadlock.
+            # These attributes also stand in for "..": a stat of the real parent may lead into this mount, and deadlock.
+            own = os.fstat(descriptor)
             self._listings[descriptor] = [(b".", own), (b"..", own), *entries]
         reply = bytearray()
         for after, (name, found) in enumerate(self._listings[descriptor][offset:], offset + 1):

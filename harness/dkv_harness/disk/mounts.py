@@ -1,4 +1,4 @@
-"""A ``Mount`` is the testbed's handle on one node's disk: it starts the disk's process, and sends it faults.
+"""A ``Mount`` is the testbed's handle on one node's FUSE disk: it starts the disk's process, and sends it faults.
 
 ``available`` says whether this machine can have such disks. Every call here blocks.
 """
@@ -31,7 +31,10 @@ LOG = "disk.log"
 
 
 class Mount:
-    """Mounts a disk over ``data``, visible to programs started through ``entry``. Failed requests raise Refused."""
+    """Mounts a disk over the directory ``data``. Only programs started with the command prefix ``entry`` see it.
+
+    A request to the disk's process that fails raises Refused.
+    """
 
     def __init__(self, data: Path) -> None:
         if not linux.has_networks():
@@ -51,28 +54,31 @@ class Mount:
 
     @property
     def failure(self) -> str:
-        """Why the disk's process has ended; "" while it serves."""
+        """The reason why the disk's process has ended, or "" while it runs."""
         if self._process.poll() is None:
             return ""
         return (self._log.read_text(errors="replace").strip().splitlines() or ["its process has ended"])[-1]
 
     def set_faults(self, faults: Faults) -> None:
-        """Replace the disk's faults by these, and restore its power."""
+        """Replace the disk's faults by these. If its power was cut, restore it."""
         self._ask("set_faults", faults=asdict(faults))
 
     def effects(self) -> int:
-        """How many operations the present faults have refused or delayed."""
+        """Return how many operations the present faults have failed or delayed."""
         return int(self._ask("effects")["effects"])
 
     def flush_all(self) -> None:
         self._ask("flush_all")
 
     def cut_power(self, seed: int | None = None, writeback_s: float = math.inf) -> Loss:
-        """Kill the processes that run on the disk, then call ``Disk.cut_power``. With a ``seed``, writes are torn."""
+        """Kill the processes that run on the disk, then undo their unflushed changes (see ``Disk.cut_power``).
+
+        With a ``seed``, writes are torn: a random first part of the unflushed changes survives.
+        """
         return Loss(**self._ask("cut_power", seed=seed, writeback_s=writeback_s))
 
     def close(self) -> None:
-        """End the disk's process and what still runs on the disk. The files stay as the node saw them last."""
+        """End the disk's process, and any process that still runs on the disk. No unflushed change is undone."""
         self._socket.close()
         try:
             self._process.wait(ANSWER_S)
@@ -91,7 +97,7 @@ class Mount:
             except OSError:
                 reply = b""
             if not reply:
-                self.close()  # A late reply would be taken for the next one.
+                self.close()  # A late reply would be taken for that of the next request.
                 raise Refused(self.failure)
             return dict(json.loads(reply))
 
@@ -116,6 +122,6 @@ def available() -> str | None:
 
 
 def require() -> None:
-    """Raises Refused unless disks are ``available``."""
+    """Raise Refused unless FUSE disks are ``available`` on this machine."""
     if (reason := available()) is not None:
         raise Refused(f"disk faults from outside are not available here, so nothing was started: {reason}")

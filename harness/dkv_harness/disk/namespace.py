@@ -14,13 +14,13 @@ from pathlib import Path
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
 _MS_NOSUID, _MS_NODEV, _MS_REC, _MS_PRIVATE = 1 << 1, 1 << 2, 1 << 14, 1 << 18
 ROUNDS_MAX = 100
-"""How often ``kill_others`` scans for processes at most. One may have forked between a scan and its signal."""
+"""The most scans for processes in ``kill_others``. It rescans because a process may fork before it is killed."""
 
 
 class MountNamespace:
     """Moves this process, which must have one thread, into a new mount namespace. Raises OSError if not allowed.
 
-    Without the right to mount, it also makes a user namespace, in which the user is the same as outside.
+    If the process has no right to mount, it also enters a new user namespace, in which it keeps its user and group ids.
     """
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class MountNamespace:
     def _holds(self, pid: int) -> bool:
         try:
             return os.readlink(_process(pid, "ns/mnt")) == self._name
-        except OSError:  # It has ended, or is another user's.
+        except OSError:  # The process has ended, or is another user's.
             return False
 
 

@@ -1,7 +1,7 @@
-"""``Disk`` implements the file system's operations: it passes each on to a real folder, and notes how to undo it.
+"""``Disk`` implements the file system's operations: it passes each on to a real folder, and records how to undo it.
 
 So the real folder always holds what the node sees, and the testbed reads and damages it there. Nothing is ever flushed
-to the real disk: ``Unflushed`` alone says what is durable. Owners, modes and times are durable at once.
+to the real disk: only the undo log, ``Unflushed``, says what is durable. Owners, modes and times are durable at once.
 
 Names are given as paths, which begin with a slash, and files as descriptors. An operation that raises OSError has
 changed nothing. Only flushes and the testbed's calls may come from other threads than the one that serves the node.
@@ -27,8 +27,9 @@ from dkv_harness.terminal import counted
 
 CHUNK_BYTES = 1 << 20
 FILES_TOLD_MAX = 10
-"""How many files a ``Loss`` lists, so that a line of faults.jsonl stays readable and the reply of the disk's process
-stays within its limit.
+"""The most files that a ``Loss`` lists.
+
+The limit keeps a line of faults.jsonl readable, and the reply of the disk's process within its size limit.
 """
 KEEP_SIZE = 1
 """The mode FALLOC_FL_KEEP_SIZE of ``fallocate``."""
@@ -42,7 +43,7 @@ class Faults:
     """The faults that a disk has, named as at dkv's own fault port. Reads and removals always work."""
 
     full: bool = False
-    """Every write and every new name fails with ENOSPC, also a write over old bytes, as with copy-on-write."""
+    """Every write and every new name fails with ENOSPC. So does overwriting, as on a copy-on-write file system."""
     io_error: bool = False
     """Writes, truncations, new names, renames and flushes fail with EIO. A flush that fails has flushed nothing."""
     fsync_delay_s: float = 0.0
@@ -50,7 +51,10 @@ class Faults:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """The report of a power loss: how many writes and changes of names it undid, and how many files it tore."""
+    """The report of a power loss: how many writes and changes of names it undid, and how many files it tore.
+
+    A *change of names* is a creation, removal or rename. A *torn* file keeps a part of its unflushed changes.
+    """
 
     writes: int
     names: int
@@ -58,9 +62,9 @@ class Loss:
     is_used: bool
     """Whether anything was ever written to this disk. If not, the program keeps its data elsewhere, or has none."""
     kept_names: int = 0
-    """How many unflushed changes of names have survived."""
+    """How many unflushed changes of names survived the power loss."""
     files: Sequence[str] = ()
-    """What each of the first FILES_TOLD_MAX files lost, in words, and how many more there are."""
+    """A description of what each of the first FILES_TOLD_MAX files lost, and then the count of the remaining files."""
 
 
 class Disk:
@@ -77,14 +81,14 @@ class Disk:
         self._lock = threading.Condition()
         self._faults, self._has_power, self._is_used = Faults(), True, False
         self._inodes: dict[int, int] = {}
-        """By descriptor, the inode of each open file that was opened since the last power loss."""
+        """The inode of each open descriptor that was opened since the last power loss."""
         self._written: dict[int, int] = {}
-        """By inode, a descriptor of each file with unflushed writes."""
+        """For each file with unflushed writes, by its inode, a descriptor through which they can be undone."""
         self._kept_links: Counter[int] = Counter()
-        """By inode, how many of a file's names lie in ``removed``."""
+        """For each inode, how many of its hard links are kept in the folder ``removed``."""
         self._numbers = itertools.count(1)
         self.effects = 0
-        """How many operations the present faults have refused or delayed."""
+        """How many operations the present faults have failed or delayed."""
         self.power_losses = 0
 
     # ---- The testbed's controls
@@ -101,9 +105,10 @@ class Disk:
             self._let_go(self._log.flush_all())
 
     def cut_power(self, tearing: random.Random | None = None, writeback_s: float = math.inf) -> Loss:
-        """Undo what was not flushed and is younger than ``writeback_s``.
+        """Simulate a power loss: undo the unflushed changes that are younger than ``writeback_s``.
 
-        The node must have been sent SIGKILL. Changes that it still requests have no effect.
+        With ``tearing``, a random part of them survives (see ``Unflushed.lose``). The node must have been sent SIGKILL.
+        Changes that it still requests have no effect.
         """
         with self._lock:
             self._has_power = False
@@ -131,7 +136,7 @@ class Disk:
         return os.open(self._real(path), os.O_PATH | os.O_NOFOLLOW)
 
     def path_of(self, descriptor: int) -> str | None:
-        """The present path of an open file: "" for the root, and None if that name was removed."""
+        """Return the present path of an open file: "" for the root, and None if its name was removed."""
         name = os.readlink(file_of(descriptor))
         is_there = f"{name}/".startswith(f"{self._root_name}/") and os.fstat(descriptor).st_nlink > 0
         return name.removeprefix(self._root_name) if is_there else None
@@ -146,7 +151,8 @@ class Disk:
     def statfs(self) -> tuple[int, ...]:
         """Return blocks (all, free, available), inodes (all, free), block size, longest name and fragment size."""
         found = os.statvfs(self._root)
-        self.effects += self._faults.full  # A program that checks for space first may never try to write.
+        # This counts as an effect, because a program that checks for space first may never try to write.
+        self.effects += self._faults.full
         free = (0, 0) if self._faults.full else (found.f_bfree, found.f_bavail)
         return found.f_blocks, *free, found.f_files, found.f_ffree, found.f_bsize, found.f_namemax, found.f_frsize
 
@@ -155,7 +161,8 @@ class Disk:
     def open(self, handle: int, flags: int) -> int:
         """Open the file, using only the access mode of ``flags``.
 
-        The kernel handles the other flags: it truncates, finds the end, and asks for a flush for O_SYNC.
+        The kernel handles the other flags itself: it truncates for O_TRUNC, finds the end for O_APPEND, and requests a
+        flush for O_SYNC.
         """
         with self._lock:
             access = os.O_RDWR if flags & (os.O_WRONLY | os.O_RDWR) else os.O_RDONLY
@@ -170,7 +177,8 @@ class Disk:
 
     def write(self, descriptor: int, data: bytes, offset: int) -> None:
         with self._lock:
-            # A dying process writes back its memory maps. The kernel would report an error to the restarted node.
+            # A dying process still writes back its memory maps. Drop those writes silently, because the kernel would
+            # report an error to the restarted node.
             if not self._has_power or descriptor not in self._inodes:
                 return
             self._admit(needs_room=True)
@@ -197,7 +205,10 @@ class Disk:
                 self._resize(descriptor, offset + size_bytes)
 
     def flush(self, descriptor: int) -> None:
-        """Flush a file or a folder. Invariant: it is durable when this returns, and not during an injected delay."""
+        """Flush a file or a folder.
+
+        Invariant: its changes are durable when this returns, but not yet during an injected delay.
+        """
         with self._lock:
             if (faults := self._faults).fsync_delay_s:
                 self.effects += 1
@@ -217,7 +228,7 @@ class Disk:
         self._make(path, lambda real: os.symlink(target, real), owner)
 
     def link(self, path: str, handle: int) -> None:
-        # Only with a folder's descriptor does Python call linkat, which follows the handle's path to the file itself.
+        # ``src_dir_fd`` makes Python call linkat, which follows the handle's /proc path to the file itself.
         self._make(path, lambda real: os.link(file_of(handle), real, src_dir_fd=handle), None)
 
     def remove(self, path: str) -> None:
@@ -300,7 +311,7 @@ class Disk:
                 os.chown(real, *owner, follow_symlinks=False)
 
     def _keep(self, path: str) -> str:
-        """Move a file or an empty folder out of the node's sight. Returns where it is now."""
+        """Move a file or an empty folder into ``removed``, where the node cannot see it. Return its new path."""
         real, kept = self._real(path), f"{self._removed}/{next(self._numbers)}"
         if stat.S_ISDIR((found := os.lstat(real)).st_mode) and os.listdir(real):
             raise error_of(errno.ENOTEMPTY)
@@ -359,7 +370,7 @@ def _in_words(lost: Lost, paths: dict[int, str | None]) -> list[str]:
 
 
 def file_of(descriptor: int) -> str:
-    """A path that leads to this open file, even if it has no name any more or something is mounted over it."""
+    """Return a path that leads to this open file, even if it has no name any more or is hidden by a mount."""
     return f"/proc/self/fd/{descriptor}"
 
 

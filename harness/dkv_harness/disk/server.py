@@ -1,8 +1,8 @@
 """The process that serves one node's disk: ``python -m dkv_harness.disk.server DATA_DIRECTORY``.
 
 It mounts a ``Disk`` over the directory, in a mount namespace of its own, and outlives the node's restarts. Its standard
-input is a socket to the testbed, with one JSON line for each request and each reply. When that closes, however the
-testbed has ended, it kills the node and ends.
+input is a socket to the testbed, with one JSON line for each request and each reply. When the socket closes, as it does
+however the testbed ends, this process kills the node and exits.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ DEVICE = "/dev/fuse"
 REMOVED = "data.removed"
 """The folder, beside the data directory, that holds removed files which a power loss would bring back."""
 FLUSHES_MAX = 64
-"""How many slow flushes can wait at the same time. Further ones queue, each holding up a thread of the node."""
+"""The most delayed flushes that can wait at the same time. Further ones queue, each blocking a thread of the node."""
 NAMESPACE_ADVICE = (
     "as root it works in most places; on Ubuntu also after "
     "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`"
@@ -63,7 +63,10 @@ class Server:
             self._end_after(flush.result)
 
     def _end_after(self, work: Callable[[], None]) -> NoReturn:
-        """Run ``work``, then kill the node and exit. After a bug the testbed thus blames the disk, not the node."""
+        """Run ``work``, then kill the node and exit.
+
+        If ``work`` fails because of a bug, the testbed thus finds the disk's process gone, and does not blame the node.
+        """
         try:
             work()
         finally:
@@ -74,7 +77,8 @@ class Server:
             os._exit(0)
 
     def _obey(self) -> None:
-        # Until this first stat, the kernel takes the folder's owner for root, which a user namespace does not map.
+        # Until the first stat, the kernel assumes that root owns the mount point, and a user namespace does not map
+        # root.
         self._data.stat()
         with suppress(ConnectionError), socket.socket(fileno=os.dup(0)) as testbed:
             testbed.sendall(json.dumps({"entry_flags": self._entry_flags}).encode() + b"\n")

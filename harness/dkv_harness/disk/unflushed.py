@@ -1,16 +1,17 @@
 """``Unflushed`` is the undo log of a disk: it decides what a flush makes durable, and what a power loss takes back.
 
-Pure. The disk does each change at once and notes here how to undo it. The rules are those that Linux's usual file
-systems all keep:
+It does no I/O. The disk makes each change at once, and records here how to undo it. A *change of names* is a creation,
+removal or rename. The rules are those that all of Linux's usual file systems keep:
 
 - A flush of a file makes its contents and its path durable.
 - A flush of a folder makes the names in it durable, and its path, but not the contents of its files.
-- A change of names is atomic, and takes along the earlier ones that it builds on, such as the making of its folder.
+- A change of names is atomic. When it becomes durable, so do the earlier ones that it depends on, such as the creation
+  of its folder.
 - A sector is written whole or not at all.
-- What was not flushed may have reached the disk in part: a truncation without the write behind it, a new name without
+- Unflushed changes may have reached the disk in part: a truncation without the write after it, or a new name without
   the file's contents (Pillai et al., OSDI 2014).
 
-Invariant: the log is bounded. What is oldest beyond a bound counts as durable, as after the kernel's own writeback.
+Invariant: the log is bounded. When it exceeds a bound, its oldest changes become durable, as by the kernel's writeback.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ if TYPE_CHECKING:
 SECTOR_BYTES = 512
 LOG_BYTES_MAX = 64 << 20
 ENTRY_BYTES = 256
-"""The bytes that an entry counts for besides its old data. A full log of appends is then undone within a few
-seconds.
+"""The size that each entry counts towards LOG_BYTES_MAX, besides its old data.
+
+Appends have no old data, so this is what bounds their number. A full log of them is undone within a few seconds.
 """
 FILES_MAX = 256
 """The limit on files with unflushed writes, because the disk keeps a descriptor open for each."""
@@ -34,7 +36,7 @@ NAMES_MAX = 1000
 """The limit on unflushed changes of names, because each flush scans them."""
 
 Extent = tuple[int, bytes]
-"""An offset, and the bytes from there on."""
+"""A piece of a file: its offset and its bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,18 +46,18 @@ class Write:
     inode: int
     old_size_bytes: int
     old: tuple[Extent, ...] = ()
-    """What was overwritten or cut off. Holes that were cut off may be left out."""
+    """The data that was overwritten or cut off. Holes that were cut off may be left out."""
     written: range = range(0)
-    """The offsets that it wrote; none for a truncation."""
+    """The range of offsets that were written. It is empty for a truncation."""
     at_s: float = 0.0
 
     @property
     def tears(self) -> range:
-        """The boundaries of sectors within what it wrote."""
+        """The offsets at which this write can be torn: the sector boundaries inside it."""
         return range((self.written.start // SECTOR_BYTES + 1) * SECTOR_BYTES, self.written.stop, SECTOR_BYTES)
 
     def rest(self, tear: int) -> Write:
-        """The part from the offset ``tear`` on, as if it had been a write of its own."""
+        """Return the part of this write from the offset ``tear`` on, as if it had been a separate write."""
         assert tear in self.tears, "a sector is never torn"
         old = tuple((max(at, tear), data[max(0, tear - at) :]) for at, data in self.old if at + len(data) > tear)
         return Write(self.inode, max(self.old_size_bytes, tear), old, range(tear, self.written.stop))
@@ -63,14 +65,14 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class NameChange:
-    """A name is made (no ``old``), removed (no ``new``) or changed. Paths begin with a slash."""
+    """A creation (``old`` is None), a removal (``new`` is None) or a rename. Paths begin with a slash."""
 
     old: str | None
     new: str | None
     flushed_by: frozenset[int]
     """The inodes whose flush makes the change durable: its folders, and the file that has the new name."""
     kept: str | None = None
-    """Where the disk keeps what was removed or replaced, until this is durable."""
+    """The path at which the disk keeps the removed or replaced file, until this change is durable."""
     is_exchange: bool = False
     """Whether ``old`` and ``new`` have swapped their files, so that both are new names."""
     at_s: float = 0.0
@@ -80,7 +82,7 @@ class NameChange:
         return [path for path in (self.old, self.new) if path is not None]
 
     def gives(self, paths: set[str]) -> bool:
-        """Whether it gives a file one of these names."""
+        """Whether this change makes one of ``paths`` the new name of a file."""
         return self.new in paths or (self.is_exchange and self.old in paths)
 
 
@@ -101,18 +103,18 @@ class Lost:
     torn: int
     """How many files keep a part of their unflushed changes."""
     kept_names: Sequence[NameChange] = ()
-    """The unflushed changes of names that stay."""
+    """The unflushed changes of names that survive."""
 
 
 @dataclass
 class Unflushed:
-    """The changes since the last flushes. The bounds are fields so that tests can reach them."""
+    """The changes that are not durable yet. The bounds are fields so that tests can lower them."""
 
     bytes_max: int = LOG_BYTES_MAX
     files_max: int = FILES_MAX
     names_max: int = NAMES_MAX
     _writes: dict[int, list[Write]] = field(default_factory=dict)
-    """By inode, the file that has waited longest first."""
+    """The unflushed writes of each file, by inode. The file that has had unflushed writes for longest comes first."""
     _names: list[NameChange] = field(default_factory=list)
     _size_bytes: int = 0
 
@@ -129,19 +131,19 @@ class Unflushed:
         return Durable(names=[self._names.pop(0)] if len(self._names) > self.names_max else [])
 
     def flush(self, inode: int, path: str = "") -> Durable:
-        """``fsync`` or ``fdatasync`` of a file or a folder, which has this ``path`` now."""
+        """Record an ``fsync`` or ``fdatasync`` of the file or folder now at ``path``. Return what became durable."""
         above = set(_folders_of(path))
         names = self._take_names(lambda change: inode in change.flushed_by or change.gives(above))
         return Durable(self.write_back(inode).files, names)
 
     def write_back(self, inode: int) -> Durable:
-        """The contents of this file become durable, but not its name."""
+        """Make the contents of this file durable, but not its name."""
         writes = self._writes.pop(inode, [])
         self._size_bytes -= sum(map(_cost_bytes, writes))
         return Durable([inode] if writes else [])
 
     def age(self, until_s: float) -> Durable:
-        """The changes that were made before this time become durable, as by the kernel's writeback."""
+        """Make the changes from before the time ``until_s`` durable, as the kernel's writeback would."""
         files: list[int] = []
         for inode, writes in [*self._writes.items()]:
             if young := [write for write in writes if write.at_s >= until_s]:
@@ -160,7 +162,7 @@ class Unflushed:
         """Empty the log for a power loss, and return what to undo.
 
         With ``tearing``, each file that can be torn keeps its changes up to a random place, which lies within a write
-        or after a truncation. The changes of names are kept up to a random one.
+        or after a truncation. A random number of the oldest changes of names are kept too.
         """
         writes: list[Write] = []
         torn = 0
@@ -177,9 +179,9 @@ class Unflushed:
         return Lost(writes, names[kept:][::-1], torn, names[:kept])
 
     def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
-        """Remove and return the changes of names that ``is_flushed`` selects, with the earlier ones they build on.
+        """Remove and return the changes of names that ``is_flushed`` selects, with the earlier ones they depend on.
 
-        Changes whose paths are unrelated commute, so those that stay can still be undone, newest first.
+        Changes whose paths are unrelated commute, so those that stay in the log can still be undone, newest first.
         """
         if not any(map(is_flushed, self._names)):
             return []
