@@ -1,6 +1,7 @@
-"""A ``Dashboard`` is all that is shown at one moment. ``top`` draws it, and ``ui`` sends it to its page as JSON.
+"""A ``Dashboard`` holds everything that the live views show at one moment.
 
-Pure.
+``top`` draws it, and ``ui`` sends it to its page as JSON. This module does no I/O. A *trouble* is a problem of one
+node, such as a full disk or lag.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 class Condition(StrEnum):
     """A node's condition, which decides its colour.
 
-    An impaired node was paused or stopped on purpose, or has a trouble but still serves, or only waits for a leader or
-    for its vote.
+    A node is IMPAIRED if it was paused or stopped on purpose, has a trouble but still serves, or is only waiting for a
+    leader or to become a voter.
     """
 
     WELL = "well"
@@ -34,7 +35,7 @@ class Condition(StrEnum):
 class Card(NodeRow, frozen=True):
     """What the dashboard shows of one node, beyond its row in the table.
 
-    - ``first``, ``checkpoint``, ``last``: indexes of its log.
+    - ``first``, ``checkpoint``, ``last``: the indexes of its first log entry, its checkpoint and its last entry.
     - ``leads``: whether it leads the cluster or one of its groups. A leader of an older term does not count.
     - ``trouble``: its worst trouble, in a word or two.
     """
@@ -62,8 +63,8 @@ class Wire(msgspec.Struct, frozen=True):
 class Dashboard(msgspec.Struct, frozen=True):
     """Everything that is shown at the time ``at_s``.
 
-    ``since_s`` is when the monitoring began. ``broken`` describes the cut and slowed links. ``happenings`` is the feed,
-    oldest first.
+    ``since_s`` is when the monitoring began. ``broken`` describes the cut and slowed links. ``reigns`` are the recent
+    leaderships, and ``gaps`` the times without a leader. ``happenings`` is the feed of events, oldest first.
     """
 
     at_s: float
@@ -81,7 +82,7 @@ class Dashboard(msgspec.Struct, frozen=True):
     disagreements: tuple[str, ...] = ()
     placement: Placement | None = None
     adapted: bool = False
-    """Whether the nodes are another system's. Then nothing is known of their links, their clients and their data."""
+    """Whether the system is not dkv but has an adapter. Then nothing is known of its links, clients and data."""
 
 
 def answer(poll: Poll, writes: Pace) -> str:
@@ -124,7 +125,7 @@ def _card(poll: Poll, member: Member) -> Card:
 
 
 def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
-    """Return a node's condition, and the trouble that causes it unless the node's state or role shows the cause."""
+    """Return a node's condition, and the trouble that causes it, or "" if the node's state or role is the cause."""
     if member.state in (State.PAUSED, State.STOPPED):
         return Condition.IMPAIRED, ""
     if member.status is None:
@@ -132,14 +133,14 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
     troubles = [trouble for name, trouble in survey.troubles if name == member.name]
     if not troubles:
         return Condition.WELL, ""
-    # Without a leader, the nodes that merely wait for one must not look like the nodes that are the cause.
+    # While there is no leader, the nodes that merely wait for one must not look like the nodes that caused that.
     waiting = (NO_VOTE,) if survey.leader else (NO_VOTE, NO_LEADER)
     failing = [trouble for trouble in troubles if not trouble.serves and trouble.code not in waiting]
     return Condition.FAILING if failing else Condition.IMPAIRED, (failing or troubles)[0].code.replace("_", " ")
 
 
 def wires(poll: Poll) -> tuple[Wire, ...]:
-    """Return the link for every ordered pair of nodes."""
+    """Return a ``Wire`` for every ordered pair of nodes."""
     names, found = poll.survey.names, []
     for source in names:
         status = poll.statuses.get(source)

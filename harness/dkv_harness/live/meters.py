@@ -1,4 +1,4 @@
-"""Computes the rates and latencies of clients' requests from two readings of each node's ``/metrics``. Pure.
+"""Computes the rates and latencies of clients' requests from two readings of each node's ``/metrics``. It does no I/O.
 
 Quantiles come from histogram buckets whose bounds double. So a p99 is right within a factor of two, and mostly much
 closer, because it is interpolated within its bucket.
@@ -17,7 +17,7 @@ import msgspec
 
 Key = TypeVar("Key")
 Buckets = Mapping[float, float]
-"""A cumulative histogram: upper bound in seconds → how many durations were at or below it."""
+"""A cumulative histogram: for each upper bound in seconds, the number of durations at or below it."""
 
 OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards"})
 """The routes that the harness itself calls, which do not count as clients' traffic."""
@@ -29,7 +29,10 @@ _COMMITS = "dkv_raft_commit_duration_seconds_bucket{"
 
 @dataclass(frozen=True, slots=True)
 class Meters:
-    """One reading of a node's counters. ``requests`` is by (route, method, status code), and ``durations`` by route."""
+    """One reading of a node's counters.
+
+    ``requests`` is keyed by (route, method, status code), and ``durations`` by route.
+    """
 
     at_s: float
     requests: Mapping[tuple[str, str, str], float] = field(default_factory=dict)
@@ -46,7 +49,7 @@ class Pace(msgspec.Struct, frozen=True):
 
 
 class Answers(msgspec.Struct, frozen=True):
-    """The rate of the replies to one method that have one status code."""
+    """The rate of replies to one HTTP method with one status code."""
 
     method: str
     code: str
@@ -79,7 +82,7 @@ def read(text: str, at_s: float) -> Meters:
         labels, count = dict(_LABEL.findall(line)), float(line.rpartition(" ")[2])
         if line.startswith(_COMMITS):
             bound_s = float(labels["le"])
-            commits[bound_s] = commits.get(bound_s, 0.0) + count  # The groups are added up.
+            commits[bound_s] = commits.get(bound_s, 0.0) + count  # The node's Raft groups are added up.
         elif labels["route"] in OPERATORS:
             continue
         elif line.startswith(_REQUESTS):
@@ -111,13 +114,16 @@ def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffi
 
 
 def grown(before: Mapping[Key, float], after: Mapping[Key, float]) -> dict[Key, float]:
-    """Return by how much each counter went up. If one went down, the process was restarted and all began at zero."""
+    """Return by how much each counter went up.
+
+    If any went down, the process was restarted, and all are taken to have begun at zero.
+    """
     restarted = any(after.get(key, 0.0) < count for key, count in before.items())
     return {key: count if restarted else count - before.get(key, 0.0) for key, count in after.items()}
 
 
 def quantile(buckets: Buckets, share: float) -> float | None:
-    """Return the duration below which ``share`` of all durations lie, or None if there are none.
+    """Return the duration below which the fraction ``share`` of all durations lie, or None if there are none.
 
     The last bucket has no upper bound, so a quantile in it is reported as its lower bound.
     """

@@ -1,7 +1,7 @@
 """``Monitor`` polls a running cluster for ``top`` and ``ui``, as cheaply as it can.
 
-It asks for ``/status`` at every poll and for the rest every second or two, on connections that it keeps open. It never
-waits long for a node: the node's last answer stays valid for a moment, and a paused node is not asked at all.
+It asks for ``/status`` at every poll and for the other routes every second or two, on connections that it keeps open.
+It never waits long for a node: the node's last answer stays valid for a moment, and a paused node is not asked at all.
 """
 
 from __future__ import annotations
@@ -29,16 +29,19 @@ from dkv_harness.live.timeline import Timeline
 
 POLL_S = 0.5
 ELECTION_POLL_S, ELECTION_POLLING_MAX_S = 0.05, 5.0
-"""The interval of polls while there is no leader, so that the gap is measured well, and for how long at most."""
+"""While there is no leader, polls come every ELECTION_POLL_S, so that the length of the gap is measured well.
+
+After ELECTION_POLLING_MAX_S without a leader, the interval returns to POLL_S.
+"""
 WAIT_S = 0.3
 """How long a poll waits for the slowest node. The first poll waits for all of them."""
 REAP_S = 0.01
-"""After a node's process has ended, the supervisor gets this long to notice it too and learn the exit code."""
+"""The delay between the end of a node's process and the next poll, in which the supervisor learns the exit code."""
 SHOW_S = 1.0
 """The interval between two dashboards if nothing happens."""
 
 Adapted = Callable[[RunDir], AskStatus | None]
-"""Returns the function that asks a node of the cluster in this directory, or None if the nodes are dkv's."""
+"""A function that takes a run directory and returns an ``AskStatus`` for its cluster, or None if that is dkv."""
 
 
 class Monitor:
@@ -51,7 +54,8 @@ class Monitor:
         self._ends: dict[str, float] = {}
         self._pool = ThreadPoolExecutor(NODES_MAX)
         self._timeout_s: float | None = None  # The first poll has no older answers to fall back on, so it waits.
-        self._epoch_s = time.time() - time.monotonic()  # Times are monotonic, so a step of the wall clock does no harm.
+        # Added to monotonic times, so that a step of the wall clock does no harm.
+        self._epoch_s = time.time() - time.monotonic()
 
     async def poll(self) -> Poll:
         """Poll the cluster once. If no cluster runs, the result has no members."""
@@ -90,7 +94,10 @@ class Monitor:
         self._process_ended.set()
 
     def _keep_pollers(self, nodes: Iterable[dict[str, Any]]) -> None:
-        """Keep one poller for each process. A restarted node gets a new one, because its old answers no longer hold."""
+        """Keep exactly one poller for each of ``nodes``.
+
+        A restarted node gets a new poller, because its old answers no longer hold.
+        """
         kept = {}
         for node in nodes:
             poller = self._pollers.pop(node["name"], None)
@@ -135,7 +142,7 @@ class Monitor:
 
 
 async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> AsyncGenerator[Dashboard]:
-    """Yield a dashboard every second, and one at once when something has happened. This never ends."""
+    """Yield a dashboard every SHOW_S, and at once when something has happened. This never ends."""
     monitor, timeline = Monitor(run_dir, adapter), Timeline()
     shown: Dashboard | None = None
     try:

@@ -1,4 +1,4 @@
-"""A ``Poller`` keeps the last answers of one node's process for ``Monitor``, and asks again when they are due.
+"""A ``Poller`` caches the last answers of one node's process for ``Monitor``, and asks again when they are too old.
 
 It asks in a thread, so a node that hangs holds up no other.
 """
@@ -23,20 +23,23 @@ from dkv_harness.live.meters import Meters
 
 ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
-"""Path → how old its last answer may get. ``/metrics`` costs a node 4 ms, and the others well below 1 ms."""
+"""For each path, the age at which its answer is fetched again.
+
+``/metrics`` costs a node 4 ms, and the others well below 1 ms.
+"""
 STATUS_AGE_MAX_S = 1.5
 """How long a silent node is still shown with its last status, so that a busy machine does not look like a failure."""
 
 AskStatus = Callable[[str], NodeStatus | None]
-"""Asks the node of this name for its status through an adapter. It blocks."""
+"""A blocking function that takes a node's name, and asks that node for its status through an adapter."""
 
 
 class Poller:
     """Polls one process of a node.
 
-    ``node`` is the supervisor's description of the node. ``on_end`` is called when the process ends. A node of another
-    system is asked only for its status, through ``ask_status``. The attribute ``links`` has the faults that the node
-    injects into its links.
+    ``node`` is the supervisor's description of the node. ``on_end`` is called when the process ends. A node of a system
+    other than dkv is asked only for its status, through ``ask_status``. The attribute ``links`` has the faults that are
+    injected into the node's links, and ``view`` the body of its ``/nodes``.
     """
 
     def __init__(
@@ -63,7 +66,7 @@ class Poller:
         self._answer: asyncio.Future[None] | None = None
         self._on_end = on_end
         self._unwatch = None if self.pid is None else watch(self.pid, self._on_process_end)
-        """Stops watching the process. None once the process has ended."""
+        """The function that stops watching the process, or None once the process has ended."""
 
     def status(self, now_s: float) -> NodeStatus | None:
         """Return the last status, unless it is too old or the process has ended."""

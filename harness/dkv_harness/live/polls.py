@@ -1,6 +1,6 @@
 """The result of one poll of a cluster (``Poll``), and what follows from successive polls: events and leaderships.
 
-Pure. All times are those of the polls, by the harness's clock.
+This module does no I/O. All times are those of the polls, by the harness's clock.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ class Poll:
     ends: Mapping[str, float] = field(default_factory=dict)
     can_cut: bool = False
     adapted: bool = False
-    """Whether the nodes are another system's, which report only their roles, terms and indexes."""
+    """Whether the system is not dkv but has an adapter. Its nodes report only their roles, terms and indexes."""
 
 
 # ---- what changed between two polls
 
 
 class FeedEntry(msgspec.Struct, frozen=True):
-    """An event for the feed, which is also marked on its node's lane of the timeline.
+    """An event for the dashboard's list of events (the *feed*). It is also marked in its node's row of the timeline.
 
     ``kind`` is a process's new state (running, paused, …), or leader, members, shards, links, trouble or watch.
     ``node`` is empty if the event is not about one node.
@@ -110,10 +110,11 @@ KEPT_S = 120.0
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """The time for which one node led in one term.
+    """The period for which one node led in one term.
 
-    ``until_s`` is when the leader was last seen, when its followers last heard from it, or when its process ended. So
-    the start of a gap is known to within a heartbeat. ``missed`` says that a later poll found no leader.
+    ``until_s`` is the latest of: when the leader was last seen, when its followers last heard from it, and when its
+    process ended. So the start of a gap is known to within a heartbeat. ``missed`` says that a later poll found no
+    leader.
     """
 
     leader: str
@@ -124,10 +125,10 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class Gap(msgspec.Struct, frozen=True):
-    """A time without a leader, which ends with the first poll that finds one.
+    """A period without a leader, which ends with the first poll that finds one.
 
-    ``open`` says that there is no leader yet. If the gap was not ``seen``, no poll fell into it, so it was shorter than
-    its bounds say.
+    ``open`` says that there is no leader yet. If ``seen`` is False, no poll fell into the gap, and its real length is
+    less than ``until_s - since_s``.
     """
 
     since_s: float
@@ -137,7 +138,7 @@ class Gap(msgspec.Struct, frozen=True):
 
 
 def updated_leaderships(reigns: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
-    """Return the leaderships updated by one more poll, without those that ended before the timeline begins."""
+    """Return the leaderships updated by one more poll, without those that ended more than KEPT_S ago."""
     before, last = reigns[:-1], reigns[-1] if reigns else None
     latest: tuple[Leadership, ...]
     leader = poll.survey.leader

@@ -35,12 +35,15 @@ from dkv_harness.terminal import counted
 
 
 TERM_STYLES = ("cyan", "blue", "green", "bright_blue")
-"""Each term has a colour, so a node that lags behind stands out. Red and yellow are kept for a node's condition."""
+"""The colours of terms, used in turn, so that a node in an older term stands out.
+
+Red and yellow are reserved for a node's condition.
+"""
 CONDITION_STYLE = {Condition.IMPAIRED: "yellow", Condition.FAILING: "red"}
 MARKS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
-"""The sign that marks each event of a process in the node's lane of the timeline."""
+"""The symbol that marks each kind of event in a node's row of the timeline."""
 WIDE = 96
-"""From this width of the terminal on, there is room to draw each node's log."""
+"""The least width of the terminal, in columns, at which there is room to draw each node's log."""
 LOG, LANE_MIN = 14, 12
 _NARROW = ("name", "state", "role", "gossip", "term", "lag")
 _COLUMNS = (*_NARROW, "applied", "cpu")
@@ -71,7 +74,7 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
 
 
 def visible(text: str) -> str:
-    """Replace each control character by one visible sign. Names and reasons come from gossip and cannot be trusted."""
+    """Replace each unprintable character by U+FFFD. Names and reasons come from gossip and cannot be trusted."""
     return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in text)
 
 
@@ -126,7 +129,7 @@ def _gaps(dashboard: Dashboard) -> list[Text]:
 
 
 def _length(gap: Gap) -> str:
-    """Format a gap's length. A gap that no poll fell into is shown with ``<``, because only its bound is known."""
+    """Format a gap's length. If no poll fell into the gap, only an upper bound is known, which is shown with ``<``."""
     return f"{'' if gap.seen else '< '}{duration(gap.until_s - gap.since_s)}"
 
 
@@ -134,7 +137,7 @@ def _length(gap: Gap) -> str:
 
 
 HEALTH_STYLE = {"healthy": "bold green", "degraded": "bold yellow"}
-"""Any other health is red."""
+"""The style of the headline for each health. Any other health is red."""
 DIM, BAD, LINKS = "dim", "bold red", "bold magenta"
 KIND_STYLE = {
     "killed": "red",
@@ -146,9 +149,9 @@ KIND_STYLE = {
 }
 ROUTES_MAX, OPINIONS_MAX, BROKEN_MIN = 4, 3, 2
 AROUND = 12
-"""The rows that are reserved for everything but the nodes."""
+"""The number of terminal rows that are reserved for everything but the table of nodes."""
 BELOW_GROUPS = 10
-"""The rows that are reserved for the header and legend of the groups, and for what follows them."""
+"""The number of terminal rows that are reserved for the groups' header and legend, and for what follows them."""
 MOVES_MAX = 2
 FOOT = "q ends · `dkv-harness ui` shows the same as a page, with controls"
 
@@ -156,8 +159,8 @@ FOOT = "q ends · `dkv-harness ui` shows the same as a page, with controls"
 def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
     """Lay out a dashboard in at most ``height`` lines of ``width`` cells. The last line says how to quit.
 
-    What matters most stands highest and is cut last: the headline, the nodes, their disagreements. The feed takes the
-    rows that are left.
+    The most important parts come first and are cut last: the headline, the nodes, their disagreements. The feed of
+    events takes the rows that are left.
     """
     style = HEALTH_STYLE.get(dashboard.health, BAD)
     lines = [Text(line, style) for line in folded(dashboard.headline, width)]
@@ -178,7 +181,7 @@ def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
 
 
 def folded(text: str, width: int) -> Iterator[str]:
-    """Break a long headline into lines at its dots, and between words where that is not enough."""
+    """Break a long headline into lines at its `` · `` separators, and between words where that is not enough."""
     line = ""
     for part in text.split(" · "):
         if line and cell_len(line) + cell_len(part) + 3 > width:
@@ -190,7 +193,10 @@ def folded(text: str, width: int) -> Iterator[str]:
 
 
 def _groups(dashboard: Dashboard, rows_max: int) -> list[Text]:
-    """Return the lines about the groups. If not all fit, those without a leader and the weakest are shown."""
+    """Return the lines about the Raft groups.
+
+    If not all fit, those without a leader are shown first, and then those that can lose the fewest nodes.
+    """
     if (shown := dashboard.placement) is None:
         return []
     head, *rows = placement.lines(shown, (card.name for card in dashboard.cards))
@@ -242,7 +248,7 @@ def clock(at_s: float) -> str:
 
 
 SIZE = (100, 30)
-"""The size of a frame if there is no terminal."""
+"""The size of a frame, as (columns, rows), if there is no terminal."""
 COUNTED_S = 2.5
 """How long ``top --once`` waits, so that every node's counters have been read twice."""
 

@@ -57,7 +57,7 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
 
 
 SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "lanes.js", "news.js", "page.js")
-"""The scripts are joined in this order. The last one starts the page."""
+"""The page's scripts, in the order in which they are joined. The last one starts the page."""
 ASSETS = ("page.html", "page.css", *SCRIPTS)
 LOGO = "logo.svg"
 """The project's logo, from ``dkv/docs``."""
@@ -66,8 +66,9 @@ LOGO = "logo.svg"
 class First(msgspec.Struct, frozen=True, rename={"dashboard": "scene"}):
     """The data that is embedded in the page, so that it can draw before the stream begins.
 
-    ``options`` are the options of ``dkv-harness`` for the command lines that the page shows. ``token`` authorizes its
-    requests. ``server`` is a random name of this server process, by which the page notices a restart.
+    ``options`` are the ``dkv-harness`` options, such as ``--dir``, for the command lines that the page displays.
+    ``token`` authorizes the page's requests. ``server`` is a random id of this server process, by which the page
+    notices a restart.
     """
 
     dashboard: Dashboard
@@ -116,7 +117,7 @@ NODES = {
     "cut": (2,),
     "heal": (0, 2),
 }
-"""The subcommands of ``dkv-harness`` that the page may run, each with how many nodes it may be given."""
+"""The subcommands of ``dkv-harness`` that the page may run, each with the numbers of nodes that it accepts."""
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -171,11 +172,11 @@ HOST = "127.0.0.1"
 RETRY_MS = 1000
 """How long a browser that has lost the stream waits before it reconnects."""
 SHUTDOWN_S = 0.5
-"""How long a shutdown waits for the last replies. The streams are ended before."""
+"""How long a shutdown waits for the last replies. The event streams have been ended by then."""
 
 
 class Broadcast:
-    """Hands the latest dashboard to all browsers. A slow browser misses some, and holds up no other."""
+    """Hands the latest dashboard to all browsers. A slow browser skips some dashboards, and holds up no other."""
 
     def __init__(self, dashboard: Dashboard) -> None:
         self.dashboard = dashboard
@@ -196,7 +197,7 @@ class Broadcast:
 
 
 class Server:
-    """The HTTP server of the page, for any number of browsers. ``First`` explains ``options``."""
+    """The HTTP server of the page, for any number of browsers. ``options`` are passed to the page in ``First``."""
 
     def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
         self._run_dir, self._broadcast, self._options = run_dir, broadcast, options

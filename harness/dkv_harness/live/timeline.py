@@ -1,8 +1,8 @@
-"""``Timeline`` turns each poll into a ``Dashboard``, and adds what only earlier polls can tell. Pure.
+"""``Timeline`` turns each poll into a ``Dashboard``, and adds what needs the earlier polls too. It does no I/O.
 
-That is the rates, the leaderships, the feed, and the disagreements among the nodes. Opinions on the leader and the
-voters differ for a moment at every change, so they are shown only if they last. Data that differ at the same index are
-shown at once, and from then on.
+It adds the request rates, the leaderships, the feed of events, and the disagreements among the nodes. Nodes disagree
+about the leader and the voters for a moment at every change, so that is shown only if it lasts. If two nodes have
+different data at the same log index, that is shown at once, and stays shown.
 """
 
 from __future__ import annotations
@@ -18,10 +18,13 @@ from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, gaps, ha
 LASTING_S = 1.5
 """How long a disagreement must last to be shown. This is longer than an election."""
 INDEXES_KEPT = 200
-"""For how many indexes digests are kept. Busy nodes are rarely at the same index, so earlier polls are compared too."""
+"""The number of log indexes for which the nodes' digests (hashes of their data) are remembered.
+
+Busy nodes are rarely at the same index in one poll, so digests from earlier polls are compared too.
+"""
 
 Digests = Mapping[int, Mapping[str, str]]
-"""Index → node → digest."""
+"""For each log index, the digest that each node reported at that index."""
 
 
 def opinions(poll: Poll) -> list[str]:
@@ -46,12 +49,18 @@ def opinions(poll: Poll) -> list[str]:
 
 
 def lasting(since_s: Mapping[str, float], told: list[str], now_s: float) -> dict[str, float]:
-    """Return for each sentence in ``told`` since when it has held without a break."""
+    """Return the time since which each sentence in ``told`` has held without a break.
+
+    ``since_s`` is the result of the previous call.
+    """
     return {sentence: since_s.get(sentence, now_s) for sentence in told}
 
 
 def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[str, str]]:
-    """Add new digests to the known ones. The lowest indexes are dropped, except those at which nodes differ."""
+    """Return ``known`` with the digests ``heard`` added.
+
+    Only the highest INDEXES_KEPT indexes are kept, and any index at which nodes differ.
+    """
     found = {index: dict(digests) for index, digests in known.items()}
     for name, digest in heard.items():
         found.setdefault(digest.index, {})[name] = digest.digest
@@ -134,7 +143,7 @@ class Timeline:
         ]
 
     def _measure(self, poll: Poll) -> None:
-        """Update the traffic if the counters were read again. They are read less often than the status."""
+        """Update the traffic if the nodes' counters were read again, which happens less often than a poll."""
         if {name: meters.at_s for name, meters in poll.meters.items()} != {
             name: meters.at_s for name, meters in self._meters.items()
         }:
