@@ -1,8 +1,9 @@
 """Extracts the nodes' log lines around one moment of a run, each with its time on the run's clock.
 
-The testbed polls the sizes of the logs (``LogSizes``). A line gets the time of the poll that first saw it. The line's
-own timestamp is more exact, and is used if it lies between that poll and the previous one, so a wrong clock cannot
-misplace a line.
+During a run, the testbed polls the sizes of the logs (``LogSizes``). A line gets the time of the poll that first saw
+it. The line's own timestamp is more exact, but is used only if it lies between that poll and the previous one, so that
+a node's wrong clock cannot misplace a line. A Maelstrom node also logs the *messages* that it sends and receives, in a
+second file.
 
 Invariants: the lines of one file keep their order, and an excerpt has a bounded size however much was logged.
 """
@@ -20,11 +21,17 @@ from dkv_harness.history.records import LOG_NAMES, MESSAGES, LogSizes
 from dkv_harness.terminal import shortened
 
 LOG_BYTES_MAX, MESSAGE_BYTES_MAX = 500_000, 500_000
-"""The most bytes that all nodes' log lines, and their messages, may add to the page. It then still fits in a mail."""
+"""The most bytes that the log lines (LOG_BYTES_MAX) and the messages (MESSAGE_BYTES_MAX) of all nodes add to the page.
+
+The page then still fits in an e-mail.
+"""
 ROW_BYTES = 24
 """The bytes that a line takes in the page in addition to its text."""
 AFTER_SHARE = 0.25
-"""The share of a file's byte budget that is reserved for lines after the moment. It is small: the cause lies before."""
+"""The share of a file's byte budget that is reserved for lines after the moment of interest.
+
+It is small, because the cause of a violation lies before that moment.
+"""
 READ_BYTES_MAX = 4 << 20
 """The most bytes read from one file on each side of the moment. Far fewer are kept, since long lines are cut."""
 LINE_CHARS_MAX = 2000
@@ -38,7 +45,7 @@ Read = Callable[[str, int, int], bytes]
 
 _FILE = re.compile(rf"\w+/({'|'.join(map(re.escape, LOG_NAMES))})")
 _STAMP = re.compile(r"\d\d:\d\d:(\d\d[.,]\d{3,9})")
-"""Matches a timestamp. Only its seconds are used, which are the same in every time zone."""
+"""Matches a timestamp. Only the seconds within the minute are used, which are the same in every time zone."""
 _STAMP_CHARS = 80
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _LEADING = ("level", "event", "msg", "message")
@@ -132,7 +139,7 @@ def _time_s(text: str, poll: LogSizes) -> float:
 
 
 def _in_order(newest_first: Iterable[Line]) -> Iterator[Line]:
-    """Lower the times where needed, so that no line is later than the one that follows it in its file."""
+    """Yield the lines, with times moved earlier where needed, so that none is later than the next one in its file."""
     return itertools.accumulate(newest_first, lambda later, line: replace(line, time_s=min(line.time_s, later.time_s)))
 
 
@@ -151,7 +158,10 @@ def _fitting(lines: Iterable[Line], bytes_max: int) -> list[Line]:
 
 
 def readable(text: str, node: str) -> str:
-    """Format a JSON log line as ``level event name=value …``, without time and own node. Other lines stay unchanged."""
+    """Format a JSON log line as ``level event name=value …``, leaving out its time and the name of its own ``node``.
+
+    Any other line is returned unchanged.
+    """
     try:
         fields = json.loads(text) if text.startswith("{") else {}
     except (ValueError, RecursionError):

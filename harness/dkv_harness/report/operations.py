@@ -1,4 +1,4 @@
-"""Prepares a history's operations for display: pairs the events, assigns lanes to clients, and formats labels."""
+"""Prepares a history's operations for display: pairs the events, gives each client a row, and formats labels."""
 
 from __future__ import annotations
 

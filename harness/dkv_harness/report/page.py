@@ -2,9 +2,9 @@
 
 The page carries the run as columns of small integers: 20,000 operations take about a megabyte. Times are whole
 microseconds, and each start time is the difference from the previous one. Names and values are indexes into tables. A
-list that a read returned is stored as a splice of the list previously read from the same key: it grows by a few
-elements at a time, and a thousand reads of a thousand elements would otherwise be a million. ``assets/data.js`` decodes
-all this.
+list that a read returned is stored as a *splice*: its difference from the list previously read from the same key. Such
+lists grow by a few elements at a time, and a thousand reads of a thousand elements would otherwise store a million.
+``assets/data.js`` decodes all this.
 
 Invariant: whatever comes out of a run (keys, values, errors, logs) reaches the document as JSON, never as markup.
 """
@@ -27,24 +27,25 @@ from dkv_harness.report.statistics import Band
 from dkv_harness.terminal import clean
 
 LIST_LENGTH_MIN = 8
-"""Shorter lists, such as the pair of a cas, are stored as they are and not as splices."""
+"""The least length of a list that is stored as a splice. Shorter ones, such as a cas's pair, are stored whole."""
 VALUE_CHARS_MAX = 400
 """Longer values are cut, because a tooltip has no room for more."""
 SPLICED_ELEMENTS_MAX = 100_000
-"""The most elements in all splices together, about 1 MB. Beyond that, only a list's length and ends are stored. This
-happens when a history's lists do not resemble one another.
+"""The most elements in all splices together, about 1 MB. Beyond that, only a list's length and ends are stored.
+
+The limit is reached when a history's lists do not resemble one another.
 """
 LIST_ENDS = 10
 SAMPLES_MAX = 30_000
-"""With more node samples than this (about 0.8 MB), those in which only an index changed are thinned out."""
+"""The number of node samples (about 0.8 MB) above which those in which only a log index changed are thinned out."""
 SAME = -1
-"""Stands in the column ``result`` for a result that equals the operation's value."""
+"""The marker in the column ``result`` for a result that equals the operation's value."""
 
 Columns = dict[str, Any]
 
 
 class Table:
-    """Numbers distinct values in order of first appearance. Number 0 is None."""
+    """A table of distinct values, which are numbered in order of first appearance. Number 0 is None."""
 
     def __init__(self) -> None:
         self.rows: list[Any] = [None]
@@ -150,7 +151,10 @@ def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> 
 
 
 def samples(these: Sequence[NodeSample], names: Table) -> Columns:
-    """Encode node samples, which must be in time order. Log indexes are differences from the node's previous sample."""
+    """Encode node samples, which must be in time order.
+
+    Log indexes are stored as differences from the same node's previous sample.
+    """
     columns: Columns = {
         name: []
         for name in ("time", "node", "process", "role", "term", "leader", "commit", "applied", "last", "voters")
@@ -242,7 +246,7 @@ SCRIPTS = (
 """The page's scripts, in order: each uses only those before it."""
 ASSETS = ("report.html", "report.css", *SCRIPTS)
 CHECKS_DRAWN_MAX = 6
-"""The most sub-histories that are drawn. More failures than this usually share one cause."""
+"""The most violations whose minimal sub-history is drawn. More failures than this usually share one cause."""
 
 
 def render(recording: Recording, plain: str, assets: Mapping[str, str]) -> str:

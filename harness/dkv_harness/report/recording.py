@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """Everything that was recorded of one run. ``directory`` is its path as the report's reader would type it."""
+    """Everything that was recorded of one run. ``directory`` is its path, as shown in the report's commands."""
 
     directory: str
     manifest: Mapping[str, Any]

@@ -19,7 +19,7 @@ from dkv_harness.report.operations import answered
 
 @dataclass(frozen=True, slots=True)
 class Band:
-    """One fault from its injection to its healing, put together from the records of its phases.
+    """One fault from its injection to its healing, which the report draws as a band on the timeline.
 
     The injection lasted from ``began_s`` to ``set_s``. ``healed_s`` is None if the fault was never healed. ``fired`` is
     whether a probe saw it take effect: False also if it could not be injected, and None if that cannot be observed.
@@ -89,7 +89,7 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The time from a fault's injection, and from its healing, to the next successful operation; None for never.
+    """The time to the next successful operation, from a fault's injection and from its healing. None means never.
 
     Only operations that *began* after that moment count: an answer that was already on its way proves nothing.
     """
@@ -117,7 +117,7 @@ def latency(operations: Iterable[Operation]) -> Latency | None:
 
 
 def latency_by_f(operations: Iterable[Operation]) -> Mapping[str, Latency]:
-    """Return the latency for each function, such as ``read``, sorted by name. Functions with no ok are left out."""
+    """Return the latency of each kind of operation, such as ``read``, sorted by name. Kinds with no ok are left out."""
     of_f: dict[str, list[Operation]] = {}
     for operation in operations:
         of_f.setdefault(operation.f, []).append(operation)
@@ -150,7 +150,7 @@ def rounds(samples: Iterable[NodeSample]) -> list[list[NodeSample]]:
 
 
 def removals(samples: Iterable[NodeSample]) -> Mapping[str, float]:
-    """Map each node that is missing from the last round to the time of the round in which it last disappeared."""
+    """Map each node that is missing from the last poll to the time of the poll in which it last disappeared."""
     gone: dict[str, float] = {}
     present: set[str] = set()
     for poll in rounds(samples):
@@ -168,9 +168,9 @@ def leader_of(samples: Iterable[NodeSample]) -> NodeSample | None:
 
 
 def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
-    """Return the intervals without a leader, each from the first round that found none to the next that found one.
+    """Return the intervals without a leader, each from the first poll that found none to the next that found one.
 
-    Their precision is the interval between rounds.
+    Their precision is the interval between polls.
     """
     if any(sample.role == "member" for sample in samples):  # This system has no leaders.
         return ()

@@ -63,7 +63,7 @@ def replay(recording: Recording) -> str:
 
 
 def broken(recording: Recording) -> tuple[Assumption, ...]:
-    """Return the assumptions that did not hold."""
+    """Return the run's assumptions, such as that every fault had an effect, that did not hold."""
     return tuple(assumption for assumption in recording.verdict.assumptions if not assumption.held)
 
 
@@ -141,7 +141,10 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
 
 
 def _throughput(recording: Recording, ok: int) -> Figure:
-    """Return the throughput, preferably from the verdict, so that it agrees with the assumption about the rate."""
+    """Return the throughput figure.
+
+    It is taken from the verdict if possible, so that it agrees with the verdict's assumption "minimum rate".
+    """
     told, end_s = recording.verdict.statistics.get("succeeded_per_s"), recording.duration_s
     if isinstance(told, int | float):
         return Figure(f"{told:,.0f}/s", "throughput", "planned operations only")
@@ -149,7 +152,10 @@ def _throughput(recording: Recording, ok: int) -> Figure:
 
 
 def _fired(recording: Recording) -> str:
-    """Summarise how many faults fired. One is undecided if the run stopped before its probe, or that could not tell."""
+    """Summarise how many faults *fired* (were seen to take effect).
+
+    A fault is undecided if the run stopped before its probe, or if the probe could not tell.
+    """
     words = {True: "fired", False: "did not", None: "undecided"}
     counts = {word: sum(band.fired is fired for band in recording.faults) for fired, word in words.items()}
     if counts["fired"] == len(recording.faults) > 0:
@@ -180,9 +186,10 @@ def milliseconds(time_s: float) -> str:
 
 
 def story(check: Check) -> tuple[Operation, ...]:
-    """Return a check's minimal sub-history, ordered by start time; empty if it has none or it is malformed.
+    """Return the minimal sub-history that shows a check's violation, ordered by start time.
 
-    Malformed evidence must not make the report fail, because the reader would then not see the verdict either.
+    It is empty if the check has none or it is malformed. Malformed evidence must not make the report fail, because the
+    reader would then not see the verdict either.
     """
     try:
         return tuple(sorted(map(_operation, check.operations), key=lambda operation: operation.invoke_s))
@@ -191,7 +198,7 @@ def story(check: Check) -> tuple[Operation, ...]:
 
 
 def _operation(told: Mapping[str, Any]) -> Operation:
-    """The inverse of ``Operation.as_dict``."""
+    """Build an ``Operation`` from the result of ``Operation.as_dict``."""
     return Operation(**{**told, "type": EventType(told["type"])}, invoked=0)
 
 

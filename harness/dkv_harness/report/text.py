@@ -26,12 +26,14 @@ COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "undecided"}
 NEVER = "never"
 LAST_FAULTS, LAST_LINES, LAST_MESSAGES = 5, 10, 6
-"""How many faults, log lines and messages are shown before a violation. Lines and messages are per node; with five
-nodes they fill two screens of a CI log.
+"""How many faults (LAST_FAULTS), log lines (LAST_LINES) and messages (LAST_MESSAGES) are shown before a violation.
+
+Lines and messages are per node. With five nodes they fill two screens of a CI log.
 """
 ALIKE_MAX = 3
-"""How many successive log lines that differ only in numbers are kept when such a series is folded, so that failed
-requests do not crowd out an election.
+"""How many lines are kept of a series of log lines that differ only in numbers.
+
+The rest are replaced by a count, so that lines about failed requests do not crowd out those about an election.
 """
 LINE_CHARS_MAX = 300
 """Longer log lines are cut, except a node's last one, which may be the traceback of a crash."""
@@ -79,7 +81,10 @@ def _again(recording: Recording) -> list[str]:
 
 
 def story(check: Check) -> list[str]:
-    """Format a check's sub-history: a row per operation, with bars that show overlap. Times count from the first."""
+    """Format the sub-history that shows a check's violation: a row per operation, with bars that show overlap.
+
+    Times are counted from the start of the first operation.
+    """
     operations = summary.story(check)
     if not operations:
         return []
@@ -144,8 +149,9 @@ def faults(recording: Recording) -> list[str]:
 
 
 def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
-    """Return sections with the last faults and each node's last lines before the violation or an undecided run's
-    end.
+    """Return sections with the last faults and each node's last lines before the violation.
+
+    For an undecided run they are those before its end. A valid run has none.
     """
     if recording.verdict.validity is Validity.VALID:
         return []
@@ -176,10 +182,10 @@ def _last_faults(recording: Recording, moment_s: float) -> list[str]:
 
 
 def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messages: bool) -> list[str]:
-    """Format each node's last ``count`` log lines or messages before the moment.
+    """Format each node's last ``count`` log lines or messages before ``moment_s``.
 
-    Log lines get a margin of one poll, because they may be seen that long after they were written. Messages have their
-    own times.
+    Log lines up to LOG_POLL_S later are included, because a line's time may be that of the poll which first saw it.
+    Messages have exact times.
     """
     until_s = moment_s + (0 if are_messages else LOG_POLL_S)
     earlier = [line for line in recording.logs.lines if line.is_message is are_messages and line.time_s <= until_s]
