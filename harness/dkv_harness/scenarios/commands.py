@@ -45,8 +45,9 @@ def _layout(options: dict[str, Any]) -> Layout:
 
 
 def _build(given: Path, scratch: Path) -> Build:
-    """Return the build in a folder or a wheel. A wheel is unpacked into ``scratch``, and uses this Python's
-    libraries.
+    """Return the version of dkv in a folder or a wheel.
+
+    A wheel is unpacked into ``scratch``, and uses this Python's libraries.
     """
     folder = given if given.is_dir() else scratch
     try:
@@ -56,14 +57,14 @@ def _build(given: Path, scratch: Path) -> Build:
         return builds([folder])[0]
     except zipfile.BadZipFile as error:
         raise UsageError(f"--from {given} is neither a folder nor a whole wheel: {error}") from error
-    except UsageError as error:  # That message begins with an option of `bench`, which is replaced here.
+    except UsageError as error:  # That message begins with `--build`, an option of `bench`, which is replaced here.
         raise UsageError(f"--from {given}: {str(error).partition(f'{folder}: ')[2]}") from error
 
 
 def _execute(script: Script, older: Build | None, options: dict[str, Any], as_json: bool) -> int:
     nodes, tls, tokens = options["nodes"], options["tls"], options["tokens"]
     out = options["out"] or Path("runs") / f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{options['name']}"
-    # The script decides what happens. The plan only tells the final phase and the report what kind of run this is.
+    # The script decides what happens. This dummy plan only tells the final checks and the report the kind of run.
     plan, _ = draw(seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0)
     manifest = new_manifest(
         plan,

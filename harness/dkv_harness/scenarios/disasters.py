@@ -28,9 +28,9 @@ from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems import dkv_backups
 
 SIDE_KEY = "witness"
-"""The key that the probe clients use. Their operations are not part of the history."""
+"""The key that each ``ProbeClient`` uses. Their operations are not part of the history."""
 CANDIDATES = 4096
-"""This many candidate keys are enough to hit every slot."""
+"""The number of keys that ``_holders`` tries. It is enough to hit every slot (hash class of keys)."""
 CLIENT_S = 1.0
 """The clients' timeout. It is short, because every operation of a client whose cluster is gone takes this long."""
 
@@ -60,7 +60,7 @@ async def restore(scenario: Scenario) -> None:
 
 
 async def recover(scenario: Scenario) -> None:
-    """Lose all but the fewest followers that together hold every group, and recover a cluster from these.
+    """Keep only the fewest followers that together hold every Raft group, and recover a cluster from them.
 
     The new cluster must have every write that was acknowledged before the survivors answered a linearizable read.
     """
@@ -77,7 +77,7 @@ async def recover(scenario: Scenario) -> None:
             with scenario.step("loss", lost, f"lose {', '.join(lost)}, of which {leader} led"):
                 await system.kill(lost)
         founder, *others = survivors
-        lost += others  # They return with their old data, as if an operator had forgotten to empty them.
+        lost += others  # These survivors return with their old data, as if an operator had forgotten to wipe them.
         with scenario.step(
             "recover", survivors, f"stop {', '.join(survivors)}, and make {founder} a cluster with `dkv recover`"
         ):
@@ -92,9 +92,9 @@ async def recover(scenario: Scenario) -> None:
 
 
 def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
-    """Check that the copy is a state that the old cluster had while the copy was made.
+    """Check that ``copy``, the restored or recovered data, is a state that the old cluster had while it was made.
 
-    With a ``table``, each group is judged alone, because a survivor may lag further in one group than in another.
+    With a shard ``table``, each group is judged alone, because a survivor may lag further in one group than in another.
     """
     slots = table.slots if table else (HOME,) * SLOTS
     checks = [
@@ -108,7 +108,10 @@ def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = 
 
 
 def fewest_with_all(nodes: Sequence[str], groups: Collection[Collection[str]]) -> list[str]:
-    """Return the fewest nodes that have a replica of each group. Some group then has only one, and no majority."""
+    """Return the fewest of ``nodes`` that together have a replica of each group.
+
+    ``groups`` has the nodes of each group. Some group is then left with only one replica, and so has no majority.
+    """
     choices = (each for size in range(1, len(nodes) + 1) for each in itertools.combinations(nodes, size))
     return list(next(each for each in choices if all({*each} & {*replicas} for replicas in groups)))
 
@@ -121,7 +124,10 @@ def _holders(table: Table) -> dict[str, Collection[str]]:
 
 @dataclass
 class ProbeClient:
-    """An unrecorded client that knows the addresses of both clusters. ``served_by`` has those that answered it."""
+    """A client that knows the addresses of both clusters, and whose operations are not recorded.
+
+    ``served_by`` has "old" or "new" for each cluster that has answered it.
+    """
 
     title: str
     client: Client
@@ -147,8 +153,9 @@ class ProbeClient:
 
 
 async def _caught_up_s(scenario: Scenario, name: str, keys: Sequence[str]) -> float:
-    """Return a time by which the node had every acknowledged write: the start of linearizable reads that it
-    answered.
+    """Return a time such that the node has every write that was acknowledged before it.
+
+    That is the time at which a successful round of linearizable reads of ``keys`` at the node began.
     """
     async for _ in scenario.polls():
         began_s = scenario.clock()
@@ -158,7 +165,7 @@ async def _caught_up_s(scenario: Scenario, name: str, keys: Sequence[str]) -> fl
 
 
 async def _found_cluster(scenario: Scenario, founder: str, lost: Sequence[str]) -> Mapping[str, str]:
-    """Start the first node of the new cluster, and return what it holds."""
+    """Start the first node of the new cluster, and return its keys and values."""
     await scenario.system.write_off(lost)
     await scenario.new_cluster()
     await scenario.start(founder)
@@ -169,7 +176,10 @@ async def _found_cluster(scenario: Scenario, founder: str, lost: Sequence[str]) 
 async def _grow_and_compare(
     scenario: Scenario, copy: copies.Copy, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool
 ) -> None:
-    """Grow to the old size under load, let the lost nodes return, and compare again."""
+    """Grow the new cluster to the old size under load, and bring the lost nodes back.
+
+    Then check that every node of the new cluster has the keys and values of ``copy``.
+    """
     system = scenario.system
     async with scenario.load(CLIENT_S):
         for _ in lost:
@@ -196,8 +206,9 @@ async def _bring_back_lost(
 ) -> None:
     """Bring the lost nodes back, and check that the two clusters never mix.
 
-    Each cluster is the only one that answers for a while, so that every client has a chance to stray to the other one.
-    A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside the old one.
+    For a while only the old cluster runs, and later only the new one, so that every client has a chance to switch to
+    the wrong one. A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside
+    the old one.
     """
     system, first_event = scenario.system, len(scenario.events)
     await system.observe()
@@ -238,7 +249,7 @@ async def _bring_back_lost(
 
 
 def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[str]:
-    """Describe each case in which, by ``/status``, a lost node and a new one belong to the same cluster."""
+    """Describe each case in which the statuses show a lost node and a new one in the same cluster."""
     found = []
     for name, status in statuses.items():
         if name in lost or not status.cluster:

@@ -1,7 +1,7 @@
-"""A ``Scenario`` is the experiment of ``dkv-harness scenario``: it runs a script of an operator's procedure under load.
+"""A ``Scenario`` is the experiment of ``dkv-harness scenario``: it runs an operator's procedure under load.
 
-It gives the script its steps, its waits and its clients. A script waits for conditions and never for fixed times, so it
-proves the same on a slow machine.
+The procedure is a *script*, an async function to which the scenario offers steps, waits and clients. A script waits for
+conditions and never for fixed times, so it proves the same on a slow machine.
 """
 
 from __future__ import annotations
@@ -24,10 +24,14 @@ from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.workloads.random_clients import RandomClients
 
 SHARES, PAUSE_S = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}, 0.02
-"""The clients' mix and pause. They make about 200 operations a second, which leaves a core for starting nodes."""
+"""The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
+
+The clients make about 200 operations per second, which leaves a core for starting nodes.
+"""
 KEYS, KEY_OPERATIONS = 4, 25
-"""How many keys are in use at a time, and after how many operations one is retired, so that a lost write stays
-visible.
+"""KEYS keys are in use at a time, and after every KEY_OPERATIONS operations one of them is retired for a new one.
+
+A retired key is not written again, so a lost write stays visible.
 """
 SERVED = 100
 """How many operations must succeed between two steps."""
@@ -38,9 +42,7 @@ Script = Callable[["Scenario"], Awaitable[None]]
 
 
 class Scenario:
-    """The context of a script, which acts on ``system`` and adds to ``checks``. ``say`` reports each step to the
-    user.
-    """
+    """The context of a script, which acts on ``system`` and adds to ``checks``. ``say`` tells the user of each step."""
 
     def __init__(self, experiment: Experiment, system: DkvSystem, say: Callable[[str], None]) -> None:
         self._experiment, self.system, self._say = experiment, system, say
@@ -51,9 +53,7 @@ class Scenario:
         self._prefix = "k"
 
     async def run(self, script: Script) -> Verdict:
-        """Start the cluster, run the script and return the verdict. Raises HarnessError if the cluster does not
-        start.
-        """
+        """Start the cluster, run the script and return the verdict. Raises HarnessError if the start fails."""
         experiment = self._experiment
         async with experiment.running():
             async with experiment.observing():
@@ -80,7 +80,7 @@ class Scenario:
         self._record(kind, nodes, Phase.HEAL)
 
     def expect(self, name: str, wrong: Sequence[str], **detail: Any) -> None:
-        """Add a check that is valid if nothing is ``wrong``."""
+        """Add a check called ``name``, which is valid unless ``wrong`` has any sentences that describe problems."""
         validity = Validity.INVALID if wrong else Validity.VALID
         self.checks.append(Check(name=name, validity=validity, sentence="; ".join(wrong[:SHOWN_MAX]), detail=detail))
 
@@ -102,7 +102,7 @@ class Scenario:
         raise StepFailed(f"fewer than {SERVED} operations succeeded within {WAIT_S:g} s {when}")
 
     async def polls(self, within_s: float = WAIT_S) -> AsyncIterator[None]:
-        """Yield once for each turn of a polling loop, until ``within_s`` have passed."""
+        """Yield every POLL_S, to drive a polling loop, until ``within_s`` have passed."""
         give_up = self.clock() + within_s
         while self.clock() < give_up:
             yield
@@ -116,7 +116,7 @@ class Scenario:
         raise StepFailed(f"there was no leader for {WAIT_S:g} s")
 
     async def settled(self) -> Table:
-        """Wait until nothing moves in a sharded cluster, and return its table."""
+        """Wait until no slot or replica is left to move in a sharded cluster, and return its shard table."""
         async for _ in self.polls():
             if (table := await self.system.table(await self.leader())) and table.version and table.settled:
                 return table
@@ -167,4 +167,4 @@ class Scenario:
 
 
 class StepFailed(Exception):
-    """The procedure cannot go on, because dkv did not do what its manual says."""
+    """The procedure cannot go on, because dkv did not behave as its manual says."""

@@ -23,7 +23,7 @@ RAISED_S = 20.0
 
 
 class Release(NamedTuple):
-    """The version and the feature level that a node runs."""
+    """A node's version and feature level. The level says which log entries and files all members can read."""
 
     version: str
     feature_level: int
