@@ -1,1 +1,1 @@
-"""``dkv-harness sweep`` crashes a node at every crash point and at one fsync after the other, and looks for losses."""
+"""``dkv-harness sweep`` crashes a node at every crash point and at each fsync in turn, and looks for lost writes."""

@@ -52,7 +52,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
     try:
         verdict, done = _execute(crashes, out, options, told)
     except BaseException:
-        if given is None:  # The user never learned of the temporary directory.
+        if given is None:  # The user was never told of the temporary directory, so delete it.
             shutil.rmtree(out, ignore_errors=True)
         raise
     kept = given is not None or verdict.validity is not Validity.VALID
@@ -91,7 +91,7 @@ def _execute(
     crashes: Sequence[Crash], out: Path, options: dict[str, Any], tell: Callable[[Finding], None]
 ) -> tuple[Verdict, list[Finding]]:
     nodes, node_command = options["nodes"], options["node_command"]
-    # The plan has no faults and no operations. It only tells the final phase and the report what kind of run this is.
+    # This dummy plan has no faults. It only tells the final checks and the report what kind of run this is.
     plan, _ = draw(
         seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0, settings=SETTINGS
     )
@@ -109,7 +109,10 @@ def _execute(
 
 
 def _leadership_transfer(path: Path) -> Callable[[str, str], Any]:
-    """Return a function that asks a leader to hand over. It does not wait for that, because one of the two will die."""
+    """Return a function that asks a leader to hand over to a target.
+
+    It does not wait for the transfer to finish, because one of the two nodes will die.
+    """
 
     def ask(leader: str, target: str) -> None:
         roster = RunDir(path).load()

@@ -1,16 +1,17 @@
 """``CrashInjector`` crashes one node for a ``Sweep``, so that acknowledged writes survive only if that node kept them.
 
-With three nodes it goes like this:
+A *crash point* is a named place in dkv's code. A node that is *armed* kills itself when it gets there. With three nodes
+a crash goes like this:
 
   1. One node is cut off, so that every acknowledgement needs both of the others.
   2. One of those two, the victim, dies at its crash point.
   3. The survivor, which has all writes, is cut off. The first node, which has none of them, is reconnected.
   4. The victim is restarted. Only now can a leader be elected, and any write that the victim lost is gone.
 
-With more nodes, as many as can be spared are cut off each time.
+With more nodes, steps 1 and 3 each cut off the largest minority.
 
-For the crash points of installing a snapshot, the victim is a follower that is cut off until the log no longer reaches
-back far enough. It dies when it is reconnected.
+For the crash points of installing a snapshot, the victim is a follower that is cut off until the leader's log no longer
+reaches back far enough. It dies when it is reconnected.
 """
 
 from __future__ import annotations
@@ -31,17 +32,20 @@ from dkv_harness.workloads.node_reads import NodeReads
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
 """The nodes' settings: a checkpoint about every second, and a log that reaches back no further than that."""
 AWAY_ENTRIES = (240, 480, 960)
-"""For how many entries a follower is cut off so that it needs a snapshot, in successive attempts.
+"""The number of log entries for which a follower is cut off so that it needs a snapshot, in successive attempts.
 
 The first is usually enough, but not while a busy disk holds up checkpoints.
 """
 AT_STAKE = 5
-"""How many writes are acknowledged without the cut-off nodes before the victim may die."""
+"""How many writes must be acknowledged without the cut-off nodes before the victim is armed."""
 HEALTHY_S, STAKE_S, AWAY_S = 20.0, 5.0, 15.0
 DEATH_S, INSTALL_S = 8.0, 4.0
-"""The timeouts for the victim to reach its crash point. The rarest point, in a checkpoint, is passed every second."""
+"""The timeouts for the victim to reach its crash point: INSTALL_S when installing a snapshot, and else DEATH_S.
+
+The rarest point, in a checkpoint, is passed every second.
+"""
 BACK_S = 20.0
-"""The timeout from a restart until the node serves: a second of processor time and an election, on a busy machine."""
+"""The timeout for a restarted victim to serve. It needs a second of CPU time and an election, on a busy machine."""
 POLL_S = 0.03
 LINKS = 1
 """The fault number under which links are cut. One number is enough, because crashes come one at a time."""
@@ -59,7 +63,10 @@ class Roles:
 
 
 def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[str, int]) -> Roles:
-    """Give each node its part. ``died`` counts each node's crashes, and the follower with the fewest dies next."""
+    """Choose the victim and the nodes to cut off.
+
+    ``died`` counts each node's crashes so far. If a follower is to die, it is the one with the fewest.
+    """
     followers = sorted((name for name in nodes if name != leader), key=lambda name: died.get(name, 0))
     victim = leader if crash.role == LEADER else followers[0]
     others = [name for name in (leader, *followers) if name != victim]
@@ -76,7 +83,7 @@ class CrashInjector:
     poll: Callable[[], Awaitable[Sequence[NodeSample]]]
     elect: Callable[[str, str], Awaitable[None]]
     current: Finding | None = None
-    """The finding so far of the crash that is under way, or that of the last crash."""
+    """The finding of the crash that is under way, as far as it is known, or else that of the last crash."""
 
     async def inject(self, number: int, crash: Crash) -> Finding:
         """Crash one node of a healthy cluster, restart it, and restore all links."""
@@ -104,9 +111,9 @@ class CrashInjector:
         return await self._until(healthy, HEALTHY_S)
 
     async def _prepare(self, crash: Crash, roles: Roles) -> None:
-        """Set up the victim's disk, cut off the idle nodes, and wait for some writes that those miss.
+        """Set up the victim's disk, cut off the idle nodes, and wait for some writes that the idle nodes do not get.
 
-        A victim that is to die while installing a snapshot holds no write alone, so then no node is cut off here.
+        For a crash while installing a snapshot, no node is cut off here, because no write then depends on the victim.
         """
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
         await self.world.require(roles.victim, lambda n: self.world.ports.disk(n, disk))
@@ -131,7 +138,7 @@ class CrashInjector:
         return False
 
     async def _dead(self, crash: Crash, leader: str, roles: Roles) -> bool:
-        """Whether the victim is dead. If it is alive and has to die while voting, cause an election."""
+        """Whether the victim is dead. If it is alive and its crash point is in voting, also trigger an election."""
         if await self.world.dead([roles.victim]):
             return True
         if crash.point.startswith("vote."):
@@ -155,7 +162,7 @@ class CrashInjector:
     async def _restart(self, current: Finding, roles: Roles) -> Finding:
         """Cut off the nodes that are ahead, restart the victim, and wait until it has served a read of every key."""
         clock, nodes = self.reads.recorder.clock, self.world.view.nodes
-        # Isolate the nodes that are ahead before the idle ones return, or these would learn the writes from them.
+        # Isolate the nodes that are ahead first, or the returning idle nodes would get the writes from them.
         await self.world.links.cut(LINKS, around((*roles.ahead, *roles.idle), nodes))
         await self.world.links.cut(LINKS, around(roles.ahead, nodes))
         began_s = clock()

@@ -1,8 +1,8 @@
-"""The crashes of a sweep (``Crash``), their outcomes (``Finding``), and the checks and the table made of these. Pure.
+"""The crashes of a sweep (``Crash``), their outcomes (``Finding``), and the checks and the table made of these.
 
-A sweep first crashes at each named crash point: as leader and as follower, by a kill and by a power loss. Then it
-crashes at one fsync after the other. Each crash has a name by which it can be repeated, such as
-``append.before_commit@1/follower/power``.
+A sweep first crashes a node at each *crash point* (a named place in dkv's code): as leader and as follower, by a kill
+and by a power loss. Then it crashes one at the first fsync, at the second, and so on. Each crash has a name by which it
+can be repeated, such as ``append.before_commit@1/follower/power``. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dkv_harness.faults.power import INSTALL, POINTS
 from dkv_harness.history.records import Check, Validity
 
 KEYS = 4
-"""Each crash has this many keys of its own. So a key's history is short, and its name identifies the crash."""
+"""The number of keys that belong to each crash. So a key's history is short, and its name identifies the crash."""
 FSYNC = "fsync"
 LEADER, FOLLOWER = "leader", "follower"
 KILL, POWER, TORN = "kill", "power", "torn"
@@ -56,8 +56,9 @@ def crash_of(key: str) -> int | None:
 def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Sequence[str]) -> list[Crash]:
     """Return the crashes of a sweep, in order.
 
-    Each point comes with every role and every ``how``, but only followers install snapshots. Then come the fsyncs 1 to
-    ``fsyncs``, each once. They cycle through the roles and hows, and through TORN as well if power is lost.
+    Each point is combined with every role and every ``how``, except that only followers install snapshots. Then come
+    the fsyncs 1 to ``fsyncs``, each once. These cycle through the roles and hows, and through TORN as well if POWER is
+    among the hows.
     """
     ways = [(role, how) for how in hows for role in roles]
     named = [
@@ -121,7 +122,7 @@ VALIDITY = {End.BACK: Validity.VALID, End.NOT_BACK: Validity.INVALID}
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """What came of one crash.
+    """The outcome of one crash.
 
     ``died_s`` is the time from arming the crash point to the node's death. ``back_s`` is the time from the restart
     until the node had served a read of every key. ``why`` explains any ``end`` other than BACK.

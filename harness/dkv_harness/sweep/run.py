@@ -1,6 +1,6 @@
-"""A ``Sweep`` is the experiment of ``dkv-harness sweep``: one crash after the other, under random clients.
+"""A ``Sweep`` is the experiment of ``dkv-harness sweep``: one crash after the other, while random clients work.
 
-A violation ends it, and the data stay as they were then.
+A violation ends the sweep, and the nodes' data is left as it was at that moment.
 """
 
 from __future__ import annotations
@@ -20,15 +20,21 @@ from dkv_harness.sweep.findings import Crash, Finding
 from dkv_harness.workloads.random_clients import RandomClients
 
 READ_S = 0.5
-"""The time-out of a read at a node that was just started again. The read is repeated."""
+"""The timeout of one read at a node that was just restarted. A read that times out is repeated."""
 SHARES, PAUSE_S = {"write": 0.55, "read": 0.3, "cas": 0.15}, 0.012
-"""The clients' mix and pause. They make some hundred operations a second, which leaves a core for starting nodes."""
+"""The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
+
+The clients make a few hundred operations per second, which leaves a core for starting nodes.
+"""
 TIMEOUTS_S = (0.4, 1.0, 2.0)
 """The clients' timeouts. Some clients give up long before an election is over, and some wait it out."""
 
 
 class Sweep:
-    """Runs the crashes in turn. ``CrashInjector`` explains ``elect``. ``tell`` is called with each crash's finding."""
+    """Runs the crashes in turn.
+
+    ``elect(leader, target)`` asks a leader to hand over. ``tell`` is called with the finding of each crash.
+    """
 
     def __init__(
         self,
@@ -59,10 +65,10 @@ class Sweep:
         async with clients.running(TIMEOUTS_S):
             for number, crash in enumerate(self._crashes, 1):
                 if not await self._injector.wait_healthy():
-                    return  # The final phase says why, and judges it.
+                    return  # The final checks find out why the cluster is unhealthy, and judge that.
                 try:
                     self._note(await self._injector.inject(number, crash))
-                except Refused:  # A node that should be told of a fault has no process.
+                except Refused:  # A node that was to be sent a fault is not running.
                     if not system.crashes():
                         raise
                 if system.crashes() or self.findings[-1].validity is Validity.INVALID:
