@@ -40,7 +40,7 @@ KEPT_S: Final = 600
 """How long a browser may cache the answer to a preflight request. Some browsers allow no longer."""
 
 _METHOD: Final = "Access-Control-Request-Method"
-_SENT: Final = ", ".join(
+_ALLOWED_HEADERS: Final = ", ".join(
     (
         AUTHORIZATION,
         CLUSTER,
@@ -56,7 +56,7 @@ _SENT: Final = ", ".join(
         REQUEST_ID,
     )
 )
-_READ: Final = (
+_EXPOSED_HEADERS: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
     "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )
@@ -130,7 +130,9 @@ class Cors:
         """Add the headers that let an admitted page read the reply, even an error."""
         if self._origins and self.admits(exchange):
             allowed = ANY if self._any else f"{exchange.headers[ORIGIN]}\r\nVary: Origin"
-            response.head += f"Access-Control-Allow-Origin: {allowed}\r\nAccess-Control-Expose-Headers: {_READ}\r\n"
+            response.head += (
+                f"Access-Control-Allow-Origin: {allowed}\r\nAccess-Control-Expose-Headers: {_EXPOSED_HEADERS}\r\n"
+            )
 
     def permission(self, allow: str) -> str:
         """Return the header lines that answer a preflight request. ``allow`` lists the resource's methods.
@@ -138,7 +140,7 @@ class Cors:
         Nodes usually have private addresses, for which some browsers require the ``Private-Network`` header.
         """
         return (
-            f"Access-Control-Allow-Methods: {allow}\r\nAccess-Control-Allow-Headers: {_SENT}\r\n"
+            f"Access-Control-Allow-Methods: {allow}\r\nAccess-Control-Allow-Headers: {_ALLOWED_HEADERS}\r\n"
             f"Access-Control-Allow-Private-Network: true\r\nAccess-Control-Max-Age: {KEPT_S}\r\n"
         )
 

@@ -49,7 +49,7 @@ class Envelope:
         self._leader: LeaderHint | None = None
         self._term = -1
         self._shards = 0
-        self._origin = ""
+        self._node_headers = ""
         self._second = self._composed = self._kept_s = self._marked = 0.0
         self._date = self._mark = self._shared = self._index_text = ""
         self._seen: View | None = None
@@ -136,7 +136,7 @@ class Envelope:
         due to be refreshed, or the ``Date`` header's second ends.
         """
         if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
-            self._compose_origin(view)
+            self._compose_node_headers(view)
         if not 0.0 <= now - self._second < 1.0:
             self._second, self._date = float(int(now)), formatdate(int(now), usegmt=True)
         self._seen, self._index, self._index_text = view, view.applied_index, str(view.applied_index)
@@ -145,15 +145,15 @@ class Envelope:
             self._mark = "" if mark is None else f"{marks.HEADER}: {mark}\r\n"
             self._marked = now if mark else 0.0  # Do not cache mark 0, so the first real mark is sent at once.
         self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
-        self._shared = f"\r\nDate: {self._date}\r\n{self._origin}{self._mark}X-DKV-Index: "
+        self._shared = f"\r\nDate: {self._date}\r\n{self._node_headers}{self._mark}X-DKV-Index: "
 
-    def _compose_origin(self, view: View) -> None:
+    def _compose_node_headers(self, view: View) -> None:
         self._leader, self._term, self._shards = view.leader, view.term, view.shards
         leader = f"X-DKV-Leader: {view.leader.id}\r\n" if view.leader is not None else ""
         label = self._store.keys.cluster
         cluster = f"X-DKV-Cluster: {label}\r\n" if label else ""
         if view.shards:
             cluster += f"{slots.HEADER}: {view.shards}\r\n"
-        self._origin = (
+        self._node_headers = (
             f"X-DKV-Node: {view.node}\r\n{cluster}{leader}X-DKV-Term: {view.term}\r\nCache-Control: no-store\r\n"
         )

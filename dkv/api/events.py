@@ -45,7 +45,7 @@ class End(msgspec.Struct, gc=False):
 
 
 _encode: Final = msgspec.json.Encoder().encode
-_ENDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
+_REMOVAL_KINDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
 
 
 class EventStream:
@@ -104,7 +104,7 @@ def put_off(why: DkvError) -> bytes:
 
 
 def _event(change: Change) -> Event:
-    ended = _ENDS.get(change.record)
+    ended = _REMOVAL_KINDS.get(change.record)
     if ended is not None:
         return Event(ended, change.key, change.place.index)
     row = row_of(change)

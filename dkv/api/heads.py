@@ -56,7 +56,7 @@ ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False}
 whether the request takes a body.
 """
 
-_VALUED: Final = {
+_KEPT_HEADERS: Final = {
     bytes(name.lower(), "ascii"): name
     for name in (
         ACCEPT,
@@ -81,7 +81,7 @@ _VALUED: Final = {
 """The headers that a handler may read, by their lower-case names in bytes."""
 _UNIQUE: Final = frozenset({IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, MIN_INDEX, REQUEST_ID})
 """Headers whose value differs in each request, so that caching the head is pointless."""
-_OTHER: Final = frozenset(
+_FULL_PATH_HEADERS: Final = frozenset(
     {
         b"transfer-encoding",
         b"content-encoding",
@@ -196,7 +196,7 @@ class _Listener:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         name = name.lower()
-        valued = _VALUED.get(name)
+        valued = _KEPT_HEADERS.get(name)
         if valued is not None:
             self.plain &= valued not in self.headers and bool(value) and not value.translate(None, _TEXT)
             self.plain &= value == value.strip()
@@ -214,7 +214,7 @@ class _Listener:
         elif name == b"connection":
             self.connections += 1
             self.plain &= self.connections == 1 and value.lower() in _CONNECTION
-        elif name in _OTHER:
+        elif name in _FULL_PATH_HEADERS:
             self.plain = False
 
     def on_headers_complete(self) -> None:

@@ -57,18 +57,18 @@ HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
 class Stream(asyncio.Protocol):
     """One watcher's connection. Implements ``dkv.watch.watchers.Watcher``."""
 
-    __slots__ = ("_is_reading", "_streams", "_transport", "authorization", "cohort", "prefix")
+    __slots__ = ("_is_writable", "_streams", "_transport", "authorization", "cohort", "prefix")
 
     def __init__(self, streams: Streams, transport: asyncio.Transport, prefix: str, authorization: str) -> None:
         self.prefix, self.authorization = prefix, authorization
         self._streams, self._transport = streams, transport
-        self._is_reading = True
+        self._is_writable = True
         self.cohort: Cohort | None = None
 
     def write(self, data: bytes) -> bool:
         if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
             self._transport.write(data)
-        return self._is_reading
+        return self._is_writable
 
     def end(self, data: bytes) -> None:
         if not self._transport.is_closing():
@@ -79,10 +79,10 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
 
     def pause_writing(self) -> None:
-        self._is_reading = False
+        self._is_writable = False
 
     def resume_writing(self) -> None:
-        self._is_reading = True
+        self._is_writable = True
         self._streams.resume(self)
 
     def data_received(self, data: bytes) -> None:
@@ -313,7 +313,7 @@ class WatchRoutes:
         self.feed: Feed | None = None
         """The node's feed of changes, which is set before its store is opened."""
 
-    def _open_feed(self) -> Feed:
+    def _ready_feed(self) -> Feed:
         """The feed. Raises ``NotReady`` if the store is not open."""
         self._store.check_open()
         assert self.feed is not None, "the store was opened before the watches had a feed"
@@ -325,13 +325,13 @@ class WatchRoutes:
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
         """Find where a watch begins. The callback ``ticket`` gets the place for ``respond``, perhaps at once."""
         self.streams.check_room()
-        self._open_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
+        self._ready_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
     def respond(self, exchange: Exchange, plan: WatchPlan, place: Offsets) -> Response:
         """Make the response that begins the stream. Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
-        return self._stream(exchange, partial(self.streams.begin, self._open_feed(), plan.prefix, place))
+        return self._stream(exchange, partial(self.streams.begin, self._ready_feed(), plan.prefix, place))
 
     def _stream(self, exchange: Exchange, begin: Callable[[str, asyncio.Transport], None]) -> Response:
         extra = f"X-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
@@ -357,7 +357,7 @@ class WatchRoutes:
 
         Other groups need no redirect, because the feed fetches their older changes itself.
         """
-        feed = self._open_feed()
+        feed = self._ready_feed()
         if feed.keeps(plan.token):
             raise error
         place = feed.places(plan.token)[HOME]
@@ -385,6 +385,6 @@ class WatchRoutes:
 
     async def _locate(self, prefix: str, token: str) -> Offsets:
         ticket = FutureTicket(asyncio.get_running_loop())
-        self._open_feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
+        self._ready_feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
         place: Offsets = await ticket.future
         return place

@@ -151,7 +151,7 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
         superseded = [*directory.glob("checkpoint-*"), *directory.glob(f"{MARK}*")]
         superseded += [directory / name for name in _MEMBER_FILES]
         storage = None
-        with _kept(node, superseded):
+        with _old_files_saved(node, superseded):
             if node.is_log_whole:
                 with suppress(Damaged):
                     storage = stack.enter_context(closing(Storage(directory, lock=lock.share())))
@@ -193,7 +193,7 @@ def _delete_log(node: Stopped) -> None:
 
 
 @contextmanager
-def _kept(node: Stopped, superseded: list[Path]) -> Iterator[None]:
+def _old_files_saved(node: Stopped, superseded: list[Path]) -> Iterator[None]:
     """Save the old files in ``kept_folder``. If saving them or the ``with`` block fails, the folder is removed again.
 
     Nothing is done if the node was read from that folder, after an interrupted recovery.
@@ -203,14 +203,14 @@ def _kept(node: Stopped, superseded: list[Path]) -> Iterator[None]:
         yield
         return
     try:
-        _keep([*superseded, *log_paths(node.directory), node.directory / damage.VERDICT], folder)
+        _save_files([*superseded, *log_paths(node.directory), node.directory / damage.VERDICT], folder)
         yield
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise
 
 
-def _keep(paths: list[Path], folder: Path) -> None:
+def _save_files(paths: list[Path], folder: Path) -> None:
     if folder.exists():  # It is left from an attempt that did not reach its commit.
         shutil.rmtree(folder)
     folder.mkdir(mode=0o700)

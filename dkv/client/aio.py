@@ -70,7 +70,7 @@ class AsyncClient(Forkable):
         ca: Trust = None,
     ) -> None:
         self._clock = clock
-        self._leases: dict[asyncio.AbstractEventLoop, _Lease] = {}
+        self._resources_by_loop: dict[asyncio.AbstractEventLoop, _LoopResources] = {}
         super().__init__(
             Session(
                 nodes,
@@ -186,7 +186,7 @@ class AsyncClient(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token)
-        return AsyncWatch(watching, self._lock, self._clock, self._connected, session.tls, self._learn_members)
+        return AsyncWatch(watching, self._lock, self._clock, self._watch_session, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -347,10 +347,10 @@ class AsyncClient(Forkable):
         """Close the connections of the running event loop; those of others end with their loop. Idempotent."""
         loop = asyncio.get_running_loop()
         try:
-            await self._close_scans(only_dropped=len(self._leases) > 1)  # Another loop may still be reading.
+            await self._close_scans(only_dropped=len(self._resources_by_loop) > 1)  # Another loop may still be reading.
         finally:
-            if (lease := self._leases.pop(loop, None)) is not None:
-                await lease.end.aclose()
+            if (resources := self._resources_by_loop.pop(loop, None)) is not None:
+                await resources.end.aclose()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -410,11 +410,11 @@ class AsyncClient(Forkable):
             return done.value
 
     async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
-        lease = self._leases.get(asyncio.get_running_loop())
-        if lease is None or lease.pool.is_closed:
-            lease = await self._lease()
-        pool, clock, timeout_s = lease.pool, self._clock, session.timeout_of(timeout_s)
-        began_at, queue = clock(), session.queue(lease.admission, call)
+        resources = self._resources_by_loop.get(asyncio.get_running_loop())
+        if resources is None or resources.pool.is_closed:
+            resources = await self._resources()
+        pool, clock, timeout_s = resources.pool, self._clock, session.timeout_of(timeout_s)
+        began_at, queue = clock(), session.queue(resources.admission, call)
         deadline, has_waited = began_at + timeout_s, False
         if queue is not None and not queue.enter():
             began_at, has_waited = await self._wait_for_turn(pool, queue, timeout_s), True
@@ -428,7 +428,7 @@ class AsyncClient(Forkable):
                 if isinstance(step, Raise):
                     raise step.error
                 if pool.is_closed and not exchanges:
-                    pool = (await self._lease()).pool
+                    pool = (await self._resources()).pool
                 if session.probes.due:
                     await self._send_probes(session)
                 if isinstance(step, Send):
@@ -470,13 +470,13 @@ class AsyncClient(Forkable):
         return self._clock()
 
     async def _send_probes(self, session: Session) -> None:
-        lease = await self._lease()
+        resources = await self._resources()
         with self._lock:
             probes = session.probes.take()
         for probe in probes:
-            task = asyncio.create_task(self._probe(lease.pool, probe))
-            lease.probes.add(task)
-            task.add_done_callback(lease.probes.discard)
+            task = asyncio.create_task(self._probe(resources.pool, probe))
+            resources.probes.add(task)
+            task.add_done_callback(resources.probes.discard)
 
     async def _probe(self, pool: Pool, probe: Probe) -> None:
         outcome = await pool.exchange(probe.send)
@@ -491,23 +491,23 @@ class AsyncClient(Forkable):
                 session.probes.want_members(now)
             await self._send_probes(session)
 
-    async def _connected(self) -> aiohttp.ClientSession:
-        return (await self._lease()).streams()
+    async def _watch_session(self) -> aiohttp.ClientSession:
+        return (await self._resources()).streams()
 
-    async def _lease(self) -> _Lease:
+    async def _resources(self) -> _LoopResources:
         loop = asyncio.get_running_loop()
-        lease = self._leases.get(loop)
-        if lease is None or lease.pool.is_closed:
-            lease = self._leases[loop] = _Lease(self._session.tls)
-            await anext(lease.end)
-            for ended in [other for other in list(self._leases) if other.is_closed()]:
-                await self._leases.pop(ended).end.aclose()
-        return lease
+        resources = self._resources_by_loop.get(loop)
+        if resources is None or resources.pool.is_closed:
+            resources = self._resources_by_loop[loop] = _LoopResources(self._session.tls)
+            await anext(resources.end)
+            for ended in [other for other in list(self._resources_by_loop) if other.is_closed()]:
+                await self._resources_by_loop.pop(ended).end.aclose()
+        return resources
 
     def _reset_after_fork(self) -> None:
-        for lease in self._leases.values():
-            lease.reset_after_fork()
-        self._leases = {}
+        for resources in self._resources_by_loop.values():
+            resources.reset_after_fork()
+        self._resources_by_loop = {}
 
 
 def _end_scans(client: Client, ended: list[Paging[Any]]) -> None:
@@ -515,7 +515,7 @@ def _end_scans(client: Client, ended: list[Paging[Any]]) -> None:
         client._end_scans(ended)
 
 
-class _Lease:
+class _LoopResources:
     """The connections and queues of one event loop. The generator ``end`` closes them when the loop ends."""
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:

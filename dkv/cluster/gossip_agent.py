@@ -96,10 +96,10 @@ class GossipAgent:
     @property
     def address(self) -> str:
         """The gossip address at which others reach this node, as ``host:port``."""
-        return str(Address(*self._told))
+        return str(Address(*self._advertised))
 
     @property
-    def _told(self) -> GossipAddress:
+    def _advertised(self) -> GossipAddress:
         return self._options.advertise or self._options.address
 
     @property
@@ -189,10 +189,10 @@ class GossipAgent:
         """
         while not self._ended:
             with suppress(NotFound):  # While the name servers fail, the last answer stays in use.
-                ip = choose_own(await ips_of(name), self._options.address.host, self._told.host)
-                if ip != self._told.host and not self._ended:
-                    log.info("%s is %s now, and no longer %s: gossip tells the others", name, ip, self._told.host)
-                    self._options = replace(self._options, advertise=GossipAddress(ip, self._told.port))
+                ip = choose_own(await ips_of(name), self._options.address.host, self._advertised.host)
+                if ip != self._advertised.host and not self._ended:
+                    log.info("%s is %s now, and no longer %s: gossip tells the others", name, ip, self._advertised.host)
+                    self._options = replace(self._options, advertise=GossipAddress(ip, self._advertised.port))
                     await self._restart(0.0)
             await asyncio.sleep(LOOK_UP_AGAIN_S)
 

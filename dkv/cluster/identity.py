@@ -24,13 +24,13 @@ from dkv.errors import StartupError
 
 FORMAT = 1
 
-_TIME_DIGITS, _CHANCE_BYTES = 12, 4
-"""The parts of a cluster id: ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_CHANCE_BYTES`` random
+_TIME_DIGITS, _RANDOM_BYTES = 12, 4
+"""The parts of a cluster id: ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_RANDOM_BYTES`` random
 bytes, as in a version 7 UUID. The ids thus show which of two clusters is older, and all versions of dkv already pass
 them on in gossip, on links and in replies. Ids made by old versions are 16 random digits.
 """
 
-_TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _CHANCE_BYTES}}}")
+_TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _RANDOM_BYTES}}}")
 
 _RESTORED, _RECOVERED = "-from-", "-after-"
 
@@ -92,7 +92,7 @@ def _first_node(name: str, cluster: str) -> Identity:
 
 
 def _draw_cluster(wall_ms: int) -> str:
-    return f"{wall_ms:0{_TIME_DIGITS}x}{secrets.token_hex(_CHANCE_BYTES)}"
+    return f"{wall_ms:0{_TIME_DIGITS}x}{secrets.token_hex(_RANDOM_BYTES)}"
 
 
 def is_recovered(cluster: str) -> bool:
@@ -111,7 +111,7 @@ def own_part(cluster: str) -> str:
 
 
 def _mark(cluster: str) -> str:
-    return own_part(cluster)[-2 * _CHANCE_BYTES :]
+    return own_part(cluster)[-2 * _RANDOM_BYTES :]
 
 
 def _marks(cluster: str, kind: str) -> list[str]:

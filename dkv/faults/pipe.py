@@ -63,7 +63,7 @@ class Pipe(Generic[T]):
 
     def __init__(self, rng: random.Random, shape: Shape = STRAIGHT) -> None:
         self.shape = shape
-        self._bends = shape != STRAIGHT
+        self._has_faults = shape != STRAIGHT
         self.waiting_bytes = 0
         self.effects: dict[str, int] = {}
         """The number of items that each effect was applied to."""
@@ -79,7 +79,7 @@ class Pipe(Generic[T]):
     @property
     def is_straight(self) -> bool:
         """Whether the pipe is empty and has no faults, so that callers may bypass it."""
-        return not self._bends and not self._under_way
+        return not self._has_faults and not self._under_way
 
     def put(self, thing: T, size_bytes: int, now: float, kind: Kind = Kind.MESSAGE) -> None:
         """Put an item on the link."""
@@ -107,7 +107,7 @@ class Pipe(Generic[T]):
         if shape == self.shape:
             return
         under_way, self._under_way = sorted(self._under_way, key=lambda item: item[:2]), []
-        self.shape, self._bends, self.waiting_bytes = shape, shape != STRAIGHT, 0
+        self.shape, self._has_faults, self.waiting_bytes = shape, shape != STRAIGHT, 0
         self._line_free_at = self._last_due = float("-inf")
         for _, _, size_bytes, thing in under_way:
             self._plan(thing, size_bytes, now, overtaken=False)

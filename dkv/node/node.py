@@ -144,7 +144,7 @@ class Node:
         self._certificates = self._credentials.certificates
         egress = Egress(
             loopback_source(config.rest.host),
-            None if self._faults is None else self._passage,
+            None if self._faults is None else self._wait_until_uncut,
             certificates=self._certificates,
             root_tokens=self._credentials.policy.root_tokens,
         )
@@ -217,7 +217,7 @@ class Node:
             await self._run_until_stopped(self._mend(found), lock)
         else:
             with closing(storage):
-                await self._run_until_stopped(self._live(storage), lock)
+                await self._run_until_stopped(self._start_and_serve(storage), lock)
 
     async def _run_until_stopped(self, life: Coroutine[Any, Any, None], lock: DirectoryLock) -> None:
         try:
@@ -240,7 +240,7 @@ class Node:
             self._faults_at = await self._fault_port.start(self._config.fault_port or 0)
             _tell({"event": "fault_port", "port": self._faults_at})
 
-    async def _live(self, storage: Storage) -> None:
+    async def _start_and_serve(self, storage: Storage) -> None:
         config, stored = self._config, storage.identity
         identity = None if stored is None else identities.decode(stored, config.id, config.data_dir)
         if identity is None:
@@ -270,8 +270,8 @@ class Node:
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD, 20, 50)
         await components.peers.start(listeners.raft_socket)
-        self._take_part(components)
-        self._spawn(self._give_up(storage, identity, detector))
+        self._start_raft(components)
+        self._spawn(self._stop_when_replaced(storage, identity, detector))
         self._spawn(ReplacementNotifier(components, self._prove, self._clock).run())
         if stored and not await detector.may_serve():
             return
@@ -286,7 +286,7 @@ class Node:
         self._spawn(components.comparer.run())
         self._spawn(apply_flags(self._config, components.sharding))
         if identity.alone:
-            self._spawn(self._watch(finder, components, founded))
+            self._spawn(self._watch_for_older_cluster(finder, components, founded))
         with suppress(TimeoutError):
             async with asyncio.timeout(READY_TIMEOUT_S + (0 if stored else config.stabilization_s)):
                 await settled.wait()
@@ -366,7 +366,7 @@ class Node:
             certificates=self._certificates,
         )
 
-    def _take_part(self, components: Components) -> None:
+    def _start_raft(self, components: Components) -> None:
         """Start Raft. Clients are refused until ``_open``."""
         self._components = components
         components.membership.refresh()
@@ -422,7 +422,7 @@ class Node:
         if self._components is not None:
             self._components.membership.on_gossip_change()
 
-    async def _watch(self, finder: OlderClusterFinder, components: Components, new: bool) -> None:
+    async def _watch_for_older_cluster(self, finder: OlderClusterFinder, components: Components, new: bool) -> None:
         """While this node is alone in its cluster, look for an older cluster that lists it, and rejoin that one.
 
         ``new``: whether this node's own cluster was founded in this run.
@@ -465,7 +465,7 @@ class Node:
         self._starts_anew = not self._stopped.done()  # A stop that was requested earlier takes precedence.
         self.stop(why)
 
-    async def _give_up(self, storage: Storage, identity: Identity, detector: SuccessorDetector) -> None:
+    async def _stop_when_replaced(self, storage: Storage, identity: Identity, detector: SuccessorDetector) -> None:
         """Wait until ``dkv recover`` has replaced this cluster by another, then record that and stop the node.
 
         The node must never serve again, or clients could reach both clusters.
@@ -499,7 +499,7 @@ class Node:
                     sampled.add(name_in(node))
                     self._metrics.peer_round_trip(name_in(node)).observe(peer.rtt_s)
 
-    async def _passage(self, rest: str) -> None:
+    async def _wait_until_uncut(self, rest: str) -> None:
         """Wait while an injected fault cuts off the node at ``rest``. An address of no known node is never delayed."""
         components, gossip_agent = self._components, self._gossip_agent
         known = components.directory.members() if components is not None else load_hints(self._hints)

@@ -85,7 +85,7 @@ class SuccessorDetector:
     def called_by(self, caller: str) -> None:
         """Check the identity of a peer that has passed the handshake. If it is a notifier's, record the successor."""
         if successor := caller.partition(_REPLACED_BY)[2]:
-            self._find(successor)
+            self._record_successor(successor)
 
     async def successor(self) -> str:
         """Search until a cluster has proven that it replaces this one, and return its id."""
@@ -106,32 +106,32 @@ class SuccessorDetector:
         no recovery, and the wait ends early.
         """
         for _ in range(SEARCHES):
-            if self._successor or not self._missed():
+            if self._successor or not self._unlinked_members():
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
         if not self._successor:
             await self._search_gossip()
         return not self._successor
 
-    def _find(self, successor: str) -> None:
+    def _record_successor(self, successor: str) -> None:
         self._successor = self._successor or successor
         self._is_found.set()
 
-    def _missed(self) -> list[MemberInfo]:
+    def _unlinked_members(self) -> list[MemberInfo]:
         directory, peers = self._components.directory, self._components.peers
         others = [member for member in directory.members() if member.identity != directory.me.identity]
         return [member for member in others if not peers.is_up(member.identity)]
 
     async def _search(self) -> None:
         while True:
-            await asyncio.gather(self._search_gossip(), *map(self._ask, self._missed()))
+            await asyncio.gather(self._search_gossip(), *map(self._ask, self._unlinked_members()))
             await asyncio.sleep(WATCH_S)
 
     async def _search_gossip(self) -> None:
         ours = self._components.cluster
         claims = [seen for seen in sightings(self._gossip.members()) if seen.is_alive and replaces(seen.cluster, ours)]
         await asyncio.gather(
-            *(self._try(seen.member.raft, seen.cluster, seen.member.identity) for seen in claims[:CLAIMS_MAX])
+            *(self._verify_claim(seen.member.raft, seen.cluster, seen.member.identity) for seen in claims[:CLAIMS_MAX])
         )
 
     async def _ask(self, member: MemberInfo) -> None:
@@ -140,9 +140,9 @@ class SuccessorDetector:
             theirs = msgspec.convert(answer, Nodes)
             teller = next((each for each in theirs.members if each.id == theirs.node), None)
             if teller is not None and replaces(theirs.cluster, self._components.cluster):
-                await self._try(teller.raft, theirs.cluster, teller.identity)
+                await self._verify_claim(teller.raft, theirs.cluster, teller.identity)
 
-    async def _try(self, raft: str, cluster: str, identity: str) -> None:
+    async def _verify_claim(self, raft: str, cluster: str, identity: str) -> None:
         try:
             async with asyncio.timeout(CALL_S):
                 await self._prove(self._components.directory.me, raft, cluster, identity)
@@ -151,7 +151,7 @@ class SuccessorDetector:
                 text = "%s says that cluster %s has replaced ours, and does not prove it (%s): this node goes on"
                 log.warning(text, raft, cluster, str(error) or "no answer")
         else:
-            self._find(own_part(cluster))
+            self._record_successor(own_part(cluster))
 
 
 class ReplacementNotifier:

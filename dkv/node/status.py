@@ -127,13 +127,13 @@ class NodeOperations:
 
     def follow(self) -> None:
         """Count and log changes of the leader. Called after each turn (one pass of the node's Raft work)."""
-        leader = self._inside().replica.leader
+        leader = self._require_components().replica.leader
         if leader is not None and leader != self._leader:
             self._leader_changes += 1
             self._leader = leader
-            log.info("%s leads in term %d", name_in(leader), self._inside().replica.term)
+            log.info("%s leads in term %d", name_in(leader), self._require_components().replica.term)
 
-    def _inside(self) -> Components:
+    def _require_components(self) -> Components:
         if self._mending is not None:
             raise NotReady(f"{DAMAGED} Nothing was done; ask another node.", retry_after_s=1.0)
         if self._components is None:
@@ -143,12 +143,12 @@ class NodeOperations:
     # ---- Queries
 
     def leader(self) -> LeaderHint | None:
-        components = self._inside()
+        components = self._require_components()
         return components.directory.hint(components.replica.leader)
 
     def hashkv(self) -> dict[str, Any]:
         """Return each local replica's applied index and digest (state hash). At equal indexes, all digests match."""
-        components = self._inside()
+        components = self._require_components()
         return {
             "node": self._config.id,
             "index": components.replica.applied_index,
@@ -287,7 +287,7 @@ class NodeOperations:
         ``others`` lists gossip members that the directory lacks: plain agents, joiners, and nodes that left or were
         wiped.
         """
-        components = self._inside()
+        components = self._require_components()
         status = components.replica.status()
         members = {member.identity: member for member in components.directory.members()}
         unknown = [voter for voter in status.voters if voter not in members]
@@ -401,7 +401,7 @@ class NodeOperations:
         )
 
     async def backup(self, deadline: float) -> Any:
-        self._inside()
+        self._require_components()
         assert self.backups is not None, "components without backups"
         return await self.backups.begin(deadline)
 
@@ -409,19 +409,19 @@ class NodeOperations:
         return None if self.histories is None else await self.histories.find(index, deadline)
 
     async def shards(self, *, figures: bool) -> dict[str, Any]:
-        sharding = self._inside().sharding
+        sharding = self._require_components().sharding
         document = overview.shards(sharding.routing)
         return overview.with_figures(document, await sharding.balancer.reports()) if figures else document
 
     # ---- Changes
 
     async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
-        balancer = self._inside().sharding.balancer
+        balancer = self._require_components().sharding.balancer
         await (balancer.move(order, deadline) if isinstance(order, MoveOrder) else balancer.configure(order, deadline))
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint:
         """Transfer the leadership to the voter named ``target``, or without one to the most up-to-date voter."""
-        components = self._inside()
+        components = self._require_components()
         if not components.replica.is_leader:
             raise components.store.not_leader()
         voters = [voter for voter in components.replica.status().voters if name_in(voter) == target]
@@ -436,14 +436,14 @@ class NodeOperations:
         return leader
 
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer:
-        return await self._inside().membership.join(request, deadline)
+        return await self._require_components().membership.join(request, deadline)
 
     async def remove(self, name: str, deadline: float) -> None:
-        await self._inside().membership.remove(name, deadline)
+        await self._require_components().membership.remove(name, deadline)
 
     async def leave(self, deadline: float) -> None:
         """Leave the cluster, and stop the node once it has been removed."""
-        await self._inside().membership.leave(deadline)
+        await self._require_components().membership.leave(deadline)
         self._stop("left the cluster")
 
 

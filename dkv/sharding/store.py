@@ -174,7 +174,7 @@ class ShardedStore:
         slots = _slots_of(commands)
         group = self._group_of(slots)
         local = self._routing.local.get(group)
-        if local is not None and local.replica.is_leader and self._count(local, slots):
+        if local is not None and local.replica.is_leader and self._count_if_owned(local, slots):
             return local.store.take_write(commands, _ShortWrite(self, commands, ticket, deadline), deadline)
         self._redirect(group, slots)
         self.tasks.spawn(self.long_write(commands, deadline), ticket)
@@ -194,7 +194,7 @@ class ShardedStore:
         slots = _slots_of(commands)
         local = self._routing.local.get(self._group_of(slots))
         queue = None if local is None else local.store.write_queue(commands, group)
-        return queue if local is not None and queue is not None and self._count(local, slots) else None
+        return queue if local is not None and queue is not None and self._count_if_owned(local, slots) else None
 
     def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         owners, places = self._routing.owners, dict[GroupId, list[int]]()
@@ -286,7 +286,7 @@ class ShardedStore:
         slots, freshness = [slot_of(key) for key in keys], Freshness(level, freshness_s)
         group, needs_leader = self._group_of(slots), level is Level.WEAK or level is Level.STRONG
         local = None if group == _SEVERAL else self._routing.serving(group)
-        if local is not None and (local.replica.is_leader or not needs_leader) and self._count(local, slots):
+        if local is not None and (local.replica.is_leader or not needs_leader) and self._count_if_owned(local, slots):
             short = _ShortRead(self, local, keys, freshness, ticket, deadline)
             with suppress(SlotMoved):
                 return local.store.begin_read(keys, level, short, deadline=deadline, freshness_s=freshness_s)
@@ -300,7 +300,7 @@ class ShardedStore:
         slots = [slot_of(key) for key in keys]
         owner = self._group_of(slots)
         local = None if owner == _SEVERAL or (group and group != owner) else self._routing.serving(owner)
-        return local.store if local is not None and self._count(local, slots) else None
+        return local.store if local is not None and self._count_if_owned(local, slots) else None
 
     async def long_read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> ReadReply:
         rows = await self._snapshot_reads.read(keys, freshness, deadline)
@@ -339,7 +339,7 @@ class ShardedStore:
                 return _SEVERAL
         return group
 
-    def _count(self, local: LocalGroup, slots: list[int]) -> bool:
+    def _count_if_owned(self, local: LocalGroup, slots: list[int]) -> bool:
         """Return whether the local replica already owns the first slot and, if so, count the request as this node's
         load.
         """

@@ -137,7 +137,7 @@ class Feed:
         self._groups: Groups | None = None
         self._deferred: list[Beginning] = []
         self._contact = Contact()
-        host.after_turn.append(self._follow)
+        host.after_turn.append(self._after_turn)
 
     def shard(self, groups: Groups) -> None:
         """Switch from the home group to all groups, because the cluster is sharded now. Open watches continue."""
@@ -150,7 +150,7 @@ class Feed:
         self._followers.append(follower)
         self.audience = audience
 
-    def _follow(self) -> None:
+    def _after_turn(self) -> None:
         if is_watched := self._followers and self.audience():
             self._replica.attend()
         if self._groups is not None:

@@ -81,7 +81,7 @@ class ShardedFeed:
         )
         self._mirrors: dict[Mirror, asyncio.Task[None]] = {}
         self._is_awake = self._was_used = self._holds_back = False
-        self._beginning = self._rounds = 0
+        self._starting_count = self._rounds = 0
         self._present: tuple[int, Offsets] = (0, ())
         self._round: asyncio.Event | None = None
         self._news = asyncio.Event()
@@ -105,7 +105,7 @@ class ShardedFeed:
 
     async def _linger(self) -> None:
         self._was_used = True
-        while self._was_used or self._beginning or self._feed.audience():
+        while self._was_used or self._starting_count or self._feed.audience():
             self._was_used = bool(self._feed.audience())
             await asyncio.sleep(LINGER_S)
         mirrors, self._mirrors, self._is_awake = self._mirrors, {}, False
@@ -168,7 +168,7 @@ class ShardedFeed:
         if not self._is_awake:
             self._merge.begin([self._feed.home])
             self._wake(from_start=False)
-        self._beginning += 1
+        self._starting_count += 1
         try:
             async with asyncio.timeout(self._routing.clock.until(deadline)):
                 return await (self._resume(places, deadline) if places else self._now(deadline))
@@ -176,7 +176,7 @@ class ShardedFeed:
             text = "Not all groups have answered this node in time. No watch was begun; ask another node, or again."
             raise (not_there_yet() if places else Timeout(text, outcome=Outcome.NOT_APPLIED)) from None
         finally:
-            self._beginning -= 1
+            self._starting_count -= 1
             self._was_used = True
 
     async def _now(self, deadline: float) -> Offsets:

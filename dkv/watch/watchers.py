@@ -150,7 +150,7 @@ class Watchers:
         self._owed = 0.0
         """The number of heartbeats still to be scheduled. Its fraction carries over to the next beat."""
         self._leaving: list[tuple[Watcher, DkvError]] = []
-        self._heard = source.published
+        self._last_published = source.published
         self._progress: tuple[Offsets, bytes] = ((), b"")
         self._beats = self._budget = 0
         self._counted = {at: track.history.count for at, track in enumerate(source.tracks)}
@@ -163,7 +163,7 @@ class Watchers:
     def add(self, watcher: Watcher, prefix: str, place: Offsets) -> None:
         """Add a watcher that is to get all changes after ``place``. The history must still have them."""
         if not self._all:
-            self._heard = self._source.published
+            self._last_published = self._source.published
         self._all.add(watcher)
         self._ready.append(Cohort(prefix, place, watcher))
 
@@ -206,7 +206,7 @@ class Watchers:
 
     def follow(self) -> bool:
         """Wake the cohorts whose prefixes match newly published changes. Returns whether ``step`` has work."""
-        heard, self._heard = self._heard, self._source.published
+        heard, self._last_published = self._last_published, self._source.published
         self._ready += self._early.values()
         self._early = {}
         if self._idle and not self._source.reaches(heard):  # A snapshot was installed, which replaced the history.
@@ -273,7 +273,7 @@ class Watchers:
         self._budget -= 1
         if not cohort.watchers:
             return False
-        if cohort.place == self._heard:
+        if cohort.place == self._last_published:
             self._mark_idle(cohort)
             return False
         if not self._source.reaches(cohort.place):
@@ -289,7 +289,7 @@ class Watchers:
             self._budget -= count // CHANGES_PER_WRITE
             return True
         has_moved, cohort.place = cohort.place != cohort.until, cohort.until
-        if cohort.place == self._heard:
+        if cohort.place == self._last_published:
             self._mark_idle(cohort)
         elif not has_moved:
             other = self._early.get((cohort.prefix, cohort.place))
@@ -313,7 +313,7 @@ class Watchers:
     def _send_heartbeat(self, watcher: Watcher) -> None:
         cohort = watcher.cohort
         if cohort is not None and (cohort.is_idle or self._is_early(cohort)):
-            place = self._heard if cohort.is_idle else cohort.place
+            place = self._last_published if cohort.is_idle else cohort.place
             self._write(watcher, self._progress_at(place), place)
 
     def _write(self, watcher: Watcher, data: bytes, until: Offsets) -> None:
@@ -334,7 +334,7 @@ class Watchers:
     def _send_away(self, watcher: Watcher, why: DkvError) -> None:
         cohort = watcher.cohort
         if cohort is not None:
-            self.end(watcher, self._wording.farewell(self._heard if cohort.is_idle else None, why))
+            self.end(watcher, self._wording.farewell(self._last_published if cohort.is_idle else None, why))
 
     def _progress_at(self, place: Offsets) -> bytes:
         if self._progress[0] != place:

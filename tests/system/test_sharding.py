@@ -198,7 +198,7 @@ def test_a_group_for_each_node_takes_pipelines_shared_calls_and_split_batches(st
                 await client.set(key, key)
             await asyncio.gather(*(client.set(key, key) for key in KEYS))
             assert await asyncio.gather(*map(client.get, KEYS)) == KEYS
-            pool = (await client._lease()).pool
+            pool = (await client._resources()).pool
             assert {group for node in pool._nodes.values() for group, _ in node.shared} == {1, 2, 3}
             home = leading(nodes).ready["rest"]  # It relays the keys of the other groups.
             steps = draw_steps(random.Random(1), "s", 0, 100)

@@ -62,7 +62,7 @@ class Tasks:
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn = spawn
-        self._running: set[asyncio.Task[Any]] = set()
+        self._started_driver: set[asyncio.Task[Any]] = set()
         self._ended = False
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -72,7 +72,7 @@ class Tasks:
     async def end(self) -> None:
         """Cancel all tasks except the calling one, and wait for them."""
         self._ended = True
-        running = self._running - {asyncio.current_task()}
+        running = self._started_driver - {asyncio.current_task()}
         for task in running:
             task.cancel()
         if running:
@@ -84,14 +84,14 @@ class Tasks:
             return
         task = asyncio.current_task()
         assert task is not None, "a coroutine without a task"
-        self._running.add(task)
+        self._started_driver.add(task)
         try:
             await work
         except asyncio.CancelledError:
             if not self._ended:
                 raise
         finally:
-            self._running.discard(task)
+            self._started_driver.discard(task)
 
 
 __all__ = ["Agent", "MemberView"]
@@ -186,13 +186,13 @@ class Agent:
                 self._kernel.serf.set_tags(tags)
         except Leaving:
             return  # The tags of a leaving member do not matter.
-        self._running.wake()
+        self._started_driver.wake()
 
     def force_leave(self, name: str) -> None:
         """Mark a failed member as left. A member that is in fact alive refutes this."""
         if self._kernel is not None:
             self._kernel.serf.force_leave(name, self._clock.now())
-            self._running.wake()
+            self._started_driver.wake()
 
     def call(self, address: Address) -> None:
         """Exchange member lists with the member at ``address`` now, because it may not know this one."""
@@ -208,7 +208,7 @@ class Agent:
             return
         self._leaving = True
         self._kernel.serf.leave(self._clock.now())
-        self._running.wake()
+        self._started_driver.wake()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._departed.wait()
@@ -322,7 +322,7 @@ class Agent:
             self._settle_name(event)
 
     def _settle(self, now: float) -> None:
-        serf = self._serving.serf
+        serf = self._started_kernel.serf
         if serf.stage is not Stage.STAYING:
             self._memory.note_leave()
         if serf.roster_version == self._roster_version:
@@ -345,7 +345,7 @@ class Agent:
             self._journal.write(Level.WARN, f"another member uses our name {self._name}, but {counted}: we stay")
             return
         self._journal.write(Level.ERR, f"our name {self._name} belongs to another member ({counted}): we are silent")
-        self._running.close()
+        self._started_driver.close()
         self._departed.set()  # A later ``leave`` has nothing to wait for.
         self._on_name_lost()
 
@@ -363,12 +363,12 @@ class Agent:
     # --- helpers ------------------------------------------------------------------------------------------------------
 
     @property
-    def _serving(self) -> Kernel:
+    def _started_kernel(self) -> Kernel:
         assert self._kernel is not None, "not started"
         return self._kernel
 
     @property
-    def _running(self) -> Driver:
+    def _started_driver(self) -> Driver:
         assert self._driver is not None, "not started, or stopped"
         return self._driver
 

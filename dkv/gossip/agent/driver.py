@@ -108,11 +108,11 @@ class Driver:
             self._wake.cancel()
             self._wake = None
         try:
-            self._empty(self._clock.now())
+            self._drain_kernel(self._clock.now())
         finally:  # Even if a handler raised: without its timer, this member would be declared dead.
             self._set_timer()
 
-    def _empty(self, now: float) -> None:
+    def _drain_kernel(self, now: float) -> None:
         while (event := self._kernel.next_event(now)) is not None:
             self._deliver(event, now)
         self._settle(now)

@@ -164,7 +164,7 @@ class Claims:
             assert known is not None, f"nobody to be in conflict with {claim.node}"
             self._emit(NameConflict(described(known), described(node)))
         elif verdict is Verdict.INQUIRE:
-            self._inquire(node, now)
+            self._ping_former_address(node, now)
         else:
             self._believe_alive(node, now)
 
@@ -178,10 +178,10 @@ class Claims:
             suspicion = self._suspicions[claim.node]
             if suspicion.confirm(claim.from_node):
                 self._timers.set(Timer.SUSPICION, max(now, suspicion.due), claim.node)
-                self._tell(claim.node, claim)
+                self._broadcast(claim.node, claim)
         elif verdict is Verdict.ACCEPT:
             assert known is not None, f"a suspicion of the stranger {claim.node}"
-            self._tell(claim.node, claim)
+            self._broadcast(claim.node, claim)
             suspicion = Suspicion(self._profile, len(self._members), claim.from_node, now)
             self._suspicions[claim.node] = suspicion
             self.suspicions += 1
@@ -197,7 +197,7 @@ class Claims:
         elif verdict is Verdict.ACCEPT:
             assert known is not None, f"the death of the stranger {claim.node}"
             self._end_suspicion(claim.node)
-            self._tell(claim.node, claim)
+            self._broadcast(claim.node, claim)
             left = claim.from_node == claim.node
             gone = self._replace(known, State.LEFT if left else State.DEAD, claim.incarnation, now)
             self._emit(MemberLeft(described(gone)) if left else MemberFailed(described(gone)))
@@ -223,7 +223,7 @@ class Claims:
         identity_in = self._moves.identity_in
         return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
 
-    def _inquire(self, former: NodeState, now: float) -> None:
+    def _ping_former_address(self, former: NodeState, now: float) -> None:
         """Handle a claim that places this member at another address: ping that address, and if it is silent, take over.
 
         An answer means that a copy of this member runs there, which is reported as a name conflict. Without the ping,
@@ -265,7 +265,7 @@ class Claims:
             return
         self._end_suspicion(node.node)
         self._members.put(node, now)
-        self._tell(node.node, announcement(node))
+        self._broadcast(node.node, announcement(node))
         if known is None or known.state in GONE:
             self._emit(MemberJoined(described(node)))
         elif (known.meta, known.address) != (node.meta, node.address):
@@ -280,7 +280,7 @@ class Claims:
         if self._suspicions.pop(name, None) is not None:
             self._timers.cancel(Timer.SUSPICION, name)
 
-    def _tell(self, name: str, claim: Alive | Suspect | Dead) -> None:
+    def _broadcast(self, name: str, claim: Alive | Suspect | Dead) -> None:
         self._broadcasts.queue(encode(claim), name)
 
     def _is_reclaimable(self, known: NodeState, now: float) -> bool:

@@ -217,7 +217,7 @@ class ShardingBenchmark:
             return "" if busiest >= BUSIEST_MIN else f"the busiest node used only {busiest:.0%} of its share"
 
         try:
-            block = await self._counted(nodes, self._sets, CLIENTS_PER_NODE * size, limited, idleness)
+            block = await self._verified_block(nodes, self._sets, CLIENTS_PER_NODE * size, limited, idleness)
         except Unreliable as error:
             self._runner.remark(str(error))
             return
@@ -245,9 +245,11 @@ class ShardingBenchmark:
             yield nodes
 
     async def _block(self, nodes: ShardedNodes, work: Work, clients: int, duration_s: float) -> RoutedBlock:
-        return await self._counted(nodes, work, clients, lambda load: nodes.measure(load, asyncio.sleep(duration_s)))
+        return await self._verified_block(
+            nodes, work, clients, lambda load: nodes.measure(load, asyncio.sleep(duration_s))
+        )
 
-    async def _counted(
+    async def _verified_block(
         self,
         nodes: ShardedNodes,
         work: Work,

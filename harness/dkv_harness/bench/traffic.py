@@ -106,17 +106,17 @@ def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
         for place in range(DRAWS):
             (get if rng.random() * 100 < READS_PER_CENT[operation] else put)(key(place % cell.keys))
     else:
-        for number in _in_turn(cell.keys, rng):
+        for number in _key_numbers(cell.keys, rng):
             (put if operation == "set" else get)(key(number))
     return writer.done()
 
 
-def _in_turn(keys: int, rng: random.Random) -> Sequence[int]:
+def _key_numbers(keys: int, rng: random.Random) -> Sequence[int]:
     return range(keys) if keys <= DISTINCT_MAX else rng.sample(range(keys), DISTINCT_MAX)
 
 
 def _batches(cell: Cell, dialect: Dialect, values: Values, rng: random.Random) -> Traffic:
-    keys = [key(number) for number in _in_turn(cell.keys, rng)]
+    keys = [key(number) for number in _key_numbers(cell.keys, rng)]
     chunks = [keys[start : start + BATCH] for start in range(0, len(keys), BATCH)]
     anywhere = cell.target != "leader"
     requests = tuple(dialect.batch([(name, values.of(name)) for name in chunk], anywhere=anywhere) for chunk in chunks)
@@ -125,7 +125,7 @@ def _batches(cell: Cell, dialect: Dialect, values: Values, rng: random.Random) -
 
 def _multi_key(cell: Cell, dialect: FullDialect, values: Values, rng: random.Random) -> Traffic:
     """Build the traffic of scans or transactions, which touch several keys each."""
-    keys = [key(number) for number in _in_turn(cell.keys, rng)]
+    keys = [key(number) for number in _key_numbers(cell.keys, rng)]
     if kind(cell.operation) == "scan":
         requests = [dialect.scan(name, PAGE) for name in keys[: -PAGE or None]]  # each is followed by a full page
     else:

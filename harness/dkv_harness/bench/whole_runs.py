@@ -99,8 +99,8 @@ class Measure:
 
 
 def measures(a: Sequence[Sample], b: Sequence[Sample], rate_factor: float) -> Iterator[Measure]:
-    """Yield the measures to compare: the rate, and each percentile with BEHIND_MIN requests above it in both tests."""
+    """Yield the measures to compare: the rate, and each percentile with TAIL_COUNT_MIN requests above it in both tests."""
     yield Measure("/s", rate, True, rate_factor)
     for per_cent in PERCENTILES:
-        if round(min(_ended(a), _ended(b)) * (100 - per_cent) / 100) >= statistics.BEHIND_MIN:
+        if round(min(_ended(a), _ended(b)) * (100 - per_cent) / 100) >= statistics.TAIL_COUNT_MIN:
             yield Measure(f"ms p{per_cent:g}", partial(percentile_ms, per_cent), False, TAIL_FACTOR)

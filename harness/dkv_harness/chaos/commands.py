@@ -210,7 +210,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
             return _shrink(options, out, setting)
         if options["seeds"]:
             return _many(options, out, setting)
-        pair = _known(options["replay"], setting) if options["replay"] else _drawn(options, setting)
+        pair = _load_earlier_plan(options["replay"], setting) if options["replay"] else _drawn(options, setting)
         out = options["out"] or Path(f"{out}-{pair[0].seed}")
         verdict = execute(pair, out, setting)
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
@@ -319,7 +319,7 @@ def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fu
     return usual_s if asked_s is None else None if asked_s == math.inf else asked_s
 
 
-def _known(run: Path, setting: Setting) -> Pair:
+def _load_earlier_plan(run: Path, setting: Setting) -> Pair:
     """Load the plan of an earlier run. Raises UsageError if one of its faults cannot be injected here."""
     pair = load_plan(run)
     system, means = pair[0].system, _means(pair[0].system, setting)
@@ -486,7 +486,7 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     give_up = time.monotonic() + options["shrink_s"]
     trials = _Trials(out, replace(setting, as_json=True, keep_going=False, hold=False), names, say)
     shrinker = Shrinker(trials.run, options["reruns"], say, lambda: time.monotonic() < give_up)
-    pair = _known(original, setting)
+    pair = _load_earlier_plan(original, setting)
     say(
         f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; a line a run"
     )

@@ -135,16 +135,17 @@ Move = tuple[int, int, int]
 """The result of placing an action: the new state, the new mask of placed actions, and a mask of observers.
 
 A write may be placed next only if the new state is seen, since otherwise that write would hide it (rule 4). The
-observers in the third field do not count as seeing it. If the third field is ANYBODY, a write may follow in any case.
+observers in the third field do not count as seeing it. If the third field is ALWAYS_SEEN, a write may follow in any
+case.
 """
-ANYBODY: Final = -1
+ALWAYS_SEEN: Final = -1
 Row = tuple[int, int, int, int, bool, int]
 """An action that may be placed in a given state.
 
 The fields are its bit, the mask of the equivalent actions that go first (rule 6), its index, the state after it,
 whether it is known, and the mask of the actions that must be placed by then (rule 10).
 """
-NOBODY_CAN: Final = -1
+IMPOSSIBLE: Final = -1
 """The result of ``_placed_before`` for a state that no configuration may produce yet."""
 
 
@@ -203,7 +204,7 @@ class Moves:
             elif waiting & ~placed and not makers & ~placed:
                 continue  # rule 3: the present state is still needed
             elif kind is not STEPS or after != DEAD or not self._prospects.hopeless(mask):
-                moves.append((after, placed, ANYBODY if known and kind is not STEPS else 0))
+                moves.append((after, placed, ALWAYS_SEEN if known and kind is not STEPS else 0))
         return moves
 
     def _rows_at(self, state: int) -> list[Row]:
@@ -225,7 +226,7 @@ class Moves:
             if not known and after == state and kind is not SETS:
                 continue  # rule 7: it leaves the state as it was
             first = self._placed_before(after)
-            if first != NOBODY_CAN:
+            if first != IMPOSSIBLE:
                 rows.append((bit, earlier, index, after, known, first))
         return rows
 
@@ -235,7 +236,7 @@ class Moves:
         if stays is None or stays.until[state] < self._moment:
             return 0
         if stays.not_before[state] > self._moment:
-            return NOBODY_CAN
+            return IMPOSSIBLE
         until, cluster, problem, first = stays.until[state], stays.cluster[state], self._problem, 0
         for deadline, index in self._open:
             if deadline >= until:

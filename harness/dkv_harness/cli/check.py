@@ -64,7 +64,7 @@ def _model(context: click.Context, parameter: click.Parameter, name: str | None)
         raise click.BadParameter(f"{name} cannot be used: {type(error).__name__}: {error}") from error
 
 
-def _by_key(context: click.Context, parameter: click.Parameter, told: str | None) -> dict[str, Any]:
+def _parse_initial_values(context: click.Context, parameter: click.Parameter, told: str | None) -> dict[str, Any]:
     if told is None:
         return {}
     wanted = 'give a JSON object such as {"x": 1}, or a file with one'
@@ -104,7 +104,7 @@ def _by_key(context: click.Context, parameter: click.Parameter, told: str | None
 @click.option(
     "--initial-values",
     metavar="JSON|FILE",
-    callback=_by_key,
+    callback=_parse_initial_values,
     help='Initial values by key or account: {"x": 1, "y": 2}.',
 )
 @click.option("--allow-negative-balances", is_flag=True, help="The accounts of a bank may be overdrawn.")

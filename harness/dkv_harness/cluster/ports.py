@@ -147,7 +147,7 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
         with ExitStack() as stack:
             held = [] if block is None else [stack.enter_context(closing(block))]
             try:
-                held += [kept for number in wanted for kept in _kept(stack, ports_of(number, offset))]
+                held += [kept for number in wanted for kept in _hold_node(stack, ports_of(number, offset))]
             except Taken:
                 continue
             stack.pop_all()
@@ -161,14 +161,14 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
 def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
     """Hold exactly these ports. ``nodes`` has the ports of each node, with its REST port first. Raises Taken."""
     with ExitStack() as stack:
-        held = [kept for ports in nodes for kept in _kept(stack, ports)]
+        held = [kept for ports in nodes for kept in _hold_node(stack, ports)]
         if (block := claim(offset)) is not None:  # Another cluster may have claimed the block meanwhile.
             held.append(block)
         stack.pop_all()
         return Held(offset, held)
 
 
-def _kept(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
+def _hold_node(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
     """Claim one node and hold its ports. The holders are added to ``stack``. Raises Taken."""
     if (node := claim(f"node/{ports[0]}")) is None:
         raise Taken(ports[0])

@@ -20,7 +20,7 @@ POLL_S = 0.05
 """The interval at which a watched process is polled, where the kernel cannot notify us of its end."""
 THROTTLE_PERIOD_S = 0.1
 """The length of one stop-and-run cycle of a throttled process. It equals the default period of a Linux cgroup."""
-_orphans: subprocess.Popen[bytes] | None = None
+_orphan_killer: subprocess.Popen[bytes] | None = None
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:
@@ -40,12 +40,14 @@ def die_with_parent(parent_pid: int) -> Callable[[], None]:
 
 def _orphan_registration() -> Callable[[], bool]:
     """Start ``orphans.py`` unless it is running. Return a function that a child calls to register its pid there."""
-    global _orphans
-    if _orphans is None or _orphans.poll() is not None:
+    global _orphan_killer
+    if _orphan_killer is None or _orphan_killer.poll() is not None:
         program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
-        _orphans = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True)
-    assert _orphans.stdin is not None, "the pipe was asked for"
-    pipe = _orphans.stdin.fileno()
+        _orphan_killer = subprocess.Popen(
+            program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
+        )
+    assert _orphan_killer.stdin is not None, "the pipe was asked for"
+    pipe = _orphan_killer.stdin.fileno()
     return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
 
 

@@ -102,7 +102,7 @@ class Disk:
     def flush_all(self) -> None:
         """Make everything durable. Afterwards the real folder may be changed directly, as long as no node runs."""
         with self._lock:
-            self._let_go(self._log.flush_all())
+            self._release_undo_data(self._log.flush_all())
 
     def cut_power(self, tearing: random.Random | None = None, writeback_s: float = math.inf) -> Loss:
         """Simulate a power loss: undo the unflushed changes that are younger than ``writeback_s``.
@@ -115,7 +115,7 @@ class Disk:
             self.power_losses += 1
             self._inodes.clear()
             self._lock.notify_all()
-            self._let_go(self._log.age(time.monotonic() - writeback_s))
+            self._release_undo_data(self._log.age(time.monotonic() - writeback_s))
             lost = self._log.lose(tearing)
             for write in lost.writes:
                 os.ftruncate(self._written[write.inode], write.old_size_bytes)
@@ -125,7 +125,7 @@ class Disk:
             for change in lost.names:
                 self._undo(change)
             paths = {inode: path or self.path_of(self._written[inode]) for inode, path in paths.items()}
-            self._let_go(Durable([*self._written], lost.kept_names))
+            self._release_undo_data(Durable([*self._written], lost.kept_names))
             told = _in_words(lost, paths)
             return Loss(len(lost.writes), len(lost.names), lost.torn, self._is_used, len(lost.kept_names), told)
 
@@ -214,7 +214,7 @@ class Disk:
                 self.effects += 1
                 self._lock.wait_for(lambda: self._faults is not faults or not self._has_power, faults.fsync_delay_s)
             self._admit(needs_room=False)
-            self._let_go(self._log.flush(os.fstat(descriptor).st_ino, self.path_of(descriptor) or ""))
+            self._release_undo_data(self._log.flush(os.fstat(descriptor).st_ino, self.path_of(descriptor) or ""))
 
     # ---- Names
 
@@ -237,7 +237,7 @@ class Disk:
             if not self._has_power:
                 raise error_of(errno.EIO)
             folder = self._folder(path)
-            self._named(NameChange(path, None, frozenset({folder}), self._keep(path)))
+            self._log_name_change(NameChange(path, None, frozenset({folder}), self._move_to_removed(path)))
 
     def rename(self, old: str, new: str) -> None:
         with self._lock:
@@ -246,14 +246,14 @@ class Disk:
             is_taken = os.path.lexists(self._real(new))
             if is_taken and self._inode(new) == self._inode(old):
                 return
-            kept = self._keep(new) if is_taken else None
+            kept = self._move_to_removed(new) if is_taken else None
             try:
                 os.rename(self._real(old), self._real(new))
             except OSError:
                 if kept is not None:
                     self._bring_back(kept, new)
                 raise
-            self._named(NameChange(old, new, inodes, kept))
+            self._log_name_change(NameChange(old, new, inodes, kept))
 
     def exchange(self, one: str, other: str) -> None:
         """Swap the names of two files or folders."""
@@ -261,7 +261,7 @@ class Disk:
             self._admit(needs_room=False)
             inodes = frozenset({self._folder(one), self._folder(other), self._inode(one), self._inode(other)})
             self._swap(one, other)
-            self._named(NameChange(one, other, inodes, is_exchange=True))
+            self._log_name_change(NameChange(one, other, inodes, is_exchange=True))
 
     def _real(self, path: str) -> str:
         return self._root + path
@@ -297,20 +297,20 @@ class Disk:
         self._is_used = True
         if write.inode not in self._written:
             self._written[write.inode] = os.dup(descriptor)
-        self._let_go(self._log.wrote(replace(write, at_s=time.monotonic())))
+        self._release_undo_data(self._log.wrote(replace(write, at_s=time.monotonic())))
 
-    def _named(self, change: NameChange) -> None:
-        self._let_go(self._log.named(replace(change, at_s=time.monotonic())))
+    def _log_name_change(self, change: NameChange) -> None:
+        self._release_undo_data(self._log.named(replace(change, at_s=time.monotonic())))
 
     def _make(self, path: str, make: Callable[[str], None], owner: Owner | None) -> None:
         with self._lock:
             self._admit(needs_room=True)
             make(real := self._real(path))
-            self._named(NameChange(None, path, frozenset({self._folder(path), self._inode(path)})))
+            self._log_name_change(NameChange(None, path, frozenset({self._folder(path), self._inode(path)})))
             if owner is not None and owner != (os.geteuid(), os.getegid()):
                 os.chown(real, *owner, follow_symlinks=False)
 
-    def _keep(self, path: str) -> str:
+    def _move_to_removed(self, path: str) -> str:
         """Move a file or an empty folder into ``removed``, where the node cannot see it. Return its new path."""
         real, kept = self._real(path), f"{self._removed}/{next(self._numbers)}"
         if stat.S_ISDIR((found := os.lstat(real)).st_mode) and os.listdir(real):
@@ -339,12 +339,12 @@ class Disk:
         if change.kept is not None:
             self._bring_back(change.kept, change.paths[-1])
 
-    def _let_go(self, durable: Durable) -> None:
+    def _release_undo_data(self, durable: Durable) -> None:
         for inode in durable.files:
             os.close(self._written.pop(inode))
         for kept in (change.kept for change in durable.names if change.kept is not None):
             if (found := os.lstat(kept)).st_nlink == 1:
-                self._let_go(self._log.write_back(found.st_ino))
+                self._release_undo_data(self._log.write_back(found.st_ino))
             self._kept_links -= Counter([found.st_ino])
             _remove(kept)
 

@@ -86,7 +86,7 @@ class HistoryChecker:
         elif judgement.validity is Validity.INVALID:
             check = self._explained = self._explained or self._explain(judgement)
         else:
-            check = _undecided(judgement)
+            check = _without_violation(judgement)
         tells = last or check.validity is Validity.INVALID
         return CheckerReport(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
 
@@ -127,7 +127,7 @@ def _violation(name: str, told: Explanation, detail: dict[str, Any]) -> Check:
     )
 
 
-def _undecided(judgement: Judgement) -> Check:
+def _without_violation(judgement: Judgement) -> Check:
     """Return the check for a history without violations: valid, or unknown with the keys that were not decided."""
     detail = {"keys": len(judgement.keys), "width": max((v.width for v in judgement.keys.values()), default=0)}
     if judgement.validity is Validity.VALID:

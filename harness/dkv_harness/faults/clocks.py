@@ -50,12 +50,14 @@ class ClockKind(Kind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         facts = {}
         for name in nodes:
-            facts[name] = await self._told(world, name)
+            facts[name] = await self._clock_state(world, name)
             await world.require(name, lambda n: world.node_clocks.clock(n, {self.which: dict(fault.parameters)}))
         return Injection(nodes, at_s=world.clock(), facts=facts)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        words = [self.holds(fault, injection.facts[name], await self._told(world, name)) for name in injection.nodes]
+        words = [
+            self.holds(fault, injection.facts[name], await self._clock_state(world, name)) for name in injection.nodes
+        ]
         return bool(words) and all(words)
 
     def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
@@ -69,7 +71,7 @@ class ClockKind(Kind):
     def cure(self, fault: Fault) -> Mapping[str, Any]:
         return {}
 
-    async def _told(self, world: World, name: str) -> Mapping[str, float]:
+    async def _clock_state(self, world: World, name: str) -> Mapping[str, float]:
         states: list[Mapping[str, Any]] = []
 
         async def ask(node: str) -> None:

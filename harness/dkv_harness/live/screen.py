@@ -59,10 +59,10 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
     log = LOG if width >= WIDE else 0
     lane = max(LANE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
     whose = "group 1" if dashboard.placement else "leader"
-    head = ["  ".join(_set(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
+    head = ["  ".join(_padded(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
     for row, card in enumerate(shown):
-        line = Text("  ".join(_set(title, column[row], sizes) for title, column in cells.items()))
+        line = Text("  ".join(_padded(title, column[row], sizes) for title, column in cells.items()))
         line.stylize(CONDITION_STYLE.get(card.standing) or term_style(card.term or 0))
         if card.leads:
             line.stylize("bold reverse")
@@ -83,7 +83,7 @@ def term_style(term: int) -> str:
     return TERM_STYLES[term % len(TERM_STYLES)]
 
 
-def _set(title: str, text: str, sizes: dict[str, int]) -> str:
+def _padded(title: str, text: str, sizes: dict[str, int]) -> str:
     room = " " * (sizes[title] - cell_len(text))
     return room + text if title in NUMBERS else text + room
 

@@ -77,15 +77,15 @@ class Workers:
 
         Locust itself does that only a minute after a worker dies, and not always in the other cases.
         """
-        runner, dealt_to = self._runner, self._alive()
+        runner, distributed_to = self._runner, self._alive()
         self._ready.clear()
         self._reported_s.clear()
         self.lost_users_s = 0.0
         while True:
             gevent.sleep(REPORT_S)
             self._give_up_silent()
-            if runner.state == STATE_RUNNING and (alive := self._alive()) and alive != dealt_to:
-                dealt_to = alive
+            if runner.state == STATE_RUNNING and (alive := self._alive()) and alive != distributed_to:
+                distributed_to = alive
                 runner.start(runner.target_user_count, runner.spawn_rate)
 
     def _give_up_silent(self) -> None:
@@ -126,7 +126,7 @@ class Master:
     """
 
     def __init__(self, runner: Any, send: Callable[..., None], set_rate: Callable[..., object]) -> None:
-        self._runner, self._send, self._set_rate = runner, send, set_rate
+        self._runner, self._fill_report, self._set_rate = runner, send, set_rate
         self._delayed: Any = None
         self._order: Mapping[str, Any] = {}
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
@@ -134,7 +134,7 @@ class Master:
 
     def report(self, question: int | None = None, ready: str = "") -> None:
         data = {"question": question, "ready": ready}
-        self._send(data)
+        self._fill_report(data)
         self._runner.send_message(REPORT, data)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:

@@ -206,7 +206,7 @@ def confidence_max(count: int) -> float:
 
 def of_median(values: Sequence[float], rng: Random, resamples: int = RESAMPLES) -> Interval:
     """Return a confidence interval for the median of ``values``, such as per-round ratios."""
-    return _bootstrap(lambda: median(_again(values, rng)), min(LEVEL, confidence_max(len(values))), resamples)
+    return _bootstrap(lambda: median(_resample(values, rng)), min(LEVEL, confidence_max(len(values))), resamples)
 
 
 def of_ratio_of_medians(
@@ -218,7 +218,7 @@ def of_ratio_of_medians(
     """
     few = min(len(numerators), len(denominators))
     return _bootstrap(
-        lambda: ratio(median(_again(numerators, rng)), median(_again(denominators, rng))),
+        lambda: ratio(median(_resample(numerators, rng)), median(_resample(denominators, rng))),
         min(LEVEL, confidence_max(few)),
         resamples,
     )
@@ -232,10 +232,12 @@ def of_ratio_of_wholes(
     It uses a quarter of RESAMPLES, because each resample has to compute ``of`` again.
     """
     level = min(LEVEL, confidence_max(min(len(numerators), len(denominators))))
-    return _bootstrap(lambda: ratio(of(_again(numerators, rng)), of(_again(denominators, rng))), level, RESAMPLES // 4)
+    return _bootstrap(
+        lambda: ratio(of(_resample(numerators, rng)), of(_resample(denominators, rng))), level, RESAMPLES // 4
+    )
 
 
-def _again(items: Sequence[Item], rng: Random) -> list[Item]:
+def _resample(items: Sequence[Item], rng: Random) -> list[Item]:
     assert items, "a bootstrap of nothing"
     return rng.choices(items, k=len(items))
 
@@ -252,7 +254,7 @@ def _bootstrap(once: Callable[[], float], level: float, resamples: int) -> Inter
 TOLD: tuple[tuple[float, str], ...] = ((50, "p50"), (90, "p90"), (99, "p99"), (99.9, "p99.9"))
 US_PER_MS = 1_000
 STEPS_PER_NINE = 12
-BEHIND_MIN = 10
+TAIL_COUNT_MIN = 10
 """A percentile is drawn only if at least this many operations were slower."""
 
 Curve = tuple[tuple[float, float], ...]
@@ -279,7 +281,7 @@ def curve(samples: Sequence[Sample]) -> Curve:
     together = HdrHistogram.decode(samples[0].histogram)
     for sample in samples[1:]:
         together.decode_and_add(sample.histogram)
-    last = math.log10(max(1.0, together.get_total_count() / BEHIND_MIN))
+    last = math.log10(max(1.0, together.get_total_count() / TAIL_COUNT_MIN))
     places = [step / STEPS_PER_NINE for step in range(2, math.floor(last * STEPS_PER_NINE) + 1)]
     return tuple((place, together.get_value_at_percentile(100 * (1 - 10.0**-place)) / US_PER_MS) for place in places)
 

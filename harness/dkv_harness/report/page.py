@@ -89,7 +89,7 @@ class Values:
 
     def _list(self, value: list[Any], key: str | None) -> int:
         base, before = self._before.get(key, (0, []))
-        prefix, suffix = _kept(before, value)
+        prefix, suffix = _common_ends(before, value)
         middle = value[prefix : len(value) - suffix]
         if self._elements + len(middle) > SPLICED_ELEMENTS_MAX:
             return self.table.number({"ends": [len(value), *value[:LIST_ENDS], *value[-LIST_ENDS:]]})
@@ -105,7 +105,7 @@ def _rank(element: Any) -> tuple[int, str]:
     return len(text), text
 
 
-def _kept(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]:
+def _common_ends(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]:
     """Return the length of the lists' common prefix, and that of the common suffix of the remainders."""
     shorter = min(len(before), len(value))
     prefix = next((i for i in range(shorter) if before[i] != value[i]), shorter)

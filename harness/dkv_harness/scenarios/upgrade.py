@@ -42,7 +42,7 @@ async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) 
     ``node_command`` starts a node of the new version. None means this installation.
     """
     system = scenario.system
-    old, new = await _release(scenario, system), await _new_release(scenario, node_command)
+    old, new = await _read_release(scenario, system), await _new_release(scenario, node_command)
     await system.install(NODE_COMMAND if node_command is None else words_of(node_command))
     waiting, early = list(system.nodes), []
     async with scenario.load(CLIENT_S):
@@ -61,7 +61,7 @@ async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) 
             waiting.remove(name)
             await scenario.served()
         scenario.expect(
-            "feature level", early or await _not_raised(scenario, new), before=old._asdict(), after=new._asdict()
+            "feature level", early or await _upgrade_problems(scenario, new), before=old._asdict(), after=new._asdict()
         )
         if layout != ONE_GROUP:
             await _shard(scenario, layout)
@@ -93,7 +93,7 @@ async def _releases(system: DkvSystem) -> dict[str, Release]:
     return {name: Release.of(status) for name, status in (await system.statuses(system.nodes)).items()}
 
 
-async def _release(scenario: Scenario, system: DkvSystem) -> Release:
+async def _read_release(scenario: Scenario, system: DkvSystem) -> Release:
     async for _ in scenario.polls():
         if (status := (await system.statuses(["n1"]))["n1"]).version:
             return Release.of(status)
@@ -106,12 +106,12 @@ async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
     reference = DkvSystem(run_dir, 1, node_command=node_command, port_offset=scenario.system.port_offset)
     try:
         await reference.start()
-        return await _release(scenario, reference)
+        return await _read_release(scenario, reference)
     finally:
         await reference.stop()
 
 
-async def _not_raised(scenario: Scenario, new: Release) -> list[str]:
+async def _upgrade_problems(scenario: Scenario, new: Release) -> list[str]:
     """Return what is wrong after the upgrade.
 
     All nodes must reach the new release, and the cluster must accept a transaction, which the first feature level

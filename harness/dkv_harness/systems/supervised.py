@@ -197,7 +197,7 @@ class Supervised:
         if name in self._mounts:
             await asyncio.to_thread(self._mounts[name].flush_all)
 
-    async def _has_refused(self, name: str) -> bool:
+    async def _exited_on_damage(self, name: str) -> bool:
         """Whether the node has exited by itself after a start on damaged files."""
         await self._refresh()
         if (facts := self._facts.get(name)) is None or facts["running"] or facts["asked"] != "start":

@@ -80,7 +80,7 @@ def test_threads_take_turns_and_one_that_gets_none_is_told_why(node):
 @pytest.mark.asyncio
 async def test_tasks_take_turns_and_one_that_gets_none_is_told_why(node):
     async with AsyncClient(node.address, timeout=60.0) as client:
-        queue = (await client._lease()).admission.queue(1, "linearizable")
+        queue = (await client._resources()).admission.queue(1, "linearizable")
         queue.limit = 1
         tasks = [asyncio.create_task(client.get("k")) for _ in range(40)]
         await asyncio.sleep(0)

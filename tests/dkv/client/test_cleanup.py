@@ -119,7 +119,7 @@ def test_a_close_that_is_cancelled_ends_all_scans_and_connections(node: Any, aga
         scans = [client.scan(snapshot=True) for _ in range(2)]
         for scan in scans:
             await anext(scan)
-        lease = await client._lease()
+        lease = await client._resources()
         streams = lease.streams()
         task = asyncio.create_task(client.close())
         await asyncio.to_thread(node.wait_for_requests, 3)

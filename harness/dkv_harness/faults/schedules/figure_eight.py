@@ -40,7 +40,7 @@ RATE_BYTES_S = (5_000_000, 8_000_000)
 """Range of the bandwidth in step 3. A full append then takes most of a second, which is less than the 1.2 s after which
 a leader without replies steps down.
 """
-BROUGHT_S = 1.8
+REPLICATE_S = 1.8
 """The longest duration of step 4. It is enough to replicate one append of the tail and to observe the resulting commit
 index, but not to replicate the whole tail.
 """
@@ -78,7 +78,7 @@ class FigureEight(Kind):
         await world.system.resume([first])
         async with asyncio.TaskGroup() as group:
             group.create_task(world.launch([second]))
-            led = await _brought(world, first)
+            led = await _leads_and_commits(world, first)
             await world.system.kill([first])
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
@@ -118,8 +118,8 @@ async def _apart(world: World, fault: Fault, nodes: Sequence[str], company: Coll
     await world.links.cut(fault.number, sorted(frozenset().union(*links)))
 
 
-async def _brought(world: World, first: str) -> bool:
-    """Wait until ``first`` leads again, and then until it commits something new or BROUGHT_S has passed.
+async def _leads_and_commits(world: World, first: str) -> bool:
+    """Wait until ``first`` leads again, and then until it commits something new or REPLICATE_S has passed.
 
     Returns False if it does not become the leader.
     """
@@ -127,5 +127,5 @@ async def _brought(world: World, first: str) -> bool:
     known = world.view.commit
     if await leader_among(world, [first], world.view.term) is None:
         return False
-    await poll_until(world, BROUGHT_S, lambda: world.view.commit > known)
+    await poll_until(world, REPLICATE_S, lambda: world.view.commit > known)
     return True

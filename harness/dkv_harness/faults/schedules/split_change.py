@@ -68,13 +68,13 @@ class SplitChange(MembersKind):
             new = await leader_among(world, others, 0)
             if new is None:
                 return Injection(nodes, detail=f"no other node took over from {old}", at_s=world.clock())
-            torn = rng.choice([name for name in others if name not in (new, removed)])
-            side = [name for name in others if name != torn]
-            await self._cut(world, fault, both_ways([old, torn], side) | both_ways([old], [torn]))
+            cut_voter = rng.choice([name for name in others if name not in (new, removed)])
+            side = [name for name in others if name != cut_voter]
+            await self._cut(world, fault, both_ways([old, cut_voter], side) | both_ways([old], [cut_voter]))
             await world.links.shape(fault.number, {})
             group.create_task(world.changes.ask_removal(new, old))
             await poll_for(world, WRITES_S)
-            await self._cut(world, fault, both_ways([old, torn], side))
+            await self._cut(world, fault, both_ways([old, cut_voter], side))
             await poll_for(world, AGAIN_S)
         detail = f"{old} was asked to remove {removed}, {new} to remove {old}"
         return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())

@@ -43,10 +43,10 @@ CONFIRMED_S = 1.5
 """The longest wait for all delayed replies to arrive. After it, the leader's appends no longer match the followers'
 logs.
 """
-MENDED_S = 0.6
+APPEND_DELAY_S = 0.6
 """The delay of appends, but not of snapshots, in step 4. A follower that drops its log gets no repair for this long."""
 SILENCE = Shape(loss=1.0)
-MENDED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(delay_s=MENDED_S)})
+APPENDS_DELAYED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(delay_s=APPEND_DELAY_S)})
 WATCHED_S = 2.5
 """The longest wait in step 5. It covers a rejected append, a snapshot and its effect, which take some link delays and a
 retry after one second.
@@ -82,7 +82,7 @@ class ThinMajority(Kind):
         await _press(world, first, 1, MORE_S, lambda: False)
         await world.links.shape(fault.number, slow | dict.fromkeys(lines, SILENCE))
         await poll_until(world, CONFIRMED_S, lambda: _commit(world, first) >= max(_last(world, name) for name in near))
-        await world.links.shape(fault.number, silent | dict.fromkeys(lines, MENDED))
+        await world.links.shape(fault.number, silent | dict.fromkeys(lines, APPENDS_DELAYED))
         shorter = await self._shorter(world, near)
         await world.system.kill([first])
         await world.links.release(fault.number)
