@@ -99,7 +99,7 @@ class Connection(web.RequestHandler):
     def give_away(self) -> asyncio.Transport:
         """Take the transport away from aiohttp, which treats the connection as closed from here on."""
         transport, self.transport = self.transport, None
-        assert transport is not None, "a connection that was lost is given to nobody"
+        assert transport is not None, "give_away was called after the connection was lost"
         self.connection_lost(None)
         return transport
 

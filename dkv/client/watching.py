@@ -159,7 +159,7 @@ def _told(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None
         body = _bodies.decode(fields[b"data"])
         val = b64decode(body.val, validate=True) if body.encoding and body.val is not None else body.val
     except ValueError as error:
-        raise BrokenStream(f"an event that is none ({error})") from error
+        raise BrokenStream(f"a malformed event ({error})") from error
     return token, WatchEvent(body.kind, body.key, val, body.revision, token)
 
 

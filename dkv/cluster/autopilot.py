@@ -175,7 +175,7 @@ def refusal_to_remove(leaver: NodeId, voters: Sequence[NodeId], live: Collection
     staying = [voter for voter in voters if voter != leaver]
     if not staying:
         return (
-            f"{name_in(leaver)} is the last voter: without it the data would have no keeper. Nothing was changed; "
+            f"{name_in(leaver)} is the last voter: without it no node would hold the data. Nothing was changed; "
             "add another node first, or just stop this one."
         )
     needed = len(staying) // 2 + 1

@@ -97,9 +97,9 @@ def unanswered(others: Others) -> Readmission:
 
 def _wait(why: str, others: Others) -> Readmission:
     """Return the decision to wait. Its reason is the clause ``why``, plus advice on which nodes to start."""
-    advice = "All other members run, so none needs a start."
+    advice = "All other members are running."
     if others.silent:
-        advice = f"No answer comes from {_names(others.silent)}: start what is down."
+        advice = f"No answer comes from {_names(others.silent)}: start the nodes that are down."
     if others.refusing:
         advice += f" Running, but damaged or not ready: {_names(others.refusing)}; see dkv status."
     return Readmission(Step.WAIT, f"{why}. {_MEANWHILE} {advice} {_RECOVER}")

@@ -508,7 +508,7 @@ class Node:
             *(seen.member for seen in sightings(gossip_agent.members() if gossip_agent is not None else ())),
         ]
         for name in {member.name for member in known if member.rest == rest}:
-            assert self._faults is not None, "a way that nobody can cut"
+            assert self._faults is not None, "a cut link is awaited without fault injection"
             await self._faults.links.passage(name)
 
     # ---- Damage

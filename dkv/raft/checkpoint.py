@@ -109,14 +109,14 @@ def decode_record_head(head: bytes) -> tuple[int, int] | None:
     if length == _FOOTER_MARK:
         return None
     if length > RECORD_BYTES_MAX:
-        raise CheckpointCorrupt(f"a block of {length} bytes")
+        raise CheckpointCorrupt(f"a block claims the impossible length of {length} bytes")
     return length, crc
 
 
 def check_record(data: bytes | memoryview, length: int, crc: int) -> None:
     """Raise ``CheckpointCorrupt`` unless ``data`` has the given length and CRC."""
     if len(data) != length or zlib.crc32(data) != crc:
-        raise CheckpointCorrupt(f"a block of {length} bytes has another checksum")
+        raise CheckpointCorrupt(f"a block of {length} bytes fails its checksum")
 
 
 class Records:
@@ -137,7 +137,7 @@ class Records:
         while (start := offset + RECORD.size) <= len(data):
             length, crc = RECORD.unpack_from(data, offset)
             if not 0 < length <= RECORD_BYTES_MAX:  # Zeros would pass for empty records with the right checksum.
-                raise CheckpointCorrupt(f"a block of {length} bytes")
+                raise CheckpointCorrupt(f"a block claims the impossible length of {length} bytes")
             if start + length > len(data):
                 break
             offset = start + length

@@ -130,7 +130,7 @@ class Changes:
         if op == "rem" and node == self._me:
             return "The leader cannot be removed; transfer its leadership first."
         if op == "rem" and self._log.voters == (node,):
-            return "The last voter cannot leave: the data would have no keeper."
+            return "The last voter cannot leave: no node would hold the data."
         return None
 
     def step(self, now: float) -> None:

@@ -78,8 +78,8 @@ class ReplicaTrack:
 
 def not_there_yet() -> Timeout:
     return Timeout(
-        "This node has not come to where the token stands: it is behind, or nobody is there. Nothing is lost; ask "
-        "another node, or again in a moment.",
+        "This node has not reached the token's position: it is behind, or the position does not exist. Nothing is "
+        "lost; ask another node, or again in a moment.",
         outcome=Outcome.NOT_APPLIED,
     )
 

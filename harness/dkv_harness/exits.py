@@ -93,6 +93,6 @@ def _raised_in_adapter(error: Exception) -> str:
         if isinstance(owner := frame.f_locals.get("self"), AdapterCode):
             return (
                 f"{type(owner).__name__}.{frame.f_code.co_name} ({frame.f_code.co_filename}, line {line}) raised "
-                f"{error!r}; mend that, or raise Unknown there if the system's answer was the cause"
+                f"{error!r}; fix the adapter, or raise Unknown there if an unexpected reply caused it"
             )
     return ""

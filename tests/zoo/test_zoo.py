@@ -203,9 +203,7 @@ def test_a_torn_backup_is_found_by_restoring_it(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    ("which", "wrong"), [(("--mutant", "late-get"), "which was set behind it"), (("--watch",), "")]
-)
+@pytest.mark.parametrize(("which", "wrong"), [(("--mutant", "late-get"), "which was set after it"), (("--watch",), "")])
 def test_pipelines_are_out_of_order_only_with_a_mutant(which: tuple[str, ...], wrong: str, tmp_path: Path) -> None:
     options = ("--nodes", "1", "--time", "4", "--seed", "1", "--faults", "none", "--backups", "0")
     node = shlex.join([*NODE, *which, "serve"])

@@ -78,7 +78,7 @@ class Swim:
         gossip, ``local_state(join)`` its part of a push/pull, ``ack_payload()`` the payload of our acks, and
         ``identity_in(meta)`` the identity by which a member is recognized at any address.
         """
-        assert address.port, "members are told a port of 0 as their own"
+        assert address.port, "the advertised port must not be 0"
         _check_meta(meta)
         self.counters = Counters()
         self.awareness = Awareness(profile.awareness_max_multiplier)
@@ -195,7 +195,7 @@ class Swim:
     def update_meta(self, meta: bytes, now: float) -> None:
         """Announce this member's new metadata (its encoded tags) to all members."""
         _check_meta(meta)
-        assert not self._claims.leaving, "who leaves has nothing more to say of itself"
+        assert not self._claims.leaving, "the metadata were updated after leave"
         self._claims.restate(meta, now)
 
     def leave(self, now: float) -> None:

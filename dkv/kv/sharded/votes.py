@@ -47,7 +47,7 @@ def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int,
         parts[owner(slot_of(command.key))].then.append((place, command))
     for place, command in enumerate(transaction.otherwise or ()):
         otherwise = parts[owner(slot_of(command.key))].otherwise
-        assert otherwise is not None, "a part of a transaction with an else has none"
+        assert otherwise is not None, "the transaction has an else branch, but this part has none"
         otherwise.append((place, command))
     return dict(parts)
 

@@ -136,4 +136,4 @@ async def _checked(
     applied = await counted_at([nodes.address(leader.name)], metric, ())
     await nodes.pause_all()
     if before is not None and applied is not None and applied - before < sum(claimed):
-        raise HarnessError(f"{client} told of {sum(claimed):,} sets, but {nodes.name} applied {applied - before:,}")
+        raise HarnessError(f"{client} reported {sum(claimed):,} sets, but {nodes.name} applied {applied - before:,}")

@@ -125,7 +125,7 @@ async def _serving() -> AsyncIterator[str]:
 
 
 async def _port(process: asyncio.subprocess.Process) -> int:
-    assert process.stdout is not None, "a pipe was asked for"
+    assert process.stdout is not None, "the process has no pipe for stdout"
     try:
         async with asyncio.timeout(START_S):
             return int(await process.stdout.readline())

@@ -284,7 +284,7 @@ async def load_settled(
         if not flaw:
             return measured, started_s
         runner.remark(f"{what}: {flaw}, so the block was thrown away")
-    raise Unreliable(f"{what}: left out, since {ATTEMPTS} blocks on end were thrown away")
+    raise Unreliable(f"{what}: left out, since {ATTEMPTS} blocks in a row were discarded")
 
 
 def _rng_for(runner: Runner, cell: Cell, number: int) -> random.Random:

@@ -39,7 +39,7 @@ async def by_keys(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Measure the figure ``rate-by-keys`` for each number of keys in SIZES. Raises HarnessError."""
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
-        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so it grows by none")
+        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so these figures omit it")
     await _measure(runner, able, rounds, "rate-by-keys", [(NODES[0], keys) for keys in SIZES])
 
 
@@ -128,7 +128,7 @@ async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> 
     if any(late):
         runner.remark(
             f"the open loop's generator was late in {sum(late)} of {len(late)} blocks: 1 of 100 operations was sent "
-            f"more than {LATE_MS_MAX:g} ms after it could have been, so the latencies are a little its own there"
+            f"more than {LATE_MS_MAX:g} ms after it could have been, so those latencies include its delay"
         )
 
 

@@ -282,7 +282,7 @@ class ShardingBenchmark:
                     self._runner.remark(f"{what}: the generator used {cores:.1f} cores: it may limit the rate")
                 return block
             self._runner.remark(f"{what}: {flaw}, so the block was thrown away")
-        raise Unreliable(f"{what}: a round is left out, since {ATTEMPTS} blocks on end were thrown away")
+        raise Unreliable(f"{what}: a round is left out, since {ATTEMPTS} blocks in a row were discarded")
 
     def _tell_failures(self, nodes: ShardedNodes, when: str, block: RoutedBlock) -> None:
         for code, count in block.counts.failures.items():

@@ -99,7 +99,7 @@ class Measure:
 
 
 def measures(a: Sequence[Sample], b: Sequence[Sample], rate_factor: float) -> Iterator[Measure]:
-    """Yield the measures to compare: the rate, and each percentile with TAIL_COUNT_MIN requests above it in both tests."""
+    """Yield the rate, and each percentile that has TAIL_COUNT_MIN requests above it in both tests."""
     yield Measure("/s", rate, True, rate_factor)
     for per_cent in PERCENTILES:
         if round(min(_ended(a), _ended(b)) * (100 - per_cent) / 100) >= statistics.TAIL_COUNT_MIN:

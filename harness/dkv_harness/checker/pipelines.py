@@ -71,7 +71,7 @@ def _wrong_gets(sender: Sender) -> Iterator[tuple[float, str]]:
         elif step.end is EventType.OK and (step.key, step.number) not in doubtful:
             found, last = f"a get of {step.key} by {sender.name} found {step.number}", acknowledged.get(step.key, 0)
             if step.number > sent:
-                yield step.time_s, f"{found}, which was set behind it on its connection"
+                yield step.time_s, f"{found}, which was set after it on its connection"
             elif step.number != last:
                 yield step.time_s, f"{found}, though {last} was the last that was set before it, and acknowledged"
 

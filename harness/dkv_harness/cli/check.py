@@ -92,7 +92,9 @@ def _parse_initial_values(context: click.Context, parameter: click.Parameter, to
     metavar="NAME",
     help=f"Judge by this promise, and if it is violated tell which others hold: {', '.join(PROMISES)}.",
 )
-@click.option("--steps", type=click.IntRange(1), help="Effort for each key before giving up (default: 3,000,000).")
+@click.option(
+    "--steps", type=click.IntRange(1), help="Search steps for each key before giving up (default: 3,000,000)."
+)
 @click.option(
     "--nil",
     type=click.Choice(["absent", "unknown"]),
@@ -191,7 +193,7 @@ def _judge(
                 else:
                     print(f"There is no cycle to draw, so {picture} was not written.", file=sys.stderr)
     if len(verdicts) > 1 and not as_json:
-        with results.writing("the sum"):
+        with results.writing("the summary"):
             print("\n" + checking.summary(verdicts, meaning.promise))
     return results.code(checking.exit_code(verdicts))
 

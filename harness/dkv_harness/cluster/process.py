@@ -46,7 +46,7 @@ def _orphan_registration() -> Callable[[], bool]:
         _orphan_killer = subprocess.Popen(
             program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
         )
-    assert _orphan_killer.stdin is not None, "the pipe was asked for"
+    assert _orphan_killer.stdin is not None, "the process has no pipe for stdin"
     pipe = _orphan_killer.stdin.fileno()
     return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
 

@@ -206,7 +206,7 @@ def decode(text: bytes | str) -> Roster:
     except (ValueError, TypeError, KeyError, AttributeError, UsageError) as error:
         why = str(error) if isinstance(error, ValueError | UsageError) else repr(error)
         raise Refused(
-            f"cluster.json is damaged ({why}), so nobody knows who the nodes are. Their data, in `nodes` beside it, is "
+            f"cluster.json is damaged ({why}), so the list of nodes is lost. Their data, in `nodes` beside it, is "
             "not touched by that: put back a copy of the file, or `dkv-harness clean` deletes the cluster"
         ) from error
 

@@ -116,6 +116,6 @@ def _counter_violation(final: Event, key: _KeyWrites) -> str:
     if least <= (final.value or 0) <= most:
         return ""
     return (
-        f"the final read of {final.key} at {final.node} is {final.value}: increments of {least} were acknowledged, "
-        f"and of {most - least} have an unknown outcome"
+        f"the final read of {final.key} at {final.node} is {final.value}: increments totalling {least} were "
+        f"acknowledged, and {most - least} more have an unknown outcome"
     )

@@ -95,7 +95,7 @@ class SubprocessChecker:
     async def finish(self) -> Sequence[Check]:
         assert self._child is not None, "a checker is finished after it has begun"
         stdin = self._child.stdin
-        assert stdin is not None, "the checker's pipe was asked for"
+        assert stdin is not None, "the process has no pipe for stdin"
         await self._flush(stdin)
         stdin.close()
         try:
@@ -109,7 +109,7 @@ class SubprocessChecker:
         return self.report.checks
 
     async def _send(self, child: asyncio.subprocess.Process) -> None:
-        assert child.stdin is not None, "the checker's pipe was asked for"
+        assert child.stdin is not None, "the process has no pipe for stdin"
         while not child.stdin.is_closing():
             await self._flush(child.stdin)
             await asyncio.sleep(FEED_S)
@@ -121,7 +121,7 @@ class SubprocessChecker:
             await stdin.drain()
 
     async def _listen(self, child: asyncio.subprocess.Process) -> None:
-        assert child.stdout is not None, "the checker's pipe was asked for"
+        assert child.stdout is not None, "the process has no pipe for stdout"
         while line := await child.stdout.readline():
             self.report = msgspec.json.decode(line, type=CheckerReport)
             if self.report.validity is Validity.INVALID:

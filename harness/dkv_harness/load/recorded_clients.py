@@ -55,7 +55,7 @@ class RecordedClients:
         command = [*module_command("dkv_harness.load.recorded_clients"), *arguments]
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True)
-        assert self._process.stdout is not None, "the pipe was asked for"
+        assert self._process.stdout is not None, "the process has no pipe for stdout"
         self._process.stdout.readline()
 
     def verdict(self) -> Check:

@@ -26,7 +26,7 @@ class Restorer:
 
     def restore(self) -> None:
         """Make the process restore the cluster now, and wait for it. Safe to call again."""
-        assert self._process.stdin is not None, "the pipe was asked for"
+        assert self._process.stdin is not None, "the process has no pipe for stdin"
         self._process.stdin.close()
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(RESTORE_S)

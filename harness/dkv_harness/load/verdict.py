@@ -47,7 +47,7 @@ class Verdict:
 
     @property
     def _lost_users(self) -> str:
-        return f"silent workers took users along, which cost {self.lost_users_s:.1f} s of the whole load"
+        return f"the users of silent workers stopped sending, which cost {self.lost_users_s:.1f} s of the whole load"
 
     @property
     def findings(self) -> list[Finding]:

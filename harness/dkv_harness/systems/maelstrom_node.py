@@ -185,7 +185,7 @@ class Router:
 
     async def hear_program(self) -> None:
         """Route the program's output until it ends. Raises ProtocolError."""
-        assert self._program.stdout is not None, "the pipe was asked for"
+        assert self._program.stdout is not None, "the process has no pipe for stdout"
         try:
             async for line in _lines(self._program.stdout):
                 if line.strip():

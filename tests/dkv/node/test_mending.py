@@ -51,7 +51,7 @@ async def advice(answers: dict[str, Any]) -> str:
     [
         ({}, "its directory may hold the only copy", None),
         ({"n2": DOWN, "n3": CUT_OFF}, "no other member answers", "n2, n3"),
-        ({"n2": DAMAGED, "n3": DAMAGED}, "none needs a start. Running, but damaged or not ready: n2, n3;", None),
+        ({"n2": DAMAGED, "n3": DAMAGED}, "are running. Running, but damaged or not ready: n2, n3;", None),
         ({"n2": DAMAGED, "n3": DOWN}, "damaged or not ready: n2;", "n3"),
         ({"n2": listing("n2", "n1 n2")}, "no leader does", None),
         ({"n2": listing("n2", "n1 n2 n3"), "n3": DAMAGED}, "damaged or not ready: n3;", None),
@@ -63,5 +63,9 @@ async def test_only_silent_members_are_to_be_started(answers: dict[str, Any], sa
     told = await advice(answers)
     assert says in told
     assert "dkv restore DIR" in told
-    assert f"from {to_start}: start what is down" in told if to_start else "start what is down" not in told
+    assert (
+        f"from {to_start}: start the nodes that are down" in told
+        if to_start
+        else "start the nodes that are down" not in told
+    )
     assert ("dkv recover" in told) == bool(answers)

@@ -34,7 +34,7 @@ async def test_each_way_gives_a_figure_and_a_false_claim_none(tmp_path: Path, mo
 
     rates = {"pipelined": clients._plain("get", 8, 1), "library": clients._async_client, "import": clients._import}
     runner = Runner(make, files, LineProgress(as_json=False), seed=1, block_s=0.1)
-    with pytest.raises(HarnessError, match=r"a client told of 1,000 sets, but dkv applied \d+"):
+    with pytest.raises(HarnessError, match=r"a client reported 1,000 sets, but dkv applied \d+"):
         await clients._measure(runner, ["dkv", "etcd"], range(4, 5), "all", {**rates, "boast": boasting})
     figures = recording.read(files.path).figures
     assert [(figure.system, figure.name, figure.value > 0) for figure in figures] == [

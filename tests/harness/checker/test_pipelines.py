@@ -23,8 +23,8 @@ def sender(steps, observed=""):
     [
         (sender("a>0 a=1 a>1 b=2 a>1 a=3 a>3"), ""),
         (sender("a=1 a>0"), "though 1 was the last"),
-        (sender("a=1 a>2 a=2"), "set behind it"),
-        (sender("a>1 a?1"), "set behind it"),
+        (sender("a=1 a>2 a=2"), "set after it"),
+        (sender("a>1 a?1"), "set after it"),
         (sender("a?1 a=2 a>2 a>1"), ""),
         (sender("a=1 a!2 a>2"), "though 1 was the last"),
         (sender("a=1 b=2 a=3", "b>0 a>3 b>2"), ""),

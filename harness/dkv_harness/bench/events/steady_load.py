@@ -75,8 +75,8 @@ async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncItera
     it.
     """
     async with started(module_command(__name__)) as process:
-        assert process.stdin is not None, "the pipe was asked for"
-        assert process.stdout is not None, "the pipe was asked for"
+        assert process.stdin is not None, "the process has no pipe for stdin"
+        assert process.stdout is not None, "the process has no pipe for stdout"
         process.stdin.write(msgspec.json.encode(job) + b"\n")
         try:
             is_warm = await asyncio.wait_for(process.stdout.readline(), job.warm_s + SLACK_S)
