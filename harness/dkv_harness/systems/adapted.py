@@ -234,7 +234,7 @@ class AdaptedSystem(Supervised):
         restarted. Any other is written off: it no longer counts as a member.
         """
         async with self._on_files:
-            if not await self._has_refused(name):
+            if not await self._exited_on_damage(name):
                 return False
             if (copy := self._copies.pop(name, None)) is None:
                 await self.write_off([name])

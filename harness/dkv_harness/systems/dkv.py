@@ -342,7 +342,7 @@ class DkvSystem(Supervised):
         a disk may be mounted on it.
         """
         async with self._on_files:
-            if not await self._has_refused(name):
+            if not await self._exited_on_damage(name):
                 return False
             data = self.run_dir.data(name)
             aside = data.with_name(f"data.damaged-{len([*data.parent.glob('data.damaged-*')]) + 1}")
