@@ -16,7 +16,7 @@ from dkv.api.exchange import Exchange
 from dkv.api.limits import Admission, Limits
 from dkv.api.operations import Operations
 from dkv.api.parameters import parse_key
-from dkv.api.plans import why_no_json
+from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
 from dkv.directory import JoinRequest
@@ -196,6 +196,8 @@ def _shown(leader: LeaderHint) -> dict[str, str]:
 
 def decoded(decoder: msgspec.json.Decoder[Any], body: bytes, example: str) -> Any:
     try:
-        return decoder.decode(body)
+        request = decoder.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise BadRequest(f"The body is not understood: {why_no_json(error, body)}. Expected: {example}") from None
+    refuse_repeated_fields(body)
+    return request

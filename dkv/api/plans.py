@@ -105,10 +105,8 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
         count, values = len(commands), sum(command.val is not None for command in commands)
         if not 1 <= count <= BATCH_COMMANDS_MAX:
             raise BadRequest(f"The array has {count} commands; it must have 1 to {BATCH_COMMANDS_MAX}.")
-    if body.count(b":") == 2 * count + values:  # Only the expected fields' colons, so none is repeated.
-        return commands
-    if body.count(b'"val"') > values or body.count(b'"key"') > count or body.count(b'"cmd"') > count:
-        _refuse_duplicates(body)  # The counts only hint at a repeat, since a value may look like a field's name.
+    if body.count(b":") != 2 * count + values:  # With only the expected fields' colons, none is repeated.
+        refuse_repeated_fields(body, strings_in([commands] if isinstance(commands, CommandBody) else commands))
     return commands
 
 
@@ -124,8 +122,8 @@ def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
         sets = _plain_sets.decode(body)
     except ValueError:
         return None
-    # Each set has three field names and three strings, so twelve quotes. More may mean that a field is repeated.
-    if not 0 < len(sets) <= BATCH_COMMANDS_MAX or body.count(b'"') - _escaped_quotes(body) != 12 * len(sets):
+    # Each set has three field names and three values. More strings may mean that a field is repeated.
+    if not 0 < len(sets) <= BATCH_COMMANDS_MAX or _count_strings(body) != 6 * len(sets):
         return None
     commands = []
     for place, each in enumerate(sets):
@@ -136,9 +134,38 @@ def plain_sets(body: bytes, key: str | None) -> list[Command] | None:
     return commands
 
 
-def _escaped_quotes(body: bytes) -> int:
-    """Count the escaped quotes. A backslash that is itself escaped escapes nothing."""
-    return body.replace(b"\\\\", b"").count(b'\\"') if b"\\" in body else 0
+def _count_strings(body: bytes) -> int:
+    """Count the strings in valid JSON, field names included, by the quotes that are not escaped."""
+    escaped = body.replace(b"\\\\", b"").count(b'\\"') if b"\\" in body else 0
+    return (body.count(b'"') - escaped) // 2
+
+
+def strings_in(commands: Sequence[CommandBody]) -> int:
+    """Return the fewest strings, field names included, that the JSON of these commands can have."""
+    count = 0
+    for each in commands:
+        texts = 2 + (each.val is not None) + (each.level is not None) + (each.id is not None)
+        texts += each.encoding is not None
+        count += 2 * texts + (each.cas is not None) + (each.ttl is not None) + each.meta
+    return count
+
+
+def refuse_repeated_fields(body: bytes, strings_min: int = 0) -> None:
+    """Raise ``BadRequest`` if an object in ``body``, which has been decoded already, has a field twice.
+
+    The decoder keeps the last one, so a value or a condition would be dropped silently. ``strings_min`` is the fewest
+    strings that the decoded content needs. A body with no more than these has no repeat, and is not parsed again.
+    """
+    if _count_strings(body) > strings_min:
+        json.loads(body.decode(errors="replace"), object_pairs_hook=_refuse_repeated_names, parse_int=str)
+
+
+def _refuse_repeated_names(pairs: list[tuple[str, object]]) -> None:
+    names: set[str] = set()
+    for name, _ in pairs:
+        if name in names:
+            raise BadRequest(f"Field {name[:100]!r} is given twice in one object.")
+        names.add(name)
 
 
 def parse_put(body: bytes) -> PutBody:
@@ -152,8 +179,8 @@ def parse_put(body: bytes) -> PutBody:
         ) from None
     if isinstance(put, str):
         return PutBody(put)
-    if body.count(b'"val"') > 1:
-        _refuse_duplicates(body)
+    texts = 1 + (put.id is not None) + (put.encoding is not None)
+    refuse_repeated_fields(body, 2 * texts + (put.cas is not None) + (put.ttl is not None))
     return put
 
 
@@ -162,11 +189,15 @@ def parse_delete(body: bytes) -> int | None:
     if b'"cas"' not in body:
         return None
     try:
-        return _delete_body.decode(body).cas
+        cas = _delete_body.decode(body).cas
+        refuse_repeated_fields(body, 1)
+    except RecursionError:  # Unknown fields are allowed here, and may have any depth.
+        raise BadRequest("The body is nested too deeply. Send ?cas=REVISION instead.") from None
     except ValueError as error:
         raise BadRequest(
             f"The body is not a condition: {why_no_json(error, body)}. Send ?cas=REVISION instead."
         ) from None
+    return cas
 
 
 def raw_value(body: bytes) -> Value:
@@ -208,19 +239,6 @@ def why_no_json(error: ValueError, body: bytes) -> str:
         field_name = no_number[1].decode().lower()
         return f"JSON has neither NaN nor Infinity; {field_name} must be {_FIELDS[field_name]}"
     return "a string in it is not UTF-8" if isinstance(error, UnicodeDecodeError) else str(error).replace("`", "'")
-
-
-def _refuse_duplicates(body: bytes) -> None:
-    """Raise ``BadRequest`` for a repeated field. JSON leaves open which one counts, so a value could be lost."""
-
-    def check(pairs: list[tuple[str, object]]) -> dict[str, object]:
-        names = dict(pairs)
-        if len(names) < len(pairs):
-            doubled = next(name for index, (name, _) in enumerate(pairs) if name in dict(pairs[:index]))
-            raise BadRequest(f"Field {doubled!r} is given twice in one object.")
-        return names
-
-    json.loads(body, object_pairs_hook=check)
 
 
 def _is_short_ascii(command_id: str) -> bool:

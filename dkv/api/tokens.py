@@ -13,7 +13,7 @@ from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, token_rows
 from dkv.api.limits import Limits
 from dkv.api.parameters import parse_key
-from dkv.api.plans import why_no_json
+from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.replies import check_id
 from dkv.api.response import Response
 from dkv.api.routes import Resource
@@ -158,6 +158,7 @@ def _parse(body: bytes, kind: type[R]) -> R:
     prefixes = (*rights.read, *rights.write)
     if len(prefixes) > PREFIXES_MAX or len(body) > BODY_BYTES_MAX:
         raise TooLarge(f"A token has at most {PREFIXES_MAX} prefixes in {BODY_BYTES_MAX} bytes. Nothing was done.")
+    refuse_repeated_fields(body)
     for prefix in filter(None, prefixes):
         validate_key(prefix)
     return rights

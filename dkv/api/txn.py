@@ -18,7 +18,7 @@ from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
 from dkv.api.limits import Limits
-from dkv.api.plans import one_id, parse_form, parse_value, to_command, why_no_json
+from dkv.api.plans import one_id, parse_form, parse_value, refuse_repeated_fields, strings_in, to_command, why_no_json
 from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of, shown
 from dkv.api.response import Response
 from dkv.api.routes import Need, Resource
@@ -83,6 +83,7 @@ def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) ->
         asked = _body.decode(body)
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise BadRequest(f"The body is not a transaction: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
+    refuse_repeated_fields(body, _strings_in(asked))
     if not asked.then and not asked.otherwise:
         raise BadRequest(f"The transaction does nothing: it needs commands in then, or in else. Example: {EXAMPLE}")
     transaction = Transaction(
@@ -94,6 +95,16 @@ def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) ->
     command = command_of(transaction, one_id(asked.id, key_in_header), commands_max)
     validate_request((command,))
     return transaction, command
+
+
+def _strings_in(asked: TxnBody) -> int:
+    """Return the fewest strings, field names included, that the JSON of this transaction can have."""
+    count = strings_in(asked.then) + strings_in(asked.otherwise or ()) + 2 * (asked.id is not None)
+    count += bool(asked.then) + bool(asked.compare) + (asked.otherwise is not None)
+    for each in asked.compare:
+        texts = 1 + (each.val is not None) + (each.encoding is not None) + (each.op != "=")
+        count += 2 * texts + (each.revision is not None) + (each.created is not None) + (each.exists is not None)
+    return count
 
 
 def _compare(body: CompareBody) -> Compare:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.api import parameters, plans
+from dkv.api import admin, parameters, plans, tokens, txn
 from dkv.errors import BadRequest, TooLarge
 from dkv.kv.commands import Command, validate
+from dkv.protocol.auth import Rights
 
 repeatable = settings(derandomize=True, deadline=None, max_examples=200)
 
@@ -88,3 +90,53 @@ def test_a_doubled_name_is_found_wherever_it_is_and_a_value_that_looks_like_one_
         plans.parse_commands(b'[{"cmd":"get","key":"a"},{"cmd":"set","key":"a","val":"1","val":"1"}]')
     with pytest.raises(BadRequest, match="twice"):
         plans.parse_put(b'{"val":"1","val":"1"}')
+
+
+SET = r'"cmd":"set","key":"a:\"","val":"\\"'
+PARSERS = [
+    (plans.parse_commands, "{SET,@}", '"cas":0 "ttl":5 "id":"i" "encoding":"base64" "level":"none" "meta":true'),
+    (plans.parse_commands, '[{SET},{"cmd":"get","key":"a",@}]', '"level":"none" "meta":true "meta":false'),
+    (plans.parse_put, '{"val":"1",@}', '"cas":0 "cas":null "ttl":5 "id":"i" "encoding":"base64"'),
+    (plans.parse_delete, "{@}", '"cas":7'),
+    (txn.parse_txn, "{@}", '"then":[{SET}] "else":[{SET}]'),
+    (txn.parse_txn, '{"then":[{SET}],@}', '"id":"i" "else":[] "compare":[] "compare":[{"key":"a","val":""}]'),
+    (txn.parse_txn, '{"then":[{SET,@}]}', '"ttl":5'),
+    (txn.parse_txn, '{"then":[{SET}],"compare":[{"key":"a",@}]}', '"revision":1 "created":1 "exists":false'),
+    (txn.parse_txn, '{"then":[{SET}],"compare":[{"key":"a","val":"",@}]}', '"op":"=" "op":"<"'),
+    (partial(admin.decoded, admin._transfer, example=""), "{@}", '"target":"n2"'),
+    (partial(tokens._parse, kind=Rights), "{@}", '"read":["a"] "admin":false'),
+]
+
+
+@pytest.mark.parametrize(
+    ("parse", "template", "field"), [(parse, text, each) for parse, text, fields in PARSERS for each in fields.split()]
+)
+def test_any_field_is_refused_if_it_is_given_twice(parse, template, field):
+    def body(fields):
+        return template.replace("@", fields).replace("SET", SET).encode()
+
+    parse(body(field))
+    for again in (field, f'"\\u{ord(field[1]):04x}{field[2:]}'):
+        with pytest.raises(BadRequest, match="is given twice"):
+            parse(body(f"{field},{again}"))
+
+
+def test_a_null_does_not_cancel_a_condition():
+    with pytest.raises(BadRequest, match="'cas' is given twice"):
+        plans.parse_commands(b'{"cmd":"set","key":"a","val":"1","cas":0,"cas":null}')
+
+
+def test_the_other_fields_of_a_deletion_are_ignored_or_refused():
+    assert plans.parse_delete(b'{"cas":7,"other":%b}' % (b"9" * 5000)) == 7
+    with pytest.raises(BadRequest, match="nested"):
+        plans.parse_delete(b'{"cas":7,"other":%b}' % (b"[" * 500_000 + b"]" * 500_000))
+
+
+def test_a_body_with_only_the_needed_fields_is_parsed_once(monkeypatch):
+    full = {"cmd": "set", "key": "a:b", "val": '"\\', "ttl": 5}
+    compare = [{"key": "a", "revision": 1, "op": "<"}, {"key": "b", "val": "x"}]
+    with monkeypatch.context() as patch:
+        patch.setattr(json, "loads", None)
+        assert plans.parse_commands(json.dumps([{**full, "cas": 0}, {"cmd": "get", "key": "a", "meta": True}]).encode())
+        assert plans.parse_put(b'{"val": "1", "cas": 0, "id": "i"}')
+        assert txn.parse_txn(json.dumps({"compare": compare, "then": [full], "else": [], "id": "i"}).encode())
