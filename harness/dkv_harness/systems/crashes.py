@@ -29,7 +29,7 @@ DAMAGE, REPLACED = "damage", "replaced"
 DISK_ERRORS = "disk errors"
 """A cause for ``Armed``: a failed or full disk, in a system whose reaction is unknown. Any exit is then accepted."""
 LEAVING = "leaving"
-"""A cause for ``Armed``: the node was asked to leave or is being removed. It may exit with code 0 in any life."""
+"""A cause for ``Armed``: the node was asked to leave or is being removed. It may exit with code 0 from then on."""
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
@@ -106,7 +106,8 @@ def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits:
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     may_end = DISK_ERRORS in by or is_damaged(life, armed)
-    was_sent_away = any(arm.node == life.node and arm.by == LEAVING for arm in armed)
+    leaves_at = [arm.at for arm in armed if arm.node == life.node and arm.by == LEAVING]
+    was_sent_away = any(life.end is None or at <= life.end for at in leaves_at)
     has_left = life.exit_code == 0 and (
         was_sent_away or (exits.farewell is not None and exits.farewell in log[life.start : life.end])
     )

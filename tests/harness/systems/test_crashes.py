@@ -151,3 +151,10 @@ def test_lines_of_dkv(line: str, expected: str | None) -> None:
 )
 def test_lines_of_etcd(line: str, expected: str | None) -> None:
     assert crashes.etcd_sign(line) == expected
+
+
+@pytest.mark.parametrize(("start", "is_excused"), [(0, False), (10, True), (20, True)])
+def test_a_leave_excuses_no_earlier_exit(start: int, is_excused: bool) -> None:
+    life, armed = Life("n1", start, start + 10, 0), [Armed("n1", 15, crashes.LEAVING)]
+    found = list(crashes.sentences(life, b"", armed, crashes.dkv_sign))
+    assert found == ([] if is_excused else ["n1 ended with exit code 0 by itself"])
