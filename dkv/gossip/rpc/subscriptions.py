@@ -74,8 +74,10 @@ class _Filter(msgspec.Struct, frozen=True):
 
 def _read_filters(kinds: str) -> tuple[_Filter, ...]:
     """Parse a list of event filters, such as ``member-join,user:deploy``. Raises ``Refused``."""
+    if kinds.count(",") >= KINDS_MAX:
+        raise Refused("Invalid event filter")
     filters = []
-    for each in kinds.split(",", KINDS_MAX):
+    for each in kinds.split(","):
         kind, _, name = each.strip().partition(":")
         if kind not in _KINDS or (name and kind not in _NAMED):
             raise Refused("Invalid event filter")

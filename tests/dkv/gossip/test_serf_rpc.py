@@ -213,7 +213,7 @@ def test_streams() -> None:
     connection = Connection(cluster)
     assert connection.objects(request("stream", 3, Type=text("user:deploy, member-update")))[0]["Error"] == ""
     assert connection.objects(request("stream", 3, Type=text("*")))[0]["Error"] == "Stream with given sequence exists"
-    for wrong in ("nonsense", "member-join:x", "user,"):
+    for wrong in ("nonsense", "member-join:x", "user,", "query," * 64 + "user:a,user:b"):
         assert connection.objects(request("stream", 4, Type=text(wrong)))[0]["Error"] == "Invalid event filter"
     for name in ("deploy", "other"):
         cluster.members["b"].serf.user_event(name, b"v1", coalesce=True)
