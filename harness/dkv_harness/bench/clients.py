@@ -7,6 +7,7 @@ library and its own command.
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 import tempfile
@@ -105,21 +106,23 @@ async def _async_client(runner: Runner, nodes: DkvNodes, number: int) -> float:
 async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
     """Return the keys per second of one ``dkv import``, timed from the command's start to its exit."""
     values = traffic.Values(VALUE_BYTES, random.Random(runner.seed))
-    names = (f"import-{number}/{traffic.key(index)}" for index in range(IMPORTED_KEYS))
+    attempts = itertools.count()
 
     async def once() -> float:
-        async with _checked(nodes, "dkv import", KEYS_METRIC) as (leader, check):
-            command = [*nodes.build.python, "-m", "dkv", "import", "--nodes", nodes.address(leader.name), file.name]
-            began_s = time.monotonic()
-            await generator_process.output_of("dkv import", command, b"", IMPORT_S)
-            took_s = time.monotonic() - began_s
-            check(IMPORTED_KEYS)
+        prefix = f"import-{number}-{next(attempts)}"  # A repeated attempt needs new keys too, for KEYS_METRIC to grow.
+        names = (f"{prefix}/{traffic.key(index)}" for index in range(IMPORTED_KEYS))
+        with tempfile.NamedTemporaryFile("w", prefix="dkv-bench-", suffix=".jsonl") as file:
+            file.writelines(json.dumps({"key": name, "val": values.of(name)}) + "\n" for name in names)
+            file.flush()
+            async with _checked(nodes, "dkv import", KEYS_METRIC) as (leader, check):
+                arguments = ["-m", "dkv", "import", "--nodes", nodes.address(leader.name), file.name]
+                began_s = time.monotonic()
+                await generator_process.output_of("dkv import", [*nodes.build.python, *arguments], b"", IMPORT_S)
+                took_s = time.monotonic() - began_s
+                check(IMPORTED_KEYS)
         return IMPORTED_KEYS / took_s
 
-    with tempfile.NamedTemporaryFile("w", prefix="dkv-bench-", suffix=".jsonl") as file:
-        file.writelines(json.dumps({"key": name, "val": values.of(name)}) + "\n" for name in names)
-        file.flush()
-        return await runner.retry_after_stalls(f"{nodes.name}: import, round {number}", once)
+    return await runner.retry_after_stalls(f"{nodes.name}: import, round {number}", once)
 
 
 @asynccontextmanager

@@ -178,12 +178,11 @@ def memory_bytes(pid: int) -> int:
 
 def disk_bytes(paths: Iterable[Path]) -> int:
     """Return the bytes in allocated blocks under these directories, so that the holes of sparse files do not count."""
-    return sum(
-        (Path(folder) / name).lstat().st_blocks * 512
-        for path in paths
-        for folder, _, names in os.walk(path)
-        for name in names
-    )
+    total = 0
+    for file in (Path(folder, name) for path in paths for folder, _, names in os.walk(path) for name in names):
+        with suppress(FileNotFoundError):  # A running node deletes old segments and checkpoints at any time.
+            total += file.lstat().st_blocks * 512
+    return total
 
 
 def written_bytes(pid: int) -> int:

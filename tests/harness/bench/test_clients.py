@@ -32,6 +32,12 @@ async def test_each_way_gives_a_figure_and_a_false_claim_none(tmp_path: Path, mo
     def make(system: str, nodes: int, folder: str) -> Any:
         return lineup.make(system, files.nodes / folder, nodes, programs)
 
+    async def as_after_a_stall(runner: Runner, what: str, block: Any) -> float:
+        if "import" in what:
+            await block()
+        return await block()
+
+    monkeypatch.setattr(Runner, "retry_after_stalls", as_after_a_stall)
     rates = {"pipelined": clients._plain("get", 8, 1), "library": clients._async_client, "import": clients._import}
     runner = Runner(make, files, LineProgress(as_json=False), seed=1, block_s=0.1)
     with pytest.raises(HarnessError, match=r"a client reported 1,000 sets, but dkv applied \d+"):

@@ -172,3 +172,10 @@ def test_memory_and_disk_are_there(tmp_path: Path) -> None:
         file.truncate(1 << 30)
     assert 1 << 20 <= machine.disk_bytes([tmp_path]) < 1 << 22, "what is only reserved does not count"
     assert machine.written_bytes(os.getpid()) >= 0
+
+
+def test_a_file_that_is_deleted_while_the_disk_is_measured_does_not_count(tmp_path, monkeypatch):
+    (tmp_path / "kept").write_bytes(b"x" * 8192)
+    kept_bytes = machine.disk_bytes([tmp_path])
+    monkeypatch.setattr(machine.os, "walk", lambda path: [(path, [], ["deleted", "kept"])])
+    assert machine.disk_bytes([tmp_path]) == kept_bytes > 0
