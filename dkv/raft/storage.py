@@ -372,7 +372,7 @@ class Storage:
             self._store = self._open()
         except (DiskFull, OSError) as error:
             raise FatalError(f"{directory}: the log's migration failed ({error}); the next start goes on") from error
-        log.info("the log has format %d from now on, which versions before 0.6 refuse", to)
+        log.info("the log has format %d from now on, which older versions refuse", to)
 
     def _discard_migration(self, database: LogDatabase) -> None:
         with disk_errors(self._directory):

@@ -269,7 +269,7 @@ def test_a_length_beyond_reason_is_refused_before_it_is_read(store, tmp_path):
     start = len(encode_start(header(50)))
     data[start : start + 4] = (RECORD_BYTES_MAX + 1).to_bytes(4, "little")
     path.write_bytes(data)
-    with pytest.raises(CheckpointCorrupt, match="a block of 16777217 bytes"):
+    with pytest.raises(CheckpointCorrupt, match="impossible length of 16777217 bytes"):
         content(store, 50)
 
 
