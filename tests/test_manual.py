@@ -1,4 +1,4 @@
-"""The manual's links and paths lead somewhere, its lists are whole, and it names no commit."""
+"""The manual's links and paths lead somewhere, its commands exist, its lists are whole, and it names no commit."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 import pytest
+from dkv_harness.cli.main import verbs
 
 from dkv.cli.main import program
 from dkv.node.health import CODES
@@ -98,6 +99,48 @@ def test_missing_sources_are_found() -> None:
     there = "`raft/host.py` `host.py` `dkv/raft/` `nodes/n1/data/` `python -m tests.sim --seed 1`"
     gone = "`kv/host.py` `ost.py` `dkv/gone/` `python -m tests.gone`"
     assert missing_sources(f"{there} {gone}") == ["kv/host.py", "ost.py", "dkv/gone/", "tests.gone"]
+
+
+COMMAND = re.compile(r"(?:^|^\$ |`|[|&] )(dkv(?:-harness)?) ([^`|&#\n]+)", re.MULTILINE)
+"""A command in code: at the start of a line or a span, or after a pipe."""
+
+
+def wrong_word(command: click.Command, words: list[str]) -> str | None:
+    """The first of ``words`` that is no subcommand or flag where it stands. Capitals are placeholders."""
+    context, rest = click.Context(command), iter(words)
+    for word in rest:
+        if word == "--":
+            break
+        if re.match(r"--?[a-z]", word):
+            options = [each for each in command.get_params(context) if isinstance(each, click.Option)]
+            option = next((each for each in options if word in (*each.opts, *each.secondary_opts)), None)
+            if option is None:
+                return word
+            if not option.is_flag:
+                next(rest, None)
+        elif isinstance(command, click.Group) and word.islower():
+            if (command := command.get_command(context, word)) is None:
+                return word
+    return None
+
+
+def wrong_commands(text: str) -> list[str]:
+    blocks = re.findall(r"^```\w*\n(.*?)^```", text.replace("\\\n", ""), flags=re.MULTILINE | re.DOTALL)
+    spans = re.findall(r"`[^`\n]+`", text)
+    found = COMMAND.findall(re.sub(r"'[^'\n]*'", "TEXT", "\n".join([*blocks, *spans])))
+    wrong = [(name, wrong_word(program if name == "dkv" else verbs, rest.split())) for name, rest in found]
+    return [f"{name} {word}" for name, word in wrong if word]
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: str(page.relative_to(ROOT)))
+def test_named_commands_and_flags_exist(page: Path) -> None:
+    assert wrong_commands(page.read_text()) == []
+
+
+def test_wrong_commands_are_found() -> None:
+    right = "`dkv COMMAND --help` `dkv lock a -- ls -l` `dkv-harness -o json up 3 --node-command 'x --y'`"
+    wrong = "`dkv --nodes URL`\n```sh\ndkv shards sett\ncat a | dkv-harness check \\\n  --pag b\n```"
+    assert wrong_commands(f"{right} {wrong}") == ["dkv sett", "dkv-harness --pag", "dkv --nodes"]
 
 
 @pytest.mark.parametrize("alert", sorted(ALERTS))
