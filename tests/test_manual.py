@@ -119,7 +119,8 @@ def wrong_word(command: click.Command, words: list[str]) -> str | None:
             if not option.is_flag:
                 next(rest, None)
         elif isinstance(command, click.Group) and word.islower():
-            if (command := command.get_command(context, word)) is None:
+            command = command.get_command(context, word)
+            if command is None:
                 return word
     return None
 

@@ -16,6 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from dkv.client import Client
 from tests.benchmarks.http import HARNESS, leader_of
 
 TARGET = 2.5
@@ -27,7 +28,7 @@ from locust import FastHttpUser, task
 class Bare(FastHttpUser):
     @task
     def get(self):
-        self.client.post("/", data='{"cmd":"get","key":"load:00000000"}')
+        self.client.post("/", data='{"cmd":"get","key":"bare"}')
 """
 METER = """
 import json, time, gevent
@@ -75,7 +76,8 @@ def main() -> int:
             leader = f"http://{leader_of(run)}"
             ours = (f"loadtests/kv_mixed.py,{meter}", "--dkv-run-dir", run, "--dkv-think-time", "0")
             cases = {BARE: (f"{bare},{meter}", "-H", leader), GETS: (*ours, "--tags", "get"), "MixedUser": ours}
-            block(*ours, "--tags", "set", "--dkv-keys", "1")  # The bare user takes a missing key for a failure.
+            with Client(leader) as client:  # The bare user fails on a missing key, and MixedUser deletes its own.
+                client.set("bare", "x" * 100)
             measured: dict[str, list[tuple[float, float]]] = {case: [] for case in cases}
             for number in range(options.rounds):
                 for case, arguments in cases.items():
