@@ -24,7 +24,7 @@ MENDED = "damage mended"
 WORK, HARM = "something was acknowledged", "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
-"""At least one operation in this many must succeed. The number comes from the 378 valid runs in results/zoo: two of
+"""At least one operation in this many must succeed. The number comes from 378 valid runs with a sound node: two of
 them, on a badly overloaded machine, had a lower share of successes, and the next worst had one in 60. A cluster that
 serves only until the first fault of a one-minute run may have one in 120.
 """
