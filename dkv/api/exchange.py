@@ -333,6 +333,7 @@ def _other_charset(charset: str) -> BadRequest:
 
 def _combined(headers: CIMultiDictProxy[str]) -> Mapping[str, str]:
     """Join repeated headers with commas (RFC 9110 §5.2). Picking one would be a guess at what the client meant."""
-    if len(set(headers)) == len(headers):  # No repeats: the parser normalizes the case of the names that it knows.
+    # The set is case-sensitive. That is enough, because the parser gives each name that it knows one spelling.
+    if len(set(headers)) == len(headers):
         return headers
     return CIMultiDict({name.lower(): ", ".join(headers.getall(name)) for name in headers})

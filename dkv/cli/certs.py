@@ -59,7 +59,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
     """Make a certificate for each node, and the authority that signs them.
 
     NAME is the node's --id, and the HOSTs are the names and addresses by which clients reach it; loopback is always
-    among them. An authority that DIR has already is used again, so the same command renews certificates or adds a node.
+    among them. If DIR already has an authority, it is reused, so the same command renews certificates or adds a node.
     That authority may be another tool's, also an intermediate: put it there as ca.pem and ca-key.pem.
 
     \b

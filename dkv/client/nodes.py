@@ -113,7 +113,7 @@ class Nodes:
         """The highest term in which a node has named a leader; -1 until a member has answered."""
         self._term_text = ""
         self.elections = 0
-        """The number of changes of leader that replies have shown."""
+        """The number of new terms with a leader that replies have shown."""
         self.avoided: str | None = None
         """The node that the last ``choose`` skipped because it was slow or had recently failed, if any."""
         self.latencies = Latencies()
@@ -221,7 +221,8 @@ class Nodes:
         lineage.check(self.cluster, met)
         if met and met.isascii() and met.isprintable():
             if self.cluster and met != self.cluster:
-                self.routes = Routes()  # A recovered cluster restarts its table versions and terms.
+                # ``check`` accepted another label, so this is the cluster's successor. Its terms and routes start over.
+                self.routes = Routes()
                 self._term, self._term_text = 0, ""
             self.cluster = met
 

@@ -1,7 +1,7 @@
 """Requests and replies, and the parsers that turn a reply into a value or a typed error. Does no I/O.
 
-Invariant: an error reply has the outcome ``unknown`` unless it says ``not_applied`` in dkv's own format. A malformed
-body is never accepted as an answer, whatever the status.
+Invariant: an error reply has the outcome ``unknown`` unless it is a redirect, or is in dkv's error format and its
+``outcome`` or ``code`` means ``not_applied``. A malformed body is never accepted as an answer, whatever the status.
 """
 
 from __future__ import annotations
@@ -72,7 +72,8 @@ class Answer(msgspec.Struct, frozen=True):
     - ``val``: the value; None for a missing key and for a delete.
     - ``revision``: grows with each write of this key.
     - ``found``: whether the key had a value.
-    - ``is_lost``: a transaction was sent again after a lost reply, and the key no longer has the value that it read.
+    - ``is_lost``: the value that this command read cannot be returned. Its transaction was sent again after a lost
+      reply, the stored answer holds no values, and the key has changed since.
     - ``created``, ``ttl``: set only if asked for; see ``Row``.
     """
 
@@ -244,7 +245,7 @@ def parse_document(reply: Reply) -> Any:
 
 
 def parse_refusal(reply: Reply) -> Refusal:
-    """Parse a reply that is not 2xx into its error. A foreign reply, such as a proxy's, has an unknown outcome."""
+    """Parse a reply that is not 2xx into its error. A proxy's reply has an unknown outcome, unless it redirects."""
     try:
         body = _errors.decode(reply.body)
     except (msgspec.DecodeError, UnicodeDecodeError):

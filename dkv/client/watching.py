@@ -31,8 +31,8 @@ PATH = "/v1/watch"
 _CLUSTER = cluster_header.HEADER.lower()
 
 SILENCE_S = 45.0
-"""A connection that is silent for this long is dead. It is used with nodes of older versions, which send a heartbeat
-every 15 s without announcing the interval.
+"""A connection that is silent for this long is dead. A node's announced interval of heartbeats can only shorten
+that. Nodes of older versions announce none, and send a heartbeat every 15 s.
 """
 
 HEARTBEATS_MISSED = 3
@@ -183,7 +183,10 @@ class ClustersSeen:
             self._stranger_at = now
 
     def strangers(self, known: Collection[str], now: float) -> list[str]:
-        """Return the addresses at which another cluster has answered, if ours is at none of ``known``; else nothing."""
+        """Return the addresses at which another cluster has answered, once ours is known to be gone; else nothing.
+
+        For that, all of ``known`` must have been tried in vain, and a silent address for ``REPLACED_S``.
+        """
         found = self._is_ours
         if self._stranger_at is None or any(found.values()) or not found.keys() >= set(known):
             return []

@@ -49,9 +49,9 @@ class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
 class Sorter(Generic[T]):
     """Applies one direction's faults to traffic, with separate faults for single message types. It does no I/O.
 
-    All traffic passes through one common ``Pipe``. Each message type that ever had a rule first passes through a pipe
-    of its own. So one type can be delayed, lost or duplicated while the heartbeats around it pass. Traffic without a
-    rule of its own keeps ``Pipe``'s invariants.
+    All traffic passes through one common ``Pipe``. A message type that has faults of its own first passes through a
+    pipe of its own. So one type can be delayed, lost or duplicated while the heartbeats around it pass. The other
+    traffic is lost or reordered only by the common pipe's faults.
     """
 
     def __init__(self, rng: random.Random, course: Course) -> None:

@@ -34,8 +34,8 @@ BATCH_OVERHEAD_BYTES: Final = 16
 """The bytes that a payload needs besides its commands: array headers and the time."""
 
 _SCOPE_OVERHEAD: Final = "..."
-"""A placeholder as long as the MessagePack headers that an idempotency id needs in addition when it is paired with an
-access token's name.
+"""Padding, of which only the length matters. An idempotency id that is paired with an access token's name needs that
+many more bytes for MessagePack headers.
 """
 
 _MARK_BYTES: Final = 14
@@ -73,7 +73,8 @@ def size_bytes(command: Command) -> int:
 def validate_request(request: Sequence[Command]) -> int:
     """Return an upper bound of the request's size in bytes, or raise ``TooLarge`` if one entry cannot hold it.
 
-    The single commands are not validated here.
+    A step of sharding may be up to 1 MiB larger than that, and then counts as exactly filling an entry. The individual
+    commands are not validated here.
     """
     if len(request) > BATCH_COMMANDS_MAX:
         raise TooLarge(f"The batch has {len(request)} commands; the limit is {BATCH_COMMANDS_MAX}.")

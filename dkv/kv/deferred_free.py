@@ -2,8 +2,8 @@
 
 Python takes memory from the system in arenas of 1 MiB, and returns an arena when nothing in it is used any more. Rows
 are spread over all arenas. So when many rows are removed, the last few hundred free nearly all of the memory, and
-dropping these together stalls the loop: 130 MB took 22 ms. ``DeferredFree`` therefore holds on to the rows that
-``rows`` removed last, and drops a few of them in each turn (a pass of the node's Raft work).
+dropping these together stalls the loop: 130 MB took 22 ms. ``DeferredFree`` therefore holds on to the most recently
+removed rows, and drops a few of them in each turn (a pass of the node's Raft work).
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ DROPPED_MAX: Final = 64
 """The most objects dropped in one step. If each is the last one in its arena, that takes some 10 ms."""
 
 SLOW_LISTS: Final = 4
-"""``emptied`` frees this many lists at the end a few items at a time. A list has a few thousand keys or records, so
-together these have about ``HELD_MAX`` objects.
+"""``emptied()`` frees a whole list in each step, except for the last SLOW_LISTS lists, which it frees a few items at a
+time. A list has a few thousand keys or records, so together these have about ``HELD_MAX`` objects.
 """
 
 

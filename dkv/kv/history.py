@@ -8,8 +8,11 @@ Invariants:
 - The history is not part of the state's digest (hash): nodes that keep more or less of it are still equal.
 
 A change is a key and its *record* (the encoded row). The record is the same bytes object that ``rows`` stores, so a set
-costs only two list appends. Changes are kept in segments, which are packed while they are not read, and dropped whole,
-oldest first. In a sharded cluster, an entry's "index" in this module is its revision.
+costs only two list appends. Changes are kept in segments, which are dropped whole, oldest first. An older segment of
+small changes is *packed* (encoded compactly) until it is next read.
+
+In a sharded cluster, an entry's "index" in this module is its revision. There a *barrier* marks a move of slots or the
+deletion of a prefix: a point at which a watch must align the histories of several groups.
 """
 
 from __future__ import annotations
@@ -102,9 +105,7 @@ def last_whole_entry(place: Place) -> int:
 
 
 class Crossing(NamedTuple):
-    """A barrier (see ``barriers``) with its position: ``revision`` is its entry, and ``before`` the place just before
-    the barrier.
-    """
+    """A barrier and its position: ``revision`` is the index of its entry, and ``before`` the place just before it."""
 
     revision: int
     before: Place
@@ -262,15 +263,15 @@ class History:
         self.note(prefix, CLEARED)
 
     def expire(self, keys: list[str]) -> None:
-        """Add the expiry of these users' keys. Their bytes are counted here: they are in no payload, and only the
-        history still holds them.
+        """Add the expiry of these users' keys. An entry's memory is estimated from its Raft payload, which does not
+        contain them, so their size is added here.
         """
         self.keys += keys
         self.records += [EXPIRED] * len(keys)
         self._open.size_bytes += sum(map(len, keys))
 
     def add_bytes(self, size_bytes: int) -> None:
-        """Count bytes that the current entry writes although they are not in its payload."""
+        """Add to the history's estimate of its memory what the current entry writes beyond its Raft payload."""
         self._open.size_bytes += size_bytes
 
     def withdraw_clear(self) -> bool:
@@ -380,7 +381,8 @@ class History:
     def saved(self, state_bytes: int, current: Callable[[str], bytes | None]) -> Iterator[HistoryBlock]:
         """Return the newest changes as of this call, as blocks. The history may change while the blocks are read.
 
-        ``current`` returns a key's record among the rows of the same checkpoint.
+        ``current`` returns a key's record among the rows of the same checkpoint. A change with that same record is
+        saved without it, so that the record is not stored twice.
         """
         left = min(max(state_bytes // 4, SAVED_BYTES_MIN), SAVED_BYTES_MAX) - self._open.size_bytes
         segments, oldest = [self._open], self.oldest
@@ -531,7 +533,7 @@ def _blocks(
 
     The last segment may grow meanwhile, so only its first ``open_entries`` entries are taken.
     """
-    # Even an empty history is saved, to show that watchers have missed nothing.
+    # An empty history gets a block too, which carries ``oldest``. After a restart, a watch can resume from there.
     if len(segments) == 1 and not open_entries:
         yield HistoryBlock(oldest, [], [], [], [])
     for segment in segments:

@@ -27,10 +27,8 @@ from dkv.gossip.wire.particulars import (
     read_name_or_nothing,
 )
 
-# The first byte of a query's filter. A member answers only if it passes all filters.
-
-
 _NODE, _TAG = 0, 1
+"""The first byte of a query's encoded filter, which selects members by name or by tag."""
 
 
 class NodeFilter(msgspec.Struct, frozen=True):

@@ -91,6 +91,7 @@ class VoteKind(IntEnum):
     ELSEWHERE = 2
     """A slot of the transaction has moved, or is moving."""
     FORGOTTEN = 3
+    """The transaction is so old that the group may have forgotten voting on it (see ``dkv.kv.sharded.prepared``)."""
 
 
 class Vote(_Stored, frozen=True):
@@ -99,11 +100,10 @@ class Vote(_Stored, frozen=True):
     - ``failure``: the result for the first comparison that fails in this group.
     - ``is_final``: the transaction has no else branch, so a failure is its answer.
     - ``is_anchor``: this group remembers the transaction's idempotency id.
-    - ``earlier``: the earlier answer to that id, or the ``MARK_EXPIRED`` result if one of the ids is so old that it may
-      have been forgotten.
+    - ``earlier``: the stored answer, if the transaction has run before under that id. It is the result ``MARK_EXPIRED``
+      if the request is so old that the group may have forgotten its id, or the id of one of its commands.
     - ``slots``: for the deletion of a prefix, how many slots this group owns.
-    - ``floor``: with ``FORGOTTEN``, the number up to which this group refuses the coordinator's transactions (see
-      ``prepared``).
+    - ``floor``: with ``FORGOTTEN``, the highest ``TxnId.number`` of this coordinator that the group refuses.
     """
 
     kind: VoteKind
@@ -114,7 +114,7 @@ class Vote(_Stored, frozen=True):
     slots: int | None = None
     floor: int = 0
     cleared: int = 0
-    """For the deletion of a prefix: the number of the group's previous deletion."""
+    """Deletions of prefixes have serial numbers. This is that of the last one in which this group took part."""
 
 
 class Branch(IntEnum):
@@ -131,7 +131,7 @@ class Verdict(_Stored, frozen=True):
     branch: Branch
     answer: Result | None = None
     cleared: int = 0
-    """For the deletion of a prefix: its number, by which a watch finds its parts in the groups' histories."""
+    """The serial number of a prefix's deletion. By it a watch recognises the deletion in each group's history."""
 
 
 class Prepare(_Stored, frozen=True, tag=2):
@@ -177,9 +177,9 @@ class Forget(_Stored, frozen=True, tag=5):
 class Record(_Stored, frozen=True):
     """What a group remembers of one transaction.
 
-    ``part`` is set while the group holds keys for the transaction. During that time ``results`` has the stored answers
-    of those commands with a ``MarkedId`` that had already run when the group voted. After the finish ``results`` has
-    the part's results.
+    ``part`` is set while the group holds keys for the transaction. During that time ``results`` matters only for a
+    retried request: it has the stored answers of the commands (those with a ``MarkedId``) that an earlier attempt has
+    run. After the finish ``results`` has the part's results.
     """
 
     txn: TxnId
@@ -244,9 +244,11 @@ class Copy(_Stored, frozen=True, tag=8):
 
 
 class MarkedCopy(Copy, frozen=True, tag=11):
-    """A ``Copy`` from a source whose idempotency table has marks or runs (see ``dkv.kv.idempotency``).
+    """A ``Copy`` with more of the source's idempotency table, which the target needs to recognise retries.
 
-    The added fields describe that table at the time of the copy (see ``IdempotencyTable.inherit``).
+    ``runs`` has the packed answers of batches. A *mark* is a timestamp that dates a client's call: ``floor`` is the
+    greatest mark that the source has forgotten, and ``newest_mark`` the greatest that it has held. ``reach_ms`` says
+    for how long back it has forgotten no id.
     """
 
     runs: list[Run]
@@ -296,7 +298,7 @@ class Ownership(_Stored, frozen=True):
     is_dropping: bool = False
     """Whether the source has begun to drop rows. Until then a frozen source still has all rows of the slots."""
     cleared: int = 0
-    """The number of the last deletion of a prefix that the group took part in."""
+    """The serial number of the last deletion of a prefix that the group took part in."""
 
 
 class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
@@ -319,8 +321,8 @@ _decoder: Final[msgspec.msgpack.Decoder[Step]] = msgspec.msgpack.Decoder(Step)
 def command_of(step: Step) -> Command:
     """Wrap a step in a command.
 
-    When memory or disk is short, only a step that prepares sets may be refused. All other steps therefore get a system
-    key, which exempts a command from those checks.
+    When memory or disk is short, a ``Prepare`` may be refused if its commands add data. No other step may be, so the
+    others get a system key, which exempts a command from those checks.
     """
     grows = isinstance(step, Prepare) and any(command.op in GROWING for command in step.part.commands())
     return Command(Op.SHARD, "" if grows else SYSTEM_PREFIX, _encode(step))

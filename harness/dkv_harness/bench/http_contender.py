@@ -19,7 +19,9 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell, Loop
 
 TRIED_AMONG = 100
-"""Only the first TRIED_AMONG requests of a load are checked in advance, since later ones may depend on earlier ones."""
+"""Before a load, one request of each kind is sent as a trial. Only the load's first TRIED_AMONG requests are searched
+for kinds, since a later request may depend on many earlier ones.
+"""
 VERB = re.compile(rb'\{"cmd":"\w+"')
 """Matches the start of a body, which distinguishes dkv's sets from its gets. Other systems' requests differ by path."""
 

@@ -67,7 +67,8 @@ class Means:
 def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
     """Return the ``Means`` of a system on this machine. Raises UsageError.
 
-    ``no_kernel`` is the reason why the nodes are not in the kernel's network, or None if they are.
+    ``no_kernel`` says why the nodes do not run in network namespaces, where the kernel can cut their links. It is None
+    if they do.
     """
     no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.available()
     if system == "dkv":

@@ -1,6 +1,6 @@
 """Network partitions, each of which cuts a set of directed links.
 
-The sides of a partition are planned as roles ("leader", "any"), so the leader may end up on either side.
+A plan gives the nodes of a side by role ("leader", "any"), not by name. With "any", the leader may be on either side.
 """
 
 from __future__ import annotations

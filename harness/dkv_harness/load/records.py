@@ -35,8 +35,10 @@ def batches(keys: int, value: str) -> Iterator[list[dict[str, Any]]]:
 class Records:
     """Chooses the keys of a workload's operations.
 
-    Records are numbered: first the ``loaded`` (preloaded) ones, then this process's inserts in the order of their
-    acknowledgement. Remembering an insert takes eight bytes. ``mark`` is a unique string in the keys of the inserts, so
+    A draw picks a position in a list: first the ``loaded`` (preloaded) records, then this process's inserts in the
+    order of their acknowledgement. An insert's key is made of a separate number, which ``new`` gives out.
+
+    Remembering an insert takes eight bytes. ``mark`` is a unique string in the keys of the inserts, so
     that they do not collide with those of other workers or earlier tests.
 
     If ``zipf`` is given, it replaces YCSB's own skew, and draws among as many records as were preloaded.

@@ -1,4 +1,7 @@
-"""``scenario`` is the command ``dkv-harness scenario``: it prints a line for each step, and then the verdict."""
+"""Implements ``dkv-harness scenario``, which carries out an upgrade, a restore or a recovery under load.
+
+It prints a line for each step, and then the verdict.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""``sweep`` is the command ``dkv-harness sweep``: it prints a line for each crash, a table and the verdict."""
+"""Implements ``dkv-harness sweep``, which crashes a node at each chosen crash point and fsync, and checks the cluster.
+
+It prints a line for each crash, then a table and the verdict.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +114,8 @@ def _execute(
 def _leadership_transfer(path: Path) -> Callable[[str, str], Any]:
     """Return a function that asks a leader to hand over to a target.
 
-    It does not wait for the transfer to finish, because one of the two nodes will die.
+    The sweep uses the transfer to bring one of the two nodes to a crash point. That node dies on the way, so the
+    function does not wait for the transfer to finish.
     """
 
     def ask(leader: str, target: str) -> None:
