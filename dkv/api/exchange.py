@@ -234,7 +234,7 @@ class StreamedExchange(Exchange):
 
     async def body(self, check: Callable[[], None] | None = None) -> bytes:
         if self.content is None:
-            charset = self._check_kind()
+            charset = self._checked_charset()
             stream = self.request.content
             if stream.is_eof() and stream.total_bytes <= SMALL_BODY_BYTES:
                 content = stream.read_nowait()  # The body has already arrived, so no timeout is needed.
@@ -245,7 +245,7 @@ class StreamedExchange(Exchange):
             self.content = content
         return self.content
 
-    def _check_kind(self) -> str:
+    def _checked_charset(self) -> str:
         """Refuse a body that is compressed, partial or multipart. Return its charset, or "" if it is UTF-8.
 
         The caller refuses another charset only if the body is not pure ASCII: most charsets agree with UTF-8 on ASCII,

@@ -71,7 +71,7 @@ class FaultPort:
 
     async def _answer(self, request: web.BaseRequest) -> dict[str, Any]:
         if (request.url.host or "") not in _LOCAL:
-            raise BadRequest("The fault port is spoken to by its own address, 127.0.0.1, only.")
+            raise BadRequest("The Host of a request to the fault port must be 127.0.0.1 or localhost.")
         if request.path == "/faults":
             if request.method == "DELETE":
                 _log.warning("faults healed")

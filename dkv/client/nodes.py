@@ -170,7 +170,7 @@ class Nodes:
         if self._excluded_until:
             free = [node for node in nodes if not self.is_excluded(node, now, slot)]
             if not free:
-                return self._first_free(nodes, now, slot)
+                return self._soonest_free(nodes, now, slot)
             nodes = free
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without] or nodes
@@ -183,7 +183,7 @@ class Nodes:
         self.avoided = chosen
         return quick[self._turn // len(nodes) % len(quick)]
 
-    def _first_free(self, nodes: list[str], now: float, slot: int | None) -> str:
+    def _soonest_free(self, nodes: list[str], now: float, slot: int | None) -> str:
         first = self._turn % len(nodes)
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
 

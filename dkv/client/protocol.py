@@ -251,7 +251,7 @@ def parse_refusal(reply: Reply) -> Refusal:
     except (msgspec.DecodeError, UnicodeDecodeError):
         if reply.status in REDIRECTS:
             return Refusal(NotLeader("The node sent this request on.", leader=_located(reply)), True)
-        return garbled(reply, "not in dkv's words")
+        return garbled(reply, "not in dkv's error format")
     error, told = _typed(body), body.retry_after_s
     if error.leader is None and reply.status in REDIRECTS:
         error.leader = _located(reply)

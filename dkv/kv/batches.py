@@ -33,7 +33,7 @@ client's request may hold.
 BATCH_OVERHEAD_BYTES: Final = 16
 """The bytes that a payload needs besides its commands: array headers and the time."""
 
-_SCOPE_OVERHEAD: Final = "..."
+_SCOPE_PADDING: Final = "..."
 """Padding, of which only the length matters. An idempotency id that is paired with an access token's name needs that
 many more bytes for MessagePack headers.
 """
@@ -64,7 +64,7 @@ def size_bytes(command: Command) -> int:
         if isinstance(id, MarkedId):
             id, overhead_bytes = id.id, overhead_bytes + _MARK_BYTES
         if not isinstance(id, str):
-            id = f"{id[0]}{id[1]}{_SCOPE_OVERHEAD}"
+            id = f"{id[0]}{id[1]}{_SCOPE_PADDING}"
     if key.isascii() and value.isascii() and (not id or id.isascii()):  # Bytes have ``isascii`` too.
         return overhead_bytes + len(key) + len(value) + len(id)
     return overhead_bytes + utf8_bytes(key) + utf8_bytes(value) + utf8_bytes(id)

@@ -338,7 +338,7 @@ class History:
 
     def excerpt(self, after: int, until: int) -> Excerpt:
         """Copy the entries after ``after``, up to ``until`` or the end of their segment, whichever comes first."""
-        assert after >= self.oldest, f"an excerpt behind {after} of a history that begins behind {self.oldest}"
+        assert after >= self.oldest, f"an excerpt after {after} of a history that begins after {self.oldest}"
         segment, at = self._open, bisect_right(self._closed, after, key=_last_entry)
         if at < len(self._closed):
             segment = self._closed[at]
@@ -362,7 +362,7 @@ class History:
 
     def prepend(self, excerpt: Excerpt) -> None:
         """Add older changes at the beginning. The excerpt must end at ``oldest``."""
-        assert excerpt.until == self.oldest, f"an excerpt up to {excerpt.until} before a history behind {self.oldest}"
+        assert excerpt.until == self.oldest, f"an excerpt up to {excerpt.until} before a history after {self.oldest}"
         older = History()
         older.oldest = excerpt.after
         older.append(excerpt)
@@ -403,7 +403,7 @@ class History:
             for key, saved in zip(block.keys[start:end], block.records[start:end], strict=True):
                 record = current(key) if saved is None else saved
                 if record is None:
-                    raise BadBlocks(f"A change set {key!r:.100} to what its row has, and there is no row.")
+                    raise BadBlocks(f"The history refers to the row of {key!r:.100}, which is missing.")
                 if record == CLEARED:
                     self.clear(key)
                 elif key == BARRIER_KEY:
@@ -439,7 +439,7 @@ class History:
 
         Returns the changes and the place from which to go on, which is ``Place(until)`` once everything has been read.
         """
-        assert self.reaches(place), f"{place} is older than the history, which begins behind {self.oldest}"
+        assert self.reaches(place), f"{place} is older than the history, which begins after {self.oldest}"
         segments = [*self._closed, self._open]
         first = bisect_left(segments, place.index, hi=len(segments) - 1, key=lambda segment: segment.entries[-1])
         found: list[Change] = []

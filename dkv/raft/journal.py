@@ -207,7 +207,7 @@ class Journal:
 
     def append(self, payload: bytes) -> None:
         """Append a record to this generation. It is on disk on return."""
-        assert self.has_room(len(payload)), f"{len(payload)} bytes do not fit behind {self._end} of the journal"
+        assert self.has_room(len(payload)), f"{len(payload)} bytes do not fit after {self._end} of the journal"
         self._write(self.generation, self.serial + 1, self._end, payload)
 
     def begin(self, generation: int) -> None:

@@ -331,7 +331,7 @@ def command_of(step: Step) -> Command:
 def step_of(command: Command) -> Step:
     """Decode the step in a ``SHARD`` command. Raises ``BadBatch``."""
     if not isinstance(command.value, bytes):
-        raise BadBatch("a step between groups that is text")
+        raise BadBatch("the value of a SHARD command is text, not bytes")
     try:
         return _decoder.decode(command.value)
     except UNREADABLE as error:

@@ -58,7 +58,7 @@ def compile_bytecode() -> str:
         spec = find_spec(package)
         places = (spec.submodule_search_locations if spec else None) or ()
         if not all(compileall.compile_dir(place, quiet=2) for place in places):
-            return f"the bytecode of {package} could not be kept, so each start of a node compiled it"
+            return f"the bytecode of {package} could not be written, so each start of a node compiled it"
     return ""
 
 
@@ -140,7 +140,7 @@ class Plan:
     """The manifest's fields that depend on the kind of run."""
 
 
-def _peers_plan(options: Mapping[str, Any]) -> Plan:
+def _comparison_plan(options: Mapping[str, Any]) -> Plan:
     if find_spec("hdrh") is None:
         raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
     programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
@@ -200,7 +200,7 @@ def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
         return _events_plan(options, given)
     if useless := [name for name in ("events", "clients") if name in given]:
         raise UsageError(f"--{useless[0]} belongs to --matrix events")
-    return _sharding_plan(options, given) if options["matrix"] == "shards" else _peers_plan(options)
+    return _sharding_plan(options, given) if options["matrix"] == "shards" else _comparison_plan(options)
 
 
 SEEDS = 2**31
@@ -274,7 +274,7 @@ def _load_warning() -> Iterator[str]:
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
             f"this machine is busy already (load average {load:.1f} on {wording.count(processors, 'processor')}): "
-            "ratios will hold, figures will be too low"
+            "ratios should hold, but rates and latencies will be worse"
         )
 
 

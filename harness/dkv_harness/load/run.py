@@ -444,7 +444,7 @@ class Run:
         try:
             results.write(path, outcome)
         except (HarnessError, OSError) as error:
-            self._say(f"dkv: the run could not be kept: {error}")
+            self._say(f"dkv: the run could not be saved: {error}")
             environment.process_exit_code = 1
         else:
             self._say(f"plots: {path / results.PAGE}")

@@ -86,7 +86,7 @@ def _crashes(options: dict[str, Any]) -> list[Crash]:
     points, roles = findings.chosen(options["points"]), ROLES[options["on"]]
     crashes = findings.agenda(points, options["fsyncs"], roles, HOWS[options["power"]])
     if not crashes:
-        raise UsageError("this leaves nothing to sweep: only followers install snapshots, and there are no fsyncs")
+        raise UsageError("this leaves nothing to sweep: only followers install snapshots, and --fsyncs is 0")
     return crashes
 
 
