@@ -105,8 +105,8 @@ class Compile(BuildHookInterface):
 
 
 def _is_wanted() -> bool:
-    if told := os.environ.get("DKV_COMPILE"):
-        return told != "0"
+    if setting := os.environ.get("DKV_COMPILE"):
+        return setting != "0"
     return shutil.which(_compiler()[0]) is not None and Path(sysconfig.get_path("include"), "Python.h").exists()
 
 

@@ -206,8 +206,8 @@ class Config:
     @property
     def stabilization_s(self) -> float:
         """The autopilot's stabilization time: as configured, or else the default of the gossip profile."""
-        told = self.autopilot.stabilization_s
-        return STABILIZATION_S[self.gossip_profile] if told is None else told
+        configured_s = self.autopilot.stabilization_s
+        return STABILIZATION_S[self.gossip_profile] if configured_s is None else configured_s
 
     @property
     def endpoints(self) -> dict[str, Endpoint]:
@@ -218,8 +218,8 @@ class Config:
             "raft": (self.raft, self.advertise_raft),
         }
         return {
-            service: Endpoint(listen, told or Address(self.advertise or listen.host, 0))
-            for service, (listen, told) in given.items()
+            service: Endpoint(listen, advertised or Address(self.advertise or listen.host, 0))
+            for service, (listen, advertised) in given.items()
         }
 
     @property
@@ -250,15 +250,15 @@ class Config:
 
     def _validate_addresses(self) -> None:
         _check_apart(self._listening())
-        for service, (listen, told) in self.endpoints.items():
-            if is_wildcard(told.host):
+        for service, (listen, advertised) in self.endpoints.items():
+            if is_wildcard(advertised.host):
                 raise StartupError(
                     f"--{service} {listen} listens everywhere, but what others dial must name one host: add "
                     f"--advertise HOST, or --advertise-{service} HOST:PORT."
                 )
-            if listen.host == "0.0.0.0" and ":" in told.host:
+            if listen.host == "0.0.0.0" and ":" in advertised.host:
                 raise StartupError(
-                    f"--{service} {listen} listens for IPv4 only, and others are told {told.host}: write "
+                    f"--{service} {listen} listens for IPv4 only, and others are told {advertised.host}: write "
                     f"--{service} [::]:{listen.port}."
                 )
         _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
@@ -284,10 +284,10 @@ class Config:
                 "keys; name the pages to let in only those"
             )
         found += [
-            f"--{service} {listen} is reached from this machine only, and others are told {told.host}: unless a proxy "
-            f"stands there, write --{service} 0.0.0.0:{listen.port}"
-            for service, (listen, told) in self.endpoints.items()
-            if is_loopback(listen.host) and not is_loopback(told.host)
+            f"--{service} {listen} is reached from this machine only, and others are told {advertised.host}: "
+            f"unless a proxy stands there, write --{service} 0.0.0.0:{listen.port}"
+            for service, (listen, advertised) in self.endpoints.items()
+            if is_loopback(listen.host) and not is_loopback(advertised.host)
         ]
         return [*found, *self._exposures()]
 

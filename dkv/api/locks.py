@@ -292,13 +292,13 @@ class LockRoutes:
             return Locked(f"Lock {shown(name)} was yours for a moment, and its time is over. Ask again.")
         holder = self._holder(lock)
         place = _place(lock, id)
-        told = (
+        hint = (
             f"You are number {place} in the queue; ask again within {PLACE_S:g} s to keep your place."
             if place
             else ("Ask with wait=SECONDS to be given it in turn.")
         )
         by = shown(holder.label) if holder.label else "somebody"
-        error = Locked(f"Lock {shown(name)} is held by {by}, for {holder.ttl:.1f} s more if it is not renewed. {told}")
+        error = Locked(f"Lock {shown(name)} is held by {by}, for {holder.ttl:.1f} s more if it is not renewed. {hint}")
         details: dict[str, Any] = {"holder": holder, "waiting": len(lock.waiting), "place": place}
         error.details.update(details)
         return error

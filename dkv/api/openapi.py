@@ -249,8 +249,8 @@ def _raw(kind: str) -> Json:
 
 
 def _parameter(name: str, place: str, schema: Json, description: str, *, required: bool = False) -> Json:
-    told: Json = {"name": name, "in": place, "description": description, "schema": schema}
-    return {**told, "required": True} if required or place == "path" else told
+    parameter: Json = {"name": name, "in": place, "description": description, "schema": schema}
+    return {**parameter, "required": True} if required or place == "path" else parameter
 
 
 def _refusals(errors: Iterable[type[DkvError]]) -> Json:

@@ -78,10 +78,10 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
 def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
     """Return the version and memory limit that a member announces in gossip. Older versions announce less."""
     gossip = member.get("gossip") or {}
-    told = {"version": gossip["version"]} if gossip.get("version") else {}
+    fields = {"version": gossip["version"]} if gossip.get("version") else {}
     if limit_bytes := gossip.get("state_bytes_max"):
-        told["memory_max"] = format_size(limit_bytes)
-    return told
+        fields["memory_max"] = format_size(limit_bytes)
+    return fields
 
 
 def _leads(answer: Mapping[str, Any]) -> dict[str, str]:

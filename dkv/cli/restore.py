@@ -166,11 +166,11 @@ def _recover(
         voters = [found.voters(group) for group in found.table.groups]
         objection = recover.objection(recover.startable(found), voters, signs)
         kept = str(recover.kept_folder(found.nodes[0]))
-        told = {"survivor": _describe(found, signs), **_describe_groups(found), "kept": kept, "objection": objection}
+        report = {"survivor": _describe(found, signs), **_describe_groups(found), "kept": kept, "objection": objection}
         if output == "text":
-            _warn(found, told["survivor"], kept)
+            _warn(found, report["survivor"], kept)
         elif dry_run or not yes:
-            print_json(told)
+            print_json(report)
         if objection and not force:
             raise StartupError(f"{objection}. If you know better, add --force.")
         if dry_run:
@@ -180,7 +180,7 @@ def _recover(
             _confirm(is_possible=output == "text")
         founded = recover.recover(found, above=above, wall_ms=_wall_ms())
         line.say("")
-        _print_result(founded, data_dir, output, told)
+        _print_result(founded, data_dir, output, report)
 
 
 def _require_whole(found: Survivors, partial: bool) -> None:

@@ -328,9 +328,9 @@ class Tenure:
                 yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
             self.is_release_pending = False
 
-    def _hold(self, told: GrantReply, asked_at: float) -> None:
-        self.token, self._renewed_at = told.token, asked_at + told.waited
-        self._ends_at = self._renewed_at + told.ttl
+    def _hold(self, grant: GrantReply, asked_at: float) -> None:
+        self.token, self._renewed_at = grant.token, asked_at + grant.waited
+        self._ends_at = self._renewed_at + grant.ttl
 
 
 class BaseLock:

@@ -304,12 +304,12 @@ class Nodes:
             self.routes.leaders[slot] = leader
         return leader
 
-    def admit(self, told: str | None) -> str | None:
+    def admit(self, named: str | None) -> str | None:
         """Add an address that a node has named, and return it; None if it is invalid or there are too many."""
-        if told is None or told in self._known:
-            return told
+        if named is None or named in self._known:
+            return named
         try:
-            address = parse_address(told)
+            address = parse_address(named)
         except ValueError:
             return None
         if address not in self._known:

@@ -165,13 +165,13 @@ def parse_txn(reply: Reply, then: int, otherwise: int) -> tuple[bool, list[Answe
     ``then`` and ``otherwise`` are the numbers of commands in the two branches.
     """
     try:
-        told = _txns.decode(reply.body)
-        answers = [each.answer() for each in told.replies]
+        txn = _txns.decode(reply.body)
+        answers = [each.answer() for each in txn.replies]
     except _UNREADABLE as error:
         raise Garbage(str(error)) from error
-    if len(answers) != (then if told.succeeded else otherwise):
+    if len(answers) != (then if txn.succeeded else otherwise):
         raise Garbage(f"{len(answers)} replies to another number of commands")
-    return told.succeeded, answers
+    return txn.succeeded, answers
 
 
 def parse_answers(reply: Reply, size: int) -> list[Answer | DkvError]:
@@ -252,10 +252,10 @@ def parse_refusal(reply: Reply) -> Refusal:
         if reply.status in REDIRECTS:
             return Refusal(NotLeader("The node sent this request on.", leader=_located(reply)), True)
         return garbled(reply, "not in dkv's error format")
-    error, told = _typed(body), body.retry_after_s
+    error, delay_s = _typed(body), body.retry_after_s
     if error.leader is None and reply.status in REDIRECTS:
         error.leader = _located(reply)
-    error.retry_after_s = _retry_after_s(reply.headers.get("retry-after", "") if told is None else told)
+    error.retry_after_s = _retry_after_s(reply.headers.get("retry-after", "") if delay_s is None else delay_s)
     return Refusal(error, error.retryable if body.retryable is None else body.retryable)
 
 
@@ -292,10 +292,10 @@ def _located(reply: Reply) -> LeaderHint | None:
     return LeaderHint("", address) if address else None
 
 
-def _retry_after_s(told: float | str) -> float | None:
+def _retry_after_s(value: float | str) -> float | None:
     """Parse a time to wait in seconds. HTTP dates, which dkv never sends, and absurd values give None."""
     try:
-        seconds = float(told)
+        seconds = float(value)
     except ValueError:
         return None
     return seconds if 0 <= seconds < 86_400 else None

@@ -30,9 +30,9 @@ class SplitOutcomes:
         """Record that an attempt may have been carried out, wholly or in part."""
         self._unknown |= self._changes
 
-    def add(self, told: Sequence[Answer | DkvError]) -> None:
+    def add(self, answers: Sequence[Answer | DkvError]) -> None:
         """Record the reply to one attempt."""
-        for place, each in zip(self._sent, told, strict=True):
+        for place, each in zip(self._sent, answers, strict=True):
             if not isinstance(self._answers.get(place), _FINAL | MarkExpired):
                 self._answers[place] = each
             if isinstance(each, DkvError) and each.outcome is Outcome.UNKNOWN and not isinstance(each, MarkExpired):
@@ -70,13 +70,13 @@ class SplitOutcomes:
     def answers(self) -> list[Answer | DkvError]:
         return [self._judged(place, each) for place, each in self._answers.items()]
 
-    def _judged(self, place: int, told: Answer | DkvError) -> Answer | DkvError:
-        if isinstance(told, _FINAL):
-            return told
-        if isinstance(told, MarkExpired) or (place in self._unknown and place in self._changes):
-            return unknown(told)
-        told.outcome = Outcome.NOT_APPLIED
-        return told
+    def _judged(self, place: int, answer: Answer | DkvError) -> Answer | DkvError:
+        if isinstance(answer, _FINAL):
+            return answer
+        if isinstance(answer, MarkExpired) or (place in self._unknown and place in self._changes):
+            return unknown(answer)
+        answer.outcome = Outcome.NOT_APPLIED
+        return answer
 
 
 def unknown(last: DkvError) -> UnknownOutcome:

@@ -135,7 +135,7 @@ class StreamReader:
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > BLOCK_BYTES_MAX:
             raise BrokenStream(f"an event of more than {BLOCK_BYTES_MAX} bytes")
-        return [told for block in blocks if (told := self._read(block)) is not None]
+        return [event for block in blocks if (event := self._read(block)) is not None]
 
     def _read(self, block: bytes) -> tuple[str, WatchEvent | None] | None:
         fields: dict[bytes, bytes] = {}
@@ -143,13 +143,13 @@ class StreamReader:
             name, _, value = line.partition(b":")
             fields[name] = value.removeprefix(b" ")
         if b"event" not in fields:
-            return _told(fields)
+            return _parse_event(fields)
         with suppress(ValueError):  # The reason is only for messages, so ignore a malformed one.
             self.end = msgspec.json.decode(fields.get(b"data", b""), type=_End).error.rstrip(".")
         return None
 
 
-def _told(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None:
+def _parse_event(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None:
     token = fields.get(b"id", b"").decode("ascii", "replace")
     if not token:
         return None

@@ -93,22 +93,22 @@ class Autopilot:
         self._stabilization_s, self._remove_failed_after_s = stabilization_s, remove_failed_after_s
         self._missing_since: dict[NodeId, float] = {}
         self._attempts: dict[NodeId, int] = {}
-        self._told: dict[NodeId, Kind] = {}
+        self._reported: dict[NodeId, Kind] = {}
 
     def evaluate(self, picture: Picture, now: float) -> Evaluation:
         """Decide what to do now. Carry out ``change``, and call ``failed`` if that fails, before the next call."""
         seen = {each.member.identity: each for each in picture.sightings if each.cluster == picture.cluster}
         self._update_missing(picture, seen, now)
         due = {decision.member: decision for decision in self._due(picture, seen, now)}
-        for past in (self._attempts, self._told):
+        for past in (self._attempts, self._reported):
             for member in past.keys() - due.keys():
                 del past[member]
         changes = [decision for decision in due.values() if decision.kind is not Kind.KEEP]
         # Prefer the change that has failed least often. Among equals, min takes the first, which is the most urgent.
         change = min(changes, key=lambda decision: self._attempts.get(decision.member, 0), default=None)
         made = [decision for decision in due.values() if decision is change or decision.kind is Kind.KEEP]
-        news = tuple(decision for decision in made if self._told.get(decision.member) is not decision.kind)
-        self._told.update((decision.member, decision.kind) for decision in made)
+        news = tuple(decision for decision in made if self._reported.get(decision.member) is not decision.kind)
+        self._reported.update((decision.member, decision.kind) for decision in made)
         return Evaluation(change, news)
 
     def failed(self, change: Decision) -> None:

@@ -84,8 +84,8 @@ class GossipAgent:
         self._me, self._cluster = me, cluster
         self._state_bytes_max = config.state_bytes_max
         self._options = replace(_options(config, address), advertise=advertise, hosts=_hosts(known))
-        listen, told = config.endpoints["gossip"]
-        self._own_name = told.host if told.host != listen.host and is_name(told.host) else None
+        listen, advertised = config.endpoints["gossip"]
+        self._own_name = advertised.host if advertised.host != listen.host and is_name(advertised.host) else None
         self._restarting = asyncio.Lock()
         self._clock, self._rng = clock, rng
         self._spawn, self._on_change, self._on_departed = spawn, on_change, on_departed

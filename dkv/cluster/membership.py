@@ -297,8 +297,8 @@ class Membership:
         """
         async with self._one_change(deadline):
             if behind := self.lagging(features.SHARDED):
-                told = "; ".join(f"{name}: {why}" for name, why in behind.items())
-                raise UpgradePending(f"Sharding needs version 0.5 at every member ({told}). Nothing was changed.")
+                reasons = "; ".join(f"{name}: {why}" for name, why in behind.items())
+                raise UpgradePending(f"Sharding needs version 0.5 at every member ({reasons}). Nothing was changed.")
             if self._replica.machine.feature_level <= features.SHARDED:
                 await self._store.write([Command(Op.SET, features.KEY, str(features.SHARDED))], deadline=deadline)
             await self._store.write(commands, deadline=deadline)

@@ -159,5 +159,5 @@ class ClockFaults:
         return int(self.wall.now() * 1000)
 
     def _changed(self) -> None:
-        for told in self.on_change:
-            told()
+        for callback in self.on_change:
+            callback()

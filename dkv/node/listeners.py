@@ -76,9 +76,9 @@ async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None
         unless_done.callback(gossip.close)
         ports = Ports(rest_port, raft.getsockname()[1], gossip.address.port)
         save_ports(path, ports, files)
-        told = await _gossip_address(endpoints["gossip"], gossip.address)
+        advertised = await _gossip_address(endpoints["gossip"], gossip.address)
         unless_done.pop_all()
-    return Listeners(endpoints["rest"].told(ports.rest), endpoints["raft"].told(ports.raft), told, raft, gossip)
+    return Listeners(endpoints["rest"].told(ports.rest), endpoints["raft"].told(ports.raft), advertised, raft, gossip)
 
 
 async def _serve_again(serve: Serve, host: str, wanted: int, before: int) -> int:
@@ -117,7 +117,7 @@ async def _gossip_address(endpoint: Endpoint, bound: GossipAddress) -> GossipAdd
 
 async def _with_retries(what: str, look_up: Callable[[], Awaitable[str]]) -> str:
     loop = asyncio.get_running_loop()
-    give_up, told = loop.time() + NAME_TIMEOUT_S, False
+    give_up, has_warned = loop.time() + NAME_TIMEOUT_S, False
     while True:
         try:
             return await look_up()
@@ -127,9 +127,9 @@ async def _with_retries(what: str, look_up: Callable[[], Awaitable[str]]) -> str
                     f"{what}: {error}, also after {NAME_TIMEOUT_S:g} s. The data are untouched; correct the name, or "
                     "give an IP address."
                 ) from None
-            if not told:
+            if not has_warned:
                 log.warning("%s: %s; waiting for it, up to %g s", what, error, NAME_TIMEOUT_S)
-                told = True
+                has_warned = True
         await asyncio.sleep(NAME_RETRY_S)
 
 

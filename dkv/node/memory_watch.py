@@ -52,9 +52,9 @@ class MemoryWatch:
     def _smallest_limit(self) -> Limit:
         """Return the smallest limit of any member. A member that is down counts: the state must fit on its return."""
         members = {member.identity for member in self._directory.members()}
-        told = [
+        limits = [
             Limit(seen.state_bytes_max, seen.member.name)
             for seen in sightings(self._gossip.members())
             if seen.state_bytes_max and seen.member.identity in members
         ]
-        return min([self._own, *told])
+        return min([self._own, *limits])

@@ -298,9 +298,9 @@ class Node:
         self._raft_socket = listeners.raft_socket
         return listeners
 
-    def _targets(self, told: Iterable[str]) -> tuple[Address, ...]:
-        """Return the gossip addresses to join: ``told``, or if it is empty, those that an earlier call has saved."""
-        targets = recall_targets(self._config.data_dir / "join.json", list(told), self._files)
+    def _targets(self, given: Iterable[str]) -> tuple[Address, ...]:
+        """Return the gossip addresses to join: ``given``, or if it is empty, those that an earlier call has saved."""
+        targets = recall_targets(self._config.data_dir / "join.json", list(given), self._files)
         return tuple(map(parse_address, targets))
 
     async def _may_found(self, finder: OlderClusterFinder, me: MemberInfo, listener: socket.socket) -> bool:
@@ -584,14 +584,14 @@ class Node:
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
 
-        def told(name: str) -> None:
+        def on_signal(name: str) -> None:
             if self._stopped.done() and name == "SIGINT" and not self._starts_anew:
                 os._exit(NodeExit.INTERRUPTED)  # A SIGINT during a stop exits at once.
             self._starts_anew = False
             self.stop(name)
 
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, told, number.name)
+            loop.add_signal_handler(number, on_signal, number.name)
 
     async def _end(self) -> None:
         components = self._components

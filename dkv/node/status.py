@@ -234,8 +234,8 @@ class NodeOperations:
     def _versions(self, components: Components) -> dict[str, str | None]:
         """Return each member's version as last seen in gossip, or None for a member that was never seen."""
         views = [] if self._gossip_agent is None else self._gossip_agent.members()
-        told = {seen.member.identity: seen.version for seen in sightings(views)}
-        versions = {member.name: told.get(member.identity) or None for member in components.directory.members()}
+        gossiped = {seen.member.identity: seen.version for seen in sightings(views)}
+        versions = {member.name: gossiped.get(member.identity) or None for member in components.directory.members()}
         return versions | {self._config.id: self._version}
 
     def _troubles(

@@ -106,8 +106,8 @@ class ClusterReport:
 
 def newest(reports: Collection[NodeReport]) -> dict[int, GroupReport]:
     """Return one report per group. If two nodes claim to lead a group, that of the higher term counts."""
-    told = [pair for report in reports for pair in report.groups.items()]
-    return dict(sorted(told, key=lambda pair: (pair[0], pair[1].term)))
+    pairs = [pair for report in reports for pair in report.groups.items()]
+    return dict(sorted(pairs, key=lambda pair: (pair[0], pair[1].term)))
 
 
 def load_of(reports: Collection[NodeReport]) -> list[float]:

@@ -86,8 +86,8 @@ class Checked(NamedTuple):
 
     def document(self) -> dict[str, Any]:
         """Return the backup's description, as commands print it with ``-o json``."""
-        told = msgspec.to_builtins(self.manifest)
-        return {**told, "created": self.manifest.created, "format": self.format, "size_bytes": self.size_bytes}
+        fields = msgspec.to_builtins(self.manifest)
+        return {**fields, "created": self.manifest.created, "format": self.format, "size_bytes": self.size_bytes}
 
 
 def size_of(manifest: Manifest) -> int:

@@ -50,5 +50,5 @@ def announced(headers: Mapping[str, str]) -> int:
     header = headers.get("keep-alive", "")
     if header == ANNOUNCEMENT:
         return REQUESTS_MAX
-    told = _ANNOUNCED.fullmatch(header)
-    return 0 if told is None else int(told[1])
+    match = _ANNOUNCED.fullmatch(header)
+    return 0 if match is None else int(match[1])

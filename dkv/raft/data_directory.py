@@ -184,11 +184,11 @@ def check_access(directory: Path) -> None:
         _try_open(path, path, os.O_RDONLY)
 
 
-def _try_open(told: Path, path: Path, flags: int) -> None:
+def _try_open(shown_path: Path, path: Path, flags: int) -> None:
     try:
         os.close(os.open(path, flags, 0o600))
     except FileNotFoundError:
         pass
     except OSError as error:
         if error.errno not in NO_ROOM:  # a node with a full disk starts, and waits for room
-            raise unusable(told, error) from error
+            raise unusable(shown_path, error) from error

@@ -78,12 +78,12 @@ def drops_commits(wal: bytes, used_frames: int) -> bool:
     """
     if len(wal) < _WAL_HEAD.size + _FRAME_HEAD.size:
         return False
-    magic, _, _, _, salt, *told = _WAL_HEAD.unpack_from(wal)
+    magic, _, _, _, salt, *stored_checksum = _WAL_HEAD.unpack_from(wal)
     first = second = 0
     for one, other in struct.iter_unpack(">2I" if magic & 1 else "<2I", wal[:24]):
         first = (first + one + second) & 0xFFFFFFFF
         second = (second + other + first) & 0xFFFFFFFF
-    if not magic or told != [first, second]:
+    if not magic or stored_checksum != [first, second]:
         return True
     frame_bytes = _FRAME_HEAD.size + PAGE_BYTES
     offsets = range(_WAL_HEAD.size + used_frames * frame_bytes, len(wal) - _FRAME_HEAD.size + 1, frame_bytes)

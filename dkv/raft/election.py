@@ -154,9 +154,9 @@ class Candidate:
             for voter in self._log.voters:
                 if voter != self._me:
                     self._send(voter, PreVote(self._library.term, next_term, last.index, last.term))
-        told, self._told_to_stand = self._told_to_stand, False
-        if told or self.elections.pre_vote_won(self._log.voters):
-            self._campaign(transferred=told)
+        is_transfer, self._told_to_stand = self._told_to_stand, False
+        if is_transfer or self.elections.pre_vote_won(self._log.voters):
+            self._campaign(transferred=is_transfer)
 
     def heard_leader(self) -> None:
         """Note a message from the current term's leader."""

@@ -173,8 +173,8 @@ def told_checksum(data: bytes) -> bytes:
 
 def checksum(data: bytes) -> bytes | None:
     """Return the checksum if ``data`` is an intact segment, and otherwise None."""
-    told = told_checksum(data)
-    return told if data.startswith(MAGIC) and xxh3_128_digest(memoryview(data)[_BODY_AT:]) == told else None
+    stored = told_checksum(data)
+    return stored if data.startswith(MAGIC) and xxh3_128_digest(memoryview(data)[_BODY_AT:]) == stored else None
 
 
 def decode(data: bytes) -> Segment | None:

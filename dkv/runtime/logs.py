@@ -43,16 +43,16 @@ class Reminders:
     """Limits how often each lasting condition is logged."""
 
     def __init__(self) -> None:
-        self._told: dict[Hashable, tuple[float, float]] = {}
+        self._schedule: dict[Hashable, tuple[float, float]] = {}
 
     def is_due(self, what: Hashable, now: float) -> bool:
         """Return whether ``what`` should be logged now, and if so, record that it was."""
-        due, pause_s = self._told.get(what, (now, REMIND_S))
+        due, pause_s = self._schedule.get(what, (now, REMIND_S))
         if now < due:
             return False
-        if what not in self._told and len(self._told) >= REMINDERS_MAX:
-            del self._told[next(iter(self._told))]
-        self._told[what] = (now + pause_s, min(2 * pause_s, REMIND_S_MAX))
+        if what not in self._schedule and len(self._schedule) >= REMINDERS_MAX:
+            del self._schedule[next(iter(self._schedule))]
+        self._schedule[what] = (now + pause_s, min(2 * pause_s, REMIND_S_MAX))
         return True
 
 

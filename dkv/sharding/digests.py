@@ -101,9 +101,11 @@ class Comparer:
         routing, before = self._routing, self._digests()
         voters = {node for local in routing.local.values() for node in local.replica.voters} - {routing.me}
         deadline, answer = routing.clock.now() + ASK_TIMEOUT_S, dict[GroupId, dict[int, str]]
-        told = successes(await outcomes({node: routing.rpc.ask(node, Digests(), answer, deadline) for node in voters}))
+        replies = successes(
+            await outcomes({node: routing.rpc.ask(node, Digests(), answer, deadline) for node in voters})
+        )
         for group, digests in self._digests().items():
-            others = {node: groups.get(group, {}) for node, groups in told.items()}
+            others = {node: groups.get(group, {}) for node, groups in replies.items()}
             self._judge(group, compare(before.get(group, {}) | digests, others, routing.local[group].replica.voters))
 
     def _judge(self, group: GroupId, found: Comparison) -> None:

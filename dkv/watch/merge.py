@@ -133,16 +133,16 @@ class Merge:
         The cursor stays the same once nothing is left to read.
         """
         places, groups = list(self.padded(cursor)), len(self.published)
-        told: list[PlacedChange] = []
+        batch: list[PlacedChange] = []
         first = hash(cursor)  # Vary the group that is read first, or a slow reader might never get to the others.
         for turn in range(groups):
             at = (first + turn) % groups
-            if not self._read_track(places, at, prefix, told, count_max) or len(told) == count_max:
+            if not self._read_track(places, at, prefix, batch, count_max) or len(batch) == count_max:
                 break
-        return told, tuple(places)
+        return batch, tuple(places)
 
-    def _read_track(self, places: list[Place], at: int, prefix: str, told: list[PlacedChange], count_max: int) -> bool:
-        """Append the changes of track ``at`` to ``told``, up to its next barrier, and cross that barrier if possible.
+    def _read_track(self, places: list[Place], at: int, prefix: str, batch: list[PlacedChange], count_max: int) -> bool:
+        """Append the changes of track ``at`` to ``batch``, up to its next barrier, and cross that barrier if possible.
 
         Updates ``places``. Returns False if the history returned only a part of those changes, so that ``read`` should
         stop.
@@ -152,16 +152,16 @@ class Merge:
             return True
         if (crossing := history.next_crossing(place, until)) is not None:
             until = crossing.revision
-        changes, place = history.read(place, prefix, until, count_max - len(told))
+        changes, place = history.read(place, prefix, until, count_max - len(batch))
         for change in changes:
             places[at] = change.place
-            told.append(PlacedChange(change, tuple(places)))
+            batch.append(PlacedChange(change, tuple(places)))
         if crossing is None or place != Place(until):
             places[at] = place
             return place == Place(until)
         places[at] = crossing.before
         if (deletion := _deletion_in(self._cross(places, at, crossing), prefix)) is not None:
-            told.append(PlacedChange(deletion, tuple(places)))
+            batch.append(PlacedChange(deletion, tuple(places)))
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:

@@ -284,24 +284,24 @@ class RpcSession:
         self._serf.respond(key, command.payload, now)
 
     def _all_stats(self) -> dict[str, dict[str, str]]:
-        told = {section: dict(values) for section, values in self._stats().items()}
+        stats = {section: dict(values) for section, values in self._stats().items()}
         ourselves = self._serf.ourselves
-        told.setdefault("agent", {}).setdefault("name", self._serf.name)
-        told.setdefault("runtime", {})
+        stats.setdefault("agent", {}).setdefault("name", self._serf.name)
+        stats.setdefault("runtime", {})
         counted = {name: str(value) for name, value in self._serf.stats().items()}
         encrypted = str(self._serf.keyring is not None).lower()
         health = str(self._kernel.swim.awareness.score)
-        told["serf"] = {**counted, "encrypted": encrypted, "health_score": health, **told.get("serf", {})}
-        told["tags"] = dict(ourselves.tags) if ourselves else {}
-        told.setdefault("event_handlers", {})
-        return told
+        stats["serf"] = {**counted, "encrypted": encrypted, "health_score": health, **stats.get("serf", {})}
+        stats["tags"] = dict(ourselves.tags) if ourselves else {}
+        stats.setdefault("event_handlers", {})
+        return stats
 
     # --- answers ------------------------------------------------------------------------------------------------------
 
     def _answer_join(self, settled: JoinSettled) -> None:
         sequence, failures = self._joins.pop(settled.join)
-        told = dict(failures) | {f"{host}:{port}": reason for (host, port), reason in settled.refusals.items()}
-        error = "" if settled.joined else _joined_errors(told)
+        reasons = dict(failures) | {f"{host}:{port}": reason for (host, port), reason in settled.refusals.items()}
+        error = "" if settled.joined else _joined_errors(reasons)
         self._answer(sequence, error, rpc_responses.joined_body(settled.joined))
 
     def _answer(self, sequence: int, error: str = "", body: bytes = b"") -> None:

@@ -88,15 +88,15 @@ def _change_keys(
 def _list_keys(ring: Keyring | None) -> KeyResponse:
     if ring is None:
         return KeyResponse(result=False, message=_EMPTY_KEYRING)
-    told: list[str] = []
+    listed: list[str] = []
     for key in map(key_as_text, ring.keys):
-        if sum(map(len, told)) + len(key) > KEY_LIST_BYTES_MAX:
+        if sum(map(len, listed)) + len(key) > KEY_LIST_BYTES_MAX:
             break
-        told.append(key)
-    cut = f"Truncated key list response, showing first {len(told)} of {len(ring.keys)} keys"
+        listed.append(key)
+    cut = f"Truncated key list response, showing first {len(listed)} of {len(ring.keys)} keys"
     return KeyResponse(
         result=True,
-        message=cut if len(told) < len(ring.keys) else "",
-        keys=tuple(told),
+        message=cut if len(listed) < len(ring.keys) else "",
+        keys=tuple(listed),
         primary_key=key_as_text(ring.primary),
     )

@@ -84,8 +84,8 @@ class Departure:
 
     def advance(self, now: float, *, intent_is_broadcast: bool, death_is_broadcast: bool) -> Stage | None:
         """Move to the next stage if the current one is complete or timed out. Return the new stage, or None."""
-        told = {Stage.INTENT: intent_is_broadcast, Stage.DEATH: death_is_broadcast}
-        if self.stage not in _STEPS or not (told.get(self.stage, False) or now >= self._due):
+        is_broadcast = {Stage.INTENT: intent_is_broadcast, Stage.DEATH: death_is_broadcast}
+        if self.stage not in _STEPS or not (is_broadcast.get(self.stage, False) or now >= self._due):
             return None
         self.stage, lasts_s = _STEPS[self.stage]
         self._due = math.inf if lasts_s is None else now + lasts_s
@@ -197,8 +197,8 @@ class Presence:
 
     def advance_departure(self, now: float, *, death_is_broadcast: bool) -> None:
         """Move our graceful leave to its next stage, if that is due."""
-        told = self._outflow.own_leave_is_sent
-        match self._departure.advance(now, intent_is_broadcast=told, death_is_broadcast=death_is_broadcast):
+        is_sent = self._outflow.own_leave_is_sent
+        match self._departure.advance(now, intent_is_broadcast=is_sent, death_is_broadcast=death_is_broadcast):
             case Stage.DEATH:
                 self._emit(LeaveSwim())
             case Stage.GONE:

@@ -166,27 +166,27 @@ class Roster:
 
     # --- reports from SWIM --------------------------------------------------------------------------------------------
 
-    def joined(self, told: events.Member) -> list[MemberEvent]:
+    def joined(self, reported: events.Member) -> list[MemberEvent]:
         """Handle SWIM's report that a member has joined or is back. Its intent may have arrived earlier."""
-        entry, status, happened = self._entries.get(told.name), Status.ALIVE, list[MemberEvent]()
+        entry, status, happened = self._entries.get(reported.name), Status.ALIVE, list[MemberEvent]()
         if entry is None:
             happened += self._make_room()
-            intent = self._recent.newest(told.name)
+            intent = self._recent.newest(reported.name)
             if isinstance(intent, LeaveIntent):
                 status = Status.LEAVING
-            entry = Entry(_read(told, status), intent.ltime if intent else 0)
-            self._entries[told.name] = entry
-        entry.member, entry.gone_since = _read(told, status), 0.0
+            entry = Entry(_read(reported, status), intent.ltime if intent else 0)
+            self._entries[reported.name] = entry
+        entry.member, entry.gone_since = _read(reported, status), 0.0
         self.version += 1
-        self._prune_due.pop(told.name, None)
+        self._prune_due.pop(reported.name, None)
         return [*happened, MemberEvent(MemberChange.JOIN, entry.member)]
 
-    def updated(self, told: events.Member) -> list[MemberEvent]:
+    def updated(self, reported: events.Member) -> list[MemberEvent]:
         """Handle SWIM's report that a member's tags or other details have changed."""
-        entry = self._entries.get(told.name)
+        entry = self._entries.get(reported.name)
         if entry is None:
             return []
-        entry.member = _read(told, entry.status)
+        entry.member = _read(reported, entry.status)
         self.version += 1
         return [MemberEvent(MemberChange.UPDATE, entry.member)]
 
@@ -262,14 +262,18 @@ class Roster:
         return MemberEvent(MemberChange.REAP, entry.member)
 
 
-def _read(told: events.Member, status: Status) -> Member:
+def _read(reported: events.Member, status: Status) -> Member:
     """Convert SWIM's member to Serf's. Unreadable tags count as no tags."""
     try:
-        tags = decode_tags(told.meta)
+        tags = decode_tags(reported.meta)
     except BadPacket:
         tags = {}
     return Member(
-        node=told.name, address=told.address, tags=tags, status=status, versions=told.versions or _UNKNOWN_VERSIONS
+        node=reported.name,
+        address=reported.address,
+        tags=tags,
+        status=status,
+        versions=reported.versions or _UNKNOWN_VERSIONS,
     )
 
 

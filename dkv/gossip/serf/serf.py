@@ -311,8 +311,8 @@ class Serf:
 
     def _witness(self, state: SerfState) -> None:
         """Advance our Lamport clocks to a peer's. ``witness`` adds one, so it is given the peer's time minus one."""
-        told = (state.ltime, self._presence.clock), (state.event_ltime, self._event_clock)
-        for ltime, clock in (*told, (state.query_ltime, self._inquiries.clock)):
+        clocks = (state.ltime, self._presence.clock), (state.event_ltime, self._event_clock)
+        for ltime, clock in (*clocks, (state.query_ltime, self._inquiries.clock)):
             if ltime > 0 and is_plausible(ltime):
                 clock.witness(ltime - 1)
 
@@ -342,5 +342,5 @@ class Serf:
             self._inquiries.settle_name(now)
 
 
-def _plausible(told: tuple[str, int]) -> bool:
-    return is_plausible(told[1])
+def _plausible(name_and_ltime: tuple[str, int]) -> bool:
+    return is_plausible(name_and_ltime[1])
