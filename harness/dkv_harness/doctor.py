@@ -201,8 +201,8 @@ class Doctor:
     def _composed(self, kind: str, found: Sequence[Finding]) -> Finding:
         parts = [finding for finding in found if finding.kind in PARTS[kind]]
         worst = max(parts, key=lambda part: list(State).index(part.state))
-        told = f"as {', '.join(part.kind for part in parts)}"
-        return Finding(kind, KINDS[kind].family, worst.state, worst.by, worst.why or told)
+        as_parts = f"as {', '.join(part.kind for part in parts)}"
+        return Finding(kind, KINDS[kind].family, worst.state, worst.by, worst.why or as_parts)
 
     async def _try(self, world: World, name: str, nodes: Sequence[str], *, heal: bool = True) -> Finding:
         kind = KINDS[name]

@@ -51,7 +51,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         for cell, systems in statistics.by_cell(recording.samples).items()
         for system, samples in sorted(systems.items(), key=lambda item: wording.order(item[0]))
     ]
-    told = (
+    sentences = (
         *_broken_off(recording),
         _in_parts(recording),
         *_remarks(recording),
@@ -70,7 +70,7 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _earlier_ycsb(blocks),
         _generator_costs(blocks),
     )
-    return tuple(sentence for sentence in told if sentence)
+    return tuple(sentence for sentence in sentences if sentence)
 
 
 def _earlier_ycsb(blocks: Sequence[Block]) -> str:
@@ -94,11 +94,14 @@ def _generator_costs(blocks: Sequence[Block]) -> str:
         factor = cost_us / ours_us if (ours_us := costs_us.get((cell, wording.OURS))) else 0.0
         if factor > worst.get(system, (GENERATOR_FACTOR, cell))[0]:
             worst[system] = factor, cell
-    told = "; ".join(
+    excesses = "; ".join(
         f"{wording.style(system).label} up to {number(factor)} times ({place(cell)})"
         for system, (factor, cell) in worst.items()
     )
-    return told and f"An operation cost the generator more than one of dkv did, which lowers a peer's rate: {told}."
+    return (
+        excesses
+        and f"An operation cost the generator more than one of dkv did, which lowers a peer's rate: {excesses}."
+    )
 
 
 def _broken_off(recording: Recording) -> Iterator[str]:

@@ -45,13 +45,13 @@ def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -
 
     ``began`` and ``ended`` map systems to their rates at the two sizes. Return "" if no system is in both.
     """
-    told = [
+    labelled = [
         (wording.style(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
         for system in sorted(began.keys() & ended.keys(), key=wording.order)
     ]
-    if not told:
+    if not labelled:
         return ""
-    (name, share), *others = told
+    (name, share), *others = labelled
     return f"{where} {name} keeps {share} of its rate" + "".join(f", {' '.join(each)}" for each in others)
 
 
@@ -61,11 +61,11 @@ def waits(by_rate: Mapping[int, Systems]) -> str:
     It uses the rate that was offered to the most systems, and the highest if there are several.
     """
     rate = max(by_rate, key=lambda place: (len(by_rate[place]), place))
-    told = [
+    latencies = [
         f"{wording.style(system).label} {number(spread(map(statistics.p99, samples)).median)} ms"
         for system, samples in sorted(by_rate[rate].items(), key=lambda item: wording.order(item[0]))
     ]
-    return f"p99 at {rate:,}/s: {', '.join(told)}"
+    return f"p99 at {rate:,}/s: {', '.join(latencies)}"
 
 
 def ahead(intervals: Sequence[Interval], label: str) -> str:
@@ -73,9 +73,9 @@ def ahead(intervals: Sequence[Interval], label: str) -> str:
     won = sum(interval.is_above_one for interval in intervals)
     lost = sum(interval.is_below_one for interval in intervals)
     unclear = len(intervals) - won - lost
-    told = [f"ahead of {label} in {won} of {wording.count(len(intervals), 'cell')}", f"behind in {lost}"]
-    told += [f"no difference seen in {unclear}"] if unclear else []
-    return f"{OURS} is {', '.join(told)}"
+    parts = [f"ahead of {label} in {won} of {wording.count(len(intervals), 'cell')}", f"behind in {lost}"]
+    parts += [f"no difference seen in {unclear}"] if unclear else []
+    return f"{OURS} is {', '.join(parts)}"
 
 
 BUSY = 64
@@ -181,7 +181,7 @@ def _tails(cells: Cells) -> Iterator[Curves]:
 
 
 def _tail(system: str, samples: Sequence[Sample]) -> Line:
-    rounds = [statistics.told(sample) for sample in samples if sample.completed]
+    rounds = [statistics.percentile_curve(sample) for sample in samples if sample.completed]
     points = tuple(Point(places[0][0], spread(ms for _, ms in places)) for places in zip(*rounds, strict=True))
     return Line(system, points, statistics.curve([sample for sample in samples if sample.completed]))
 
@@ -246,14 +246,14 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
         yield Strip("cpu", "Processor time for a set", "All 5 nodes together, 64 clients", "µs", rows)
     if of := {key.nodes: systems for key, systems in figures.items() if key.name == "shared-rate"}:
         most = max(of)
-        told = [
+        medians = [
             f"{wording.style(system).label} {number(spread(map(_value, of[most][system])).median)}/s"
             for system in sorted(of[most], key=wording.order)
         ]
         yield Curves(
             "growth",
             "Sets a second as the cluster grows, each node with an equal share",
-            f"With {most} nodes: {', '.join(told)}",
+            f"With {most} nodes: {', '.join(medians)}",
             f"nodes   ({control_groups.SHARE:.0%} of a core and 64 clients for each; all sizes in turn)",
             "sets a second",
             tuple((nodes, str(nodes)) for nodes in of),
@@ -322,9 +322,9 @@ def _row_label(cell: Cell) -> str:
 
 def _rest(cell: Cell, axis: str) -> str:
     """Describe the cell's properties other than ``axis``, which are constant in a chart along that axis."""
-    told = [("connections", wording.pressure(cell)), ("value_bytes", wording.size(cell.value_bytes))]
-    told += [("nodes", f"{cell.nodes} nodes"), ("keys", f"{wording.short(cell.keys)} keys")]
-    return ", ".join(words for name, words in told if name != axis)
+    labels = [("connections", wording.pressure(cell)), ("value_bytes", wording.size(cell.value_bytes))]
+    labels += [("nodes", f"{cell.nodes} nodes"), ("keys", f"{wording.short(cell.keys)} keys")]
+    return ", ".join(words for name, words in labels if name != axis)
 
 
 def _stem(cell: Cell) -> str:

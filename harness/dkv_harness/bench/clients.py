@@ -95,8 +95,10 @@ async def _async_client(runner: Runner, nodes: DkvNodes, number: int) -> float:
     async def once() -> float:
         async with _checked(nodes, "AsyncClient") as (leader, check):
             words = map(str, (CLIENT_LOAD, nodes.address(leader.name), TASKS, KEYS, runner.block_s))
-            told = await generator_process.output_of("AsyncClient", [*nodes.build.python, *words], b"", runner.block_s)
-            counted = msgspec.json.decode(told, type=LoadResult)
+            output = await generator_process.output_of(
+                "AsyncClient", [*nodes.build.python, *words], b"", runner.block_s
+            )
+            counted = msgspec.json.decode(output, type=LoadResult)
             check(counted.replies)
         return counted.completed / counted.duration_s
 

@@ -36,15 +36,15 @@ def sockets(ports: Collection[int]) -> dict[Socket, int]:
     if shutil.which("ss") is None:
         raise Refused("no program ss, which tells what the nodes send to each other: Debian has it in iproute2")
     command = ["ss", "-tinH", "state", "established"]
-    told = subprocess.run(command, capture_output=True, text=True, timeout=10.0, check=True).stdout
-    return {ends: sent for ends, sent in parse(told).items() if any(_port(end) in ports for end in ends)}
+    listing = subprocess.run(command, capture_output=True, text=True, timeout=10.0, check=True).stdout
+    return {ends: sent for ends, sent in parse(listing).items() if any(_port(end) in ports for end in ends)}
 
 
-def parse(told: str) -> dict[Socket, int]:
+def parse(listing: str) -> dict[Socket, int]:
     """Parse the output of ``ss -tinH`` into the bytes sent by each socket. ``ss`` omits a count of 0."""
     found: dict[Socket, int] = {}
     ends: Socket | None = None
-    for line in told.splitlines():
+    for line in listing.splitlines():
         if not line[:1].isspace():
             columns = line.split()
             ends = (columns[2], columns[3]) if len(columns) >= COLUMNS else None

@@ -51,8 +51,8 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
 async def run(module: str, job: msgspec.Struct, duration_s: float) -> LoadResult:
     """Run the job in ``python -m module``, and return its result. Raises HarnessError."""
-    told = await output_of(module, module_command(module), msgspec.msgpack.encode(job), duration_s)
-    counted = msgspec.msgpack.decode(told, type=LoadResult)
+    output = await output_of(module, module_command(module), msgspec.msgpack.encode(job), duration_s)
+    counted = msgspec.msgpack.decode(output, type=LoadResult)
     if counted.error:
         raise HarnessError(counted.error)
     return counted
@@ -92,13 +92,13 @@ async def finish(
     """
     try:
         async with asyncio.timeout(duration_s + SLACK_S):
-            told, errors = await process.communicate(stdin)
+            output, errors = await process.communicate(stdin)
     except TimeoutError:
         raise HarnessError(f"{name} did not end within {duration_s + SLACK_S:g} s") from None
     if process.returncode:
         said = errors.decode(errors="replace").strip()[-2000:] or "nothing"
         raise HarnessError(f"{name} ended with {process.returncode} and left no report; it said: {said}")
-    return told
+    return output
 
 
 def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None:

@@ -67,8 +67,8 @@ def _heading(first: Cell) -> str:
 
 def load(cell: Cell) -> str:
     """Describe the cell's properties that its table's heading omits: ``64 in flight, 1 KiB``."""
-    told = [wording.operation(cell)] if _is_mix(cell) else []
-    return ", ".join([*told, wording.pressure(cell), *wording.unusual(cell)])
+    mix = [wording.operation(cell)] if _is_mix(cell) else []
+    return ", ".join([*mix, wording.pressure(cell), *wording.unusual(cell)])
 
 
 def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> Iterator[tuple[str, ...]]:
@@ -228,11 +228,11 @@ def _event_tables(run: Recording) -> Iterator[str]:
     for table in tables.tables_of(run.events):
         listed = table.listed
         rounds = ", ".join(f"{wording.style(system).label} {table.rounds(system)}" for system in table.systems)
-        told = [f"Windows of {listed.window_s:g} s. Rounds: {rounds}."]
-        told += ["Links are cut and slowed in the kernel's network."] if listed.has_kernel_network else []
-        told += ["All data lie on FUSE disks, in the quiet window too."] if listed.has_fuse else []
+        sentences = [f"Windows of {listed.window_s:g} s. Rounds: {rounds}."]
+        sentences += ["Links are cut and slowed in the kernel's network."] if listed.has_kernel_network else []
+        sentences += ["All data lie on FUSE disks, in the quiet window too."] if listed.has_fuse else []
         yield f"### `{listed.title}`\n"
-        yield " ".join([*told, *table.left_out()]) + "\n"
+        yield " ".join([*sentences, *table.left_out()]) + "\n"
         for figure, heading in tables.FIGURES.items():
             yield f"**{heading}**\n"
             yield markdown_table(*table.grid(figure))
@@ -251,15 +251,15 @@ def abstract(run: Recording) -> str:
     counts["event"] = sum(len(table.listed.commands) for table in lists)
     measured = " and ".join(wording.count(count, what) for what, count in counts.items() if count) or "no measurement"
     rounds = f", {_rounds(run)}" if run.samples else ""
-    told = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
+    opening = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
     if cells:
         cell = wording.USUAL if wording.USUAL in cells else next(iter(cells))
         rates = {system: spread(map(statistics.rate, samples)) for system, samples in cells[cell].items()}
-        return f"{told} {_shown(wording.place(cell), rates, '/s')}"
+        return f"{opening} {_shown(wording.place(cell), rates, '/s')}"
     for key, systems in figures.items():
         values = {system: spread(figure.value for figure in those) for system, those in systems.items()}
-        return f"{told} {_shown(figure_label(key), values, f' {key.unit}'.rstrip())}"
-    return " ".join([told, *(f"`{table.listed.title}`: {table.worst()}." for table in lists)])
+        return f"{opening} {_shown(figure_label(key), values, f' {key.unit}'.rstrip())}"
+    return " ".join([opening, *(f"`{table.listed.title}`: {table.worst()}." for table in lists)])
 
 
 def _beside_builds(run: Recording) -> str:
@@ -267,7 +267,7 @@ def _beside_builds(run: Recording) -> str:
     others = {sample.system for sample in run.samples} - {OURS}
     if not others or not all(map(wording.is_other_build, others)):
         return ""
-    told = []
+    comparisons = []
     for other in sorted(others):
         pairs = [
             statistics.pairs(systems.get(OURS, ()), systems.get(other, ()), statistics.rate)
@@ -275,17 +275,17 @@ def _beside_builds(run: Recording) -> str:
         ]
         if medians := sorted(found.median for found in map(statistics.ratios, pairs) if found):
             least, most = map(wording.number, (medians[0], medians[-1]))
-            told.append(f"{least} to {most} × the rate of {other} in {wording.count(len(medians), 'cell')}")
-    return f"{OURS} makes {', '.join(told)}" if told else ""
+            comparisons.append(f"{least} to {most} × the rate of {other} in {wording.count(len(medians), 'cell')}")
+    return f"{OURS} makes {', '.join(comparisons)}" if comparisons else ""
 
 
 def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:
     """Format the abstract's one example measurement, with each system's median and range."""
-    told = (
+    spreads = (
         f"{wording.style(system).label} {wording.spread(values[system], unit)}"
         for system in sorted(values, key=wording.order)
     )
-    return f"{what[0].upper()}{what[1:]}: {', '.join(told)}."
+    return f"{what[0].upper()}{what[1:]}: {', '.join(spreads)}."
 
 
 def _systems(run: Recording) -> str:
@@ -306,7 +306,7 @@ def setup(run: Recording) -> Iterator[str]:
     """Yield the lines of the Set-up section: host, versions, command, configurations and method."""
     manifest = run.manifest
     host = manifest.get("host")
-    told = {
+    facts = {
         "host": _host(host) if isinstance(host, Mapping) else host,
         "versions": _versions(manifest),
         "missing": manifest.get("missing"),
@@ -315,7 +315,7 @@ def setup(run: Recording) -> Iterator[str]:
         "seed": manifest.get("seed"),
         "begun": manifest.get("began"),
     }
-    yield from (f"{label}: {_flat(value)}" for label, value in told.items() if value not in (None, "", [], {}))
+    yield from (f"{label}: {_flat(value)}" for label, value in facts.items() if value not in (None, "", [], {}))
     for number, part in enumerate(run.parts[1:], 2):
         load = wording.number(part.get("host", {}).get("load_average_before", 0.0))
         yield f"part {number}: `{part.get('command')}`, begun {part.get('began')}, load average before {load}"
@@ -336,20 +336,20 @@ def setup(run: Recording) -> Iterator[str]:
 
 def _versions(manifest: Mapping[str, Any]) -> Any:
     """Return the manifest's versions, except those of measured systems, which are shown with their configurations."""
-    told, measured = manifest.get("versions"), manifest.get("configurations", {})
-    if not isinstance(told, Mapping):
-        return told
-    return {name: told[name] for name in told if not any(what.startswith(f"{name}, ") for what in measured)}
+    versions, measured = manifest.get("versions"), manifest.get("configurations", {})
+    if not isinstance(versions, Mapping):
+        return versions
+    return {name: versions[name] for name in versions if not any(what.startswith(f"{name}, ") for what in measured)}
 
 
 def _host(host: Mapping[str, Any]) -> dict[str, Any]:
     """Return the manifest's description of the host, with readable units."""
-    told = dict(host)
-    if isinstance(memory := told.pop("memory_bytes", None), int):
-        told["memory"] = f"{memory / 2**30:.0f} GiB"
-    if isinstance(load := told.pop("load_average_before", None), int | float):
-        told["load average before"] = wording.number(load)
-    return told
+    facts = dict(host)
+    if isinstance(memory := facts.pop("memory_bytes", None), int):
+        facts["memory"] = f"{memory / 2**30:.0f} GiB"
+    if isinstance(load := facts.pop("load_average_before", None), int | float):
+        facts["load average before"] = wording.number(load)
+    return facts
 
 
 def _flat(value: Any) -> str:

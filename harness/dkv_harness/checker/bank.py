@@ -74,7 +74,7 @@ class Bank(Machine):
         start = self._row(self.model.initials)
         return Orders(_Balances(start, None if self.model.initials else start), moves)
 
-    def told(self, state: _Balances) -> str:
+    def describe(self, state: _Balances) -> str:
         amounts = ", ".join(f"{each}: {amount}" for each, amount in zip(self._accounts, state.balances, strict=True))
         return f"{'balances' if state.lows is None else 'changes'} of {{{amounts}}}"
 
@@ -105,17 +105,21 @@ class Bank(Machine):
 
 def _balances(read: Operation) -> dict[str, int]:
     """Return the balances that a read found. Account names are converted to strings, as they are in JSON's keys."""
-    told = dict(enumerate(read.result)) if isinstance(read.result, list | tuple) else read.result
-    if not isinstance(told, Mapping) or not all(each is None or type(each) is int for each in told.values()):
-        raise HistoryError(f"a read of a bank returns a whole number for each account, not {shown(told)}")
-    return {str(account): balance or 0 for account, balance in told.items()}
+    balances = dict(enumerate(read.result)) if isinstance(read.result, list | tuple) else read.result
+    if not isinstance(balances, Mapping) or not all(each is None or type(each) is int for each in balances.values()):
+        raise HistoryError(f"a read of a bank returns a whole number for each account, not {shown(balances)}")
+    return {str(account): balance or 0 for account, balance in balances.items()}
 
 
 def _transfer(operation: Operation) -> tuple[str, str, int]:
-    told = operation.value
-    if not isinstance(told, Mapping) or not {"from", "to"} <= told.keys() or type(told.get("amount")) is not int:
-        raise HistoryError(f"a transfer of a bank has from, to and a whole amount, unlike {shown(told)}")
-    return str(told["from"]), str(told["to"]), told["amount"]
+    transfer = operation.value
+    if (
+        not isinstance(transfer, Mapping)
+        or not {"from", "to"} <= transfer.keys()
+        or type(transfer.get("amount")) is not int
+    ):
+        raise HistoryError(f"a transfer of a bank has from, to and a whole amount, unlike {shown(transfer)}")
+    return str(transfer["from"]), str(transfer["to"]), transfer["amount"]
 
 
 BANK = Model("bank", None, {}, machine=Bank)

@@ -42,7 +42,7 @@ class _Custom(Machine):
     def search(self) -> Orders:
         return Orders(self.model.initial, [Move.of(each, partial(self._step, each)) for each in self.operations])
 
-    def told(self, state: Any) -> str:
+    def describe(self, state: Any) -> str:
         return f"the state {state!r:.80}"
 
     def _step(self, operation: Operation, state: Any) -> Iterator[Any]:
@@ -53,7 +53,7 @@ class _Custom(Machine):
             place = traceback.extract_tb(error.__traceback__)[-1]
             raise HistoryError(
                 f"{name}.step raised {error!r} ({place.filename}, line {place.lineno}) for ‘{described(operation)}’ "
-                f"in {self.told(state)}"
+                f"in {self.describe(state)}"
             ) from error
         if not isinstance(answer, tuple) or len(answer) != 2 or not isinstance(answer[0], bool):
             raise HistoryError(f"{name}.step must return (True or False, the next state), not {answer!r:.60}")

@@ -182,8 +182,8 @@ def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> s
     if not writes:
         return "although nobody ever wrote it"
     if not real:
-        told = all(o.error == MISMATCH for o in writes)
-        return "although its cas had been refused" if told else "although its write had failed"
+        all_refused = all(o.error == MISMATCH for o in writes)
+        return "although its cas had been refused" if all_refused else "although its write had failed"
     if all(o.invoked > culprit.operation.returned for o in real):
         return f"{interval(culprit.operation, real[0])}before its write began"
     return None
@@ -235,8 +235,8 @@ def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
     if not observers or culprit.kind is Kind.SEES_NOT:
         return None
     last = max(observers, key=lambda action: action.operation.returned)
-    gap, told = interval(last.operation, culprit.operation), shown(last.need)
-    return f"although {answerer(last.operation)} had returned {told} {gap}before the {culprit.operation.f} began"
+    gap, returned = interval(last.operation, culprit.operation), shown(last.need)
+    return f"although {answerer(last.operation)} had returned {returned} {gap}before the {culprit.operation.f} began"
 
 
 # ---- phrases
@@ -308,8 +308,8 @@ def explain_transactions(model: Model, key: str | None, operations: Sequence[Ope
         members = _minimal_transactions(model, actions)
         sentence = _of_registers(members)
     ended = max((action.operation.return_s or 0.0 for action in members), default=0.0)
-    told = sorted((action.operation for action in members), key=lambda operation: operation.invoked)
-    return Explanation(key, sentence, tuple(told[-SHOWN_MAX:]), ended)
+    ordered = sorted((action.operation for action in members), key=lambda operation: operation.invoked)
+    return Explanation(key, sentence, tuple(ordered[-SHOWN_MAX:]), ended)
 
 
 # ---- transactions over lists
@@ -435,10 +435,10 @@ def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> E
 
 def explanation_of(key: str | None, sentence: str, operations: Iterable[Operation]) -> Explanation:
     """Make an ``Explanation`` with the last ``PROOF_SHOWN_MAX`` of the operations, in the order of invocation."""
-    told = sorted(set(operations), key=lambda operation: operation.invoked)
-    if len(told) > PROOF_SHOWN_MAX:
-        sentence += f" (the last {PROOF_SHOWN_MAX} of {len(told)} operations are shown)"
-    return Explanation(key, sentence, tuple(told[-PROOF_SHOWN_MAX:]), max(each.return_s or 0.0 for each in told))
+    ordered = sorted(set(operations), key=lambda operation: operation.invoked)
+    if len(ordered) > PROOF_SHOWN_MAX:
+        sentence += f" (the last {PROOF_SHOWN_MAX} of {len(ordered)} operations are shown)"
+    return Explanation(key, sentence, tuple(ordered[-PROOF_SHOWN_MAX:]), max(each.return_s or 0.0 for each in ordered))
 
 
 def _shown(

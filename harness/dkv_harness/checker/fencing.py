@@ -80,7 +80,7 @@ class FencedLock(Machine):
     def search(self) -> Orders:
         return Orders(_State(), [Move.of(each, partial(_step, each.f, token)) for each, token in self._tokens.items()])
 
-    def told(self, state: _State) -> str:
+    def describe(self, state: _State) -> str:
         if state.granted < 0:
             return "a lock that nobody has acquired"
         return f"a lock that {'is held' if state.held else 'was released'} with token {state.granted}"

@@ -66,7 +66,7 @@ class Machine(ABC):
         """Return a violation that can be found without a search, if there is one."""
         return None
 
-    def told(self, state: Any) -> str:
+    def describe(self, state: Any) -> str:
         """Describe a state for an explanation."""
         return shown(state)
 
@@ -80,7 +80,7 @@ class Machine(ABC):
         search = self.search()
         search.advance(NEVER)
         culprit = search.obstacle
-        states = " or ".join(map(self.told, search.last_states[: STATES_SHOWN_MAX - 1]))
+        states = " or ".join(map(self.describe, search.last_states[: STATES_SHOWN_MAX - 1]))
         more = ", among others" if len(search.last_states) == STATES_SHOWN_MAX else ""
         before = [each for each in self.operations if each is not culprit and each.invoked < culprit.returned]
         return Finding(

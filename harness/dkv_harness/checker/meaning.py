@@ -86,9 +86,9 @@ def as_numbers(events: Sequence[Event]) -> Sequence[Event]:
     """
     asked = [event.value for event in events if event.type is EventType.INVOKE and event.f == "write"]
     read = [event.value for event in events if event.type is EventType.OK and event.f in READS]
-    told = [value for value in read if value is not None]
+    present = [value for value in read if value is not None]
     numbers = asked and all(isinstance(value, int) for value in asked)
-    if not told or not numbers or not all(isinstance(value, str) and INTEGER.fullmatch(value) for value in told):
+    if not present or not numbers or not all(isinstance(value, str) and INTEGER.fullmatch(value) for value in present):
         return events
     return [
         msgspec.structs.replace(event, value=int(event.value))

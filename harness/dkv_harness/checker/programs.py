@@ -76,7 +76,7 @@ def _branches(request: Request, keys: Sequence[str]) -> Iterator[Program]:
     words = [comparison(each, shown) for each in request.compare]
     if request.succeeded is not False:
         held = [
-            Observation((each,), 1, 1, f"took ‘{told}’ for true") for each, told in zip(conditions, words, strict=True)
+            Observation((each,), 1, 1, f"took ‘{text}’ for true") for each, text in zip(conditions, words, strict=True)
         ]
         yield (*held, *(step for command in request.then for step in _steps(command, keys)))
     if request.succeeded is False or (request.succeeded is None and conditions):

@@ -96,7 +96,7 @@ class Queue(Machine):
                 longest = max(longest, length)
         return Orders((), moves, awaited=lambda move, *_: ahead[move], weight=1 + longest // ELEMENTS_A_STEP)
 
-    def told(self, state: State) -> str:
+    def describe(self, state: State) -> str:
         if not state:
             return "an empty queue"
         return f"a queue that begins with {'an element that nobody got' if state[0] is None else shown(state[0])}"

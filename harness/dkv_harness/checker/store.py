@@ -138,14 +138,14 @@ def _clause(operation: Operation, program: Program, keys: set[Any], culprit: Ope
 
 
 def _described_steps(steps: Iterable[Observation | Put], keys: set[Any]) -> str:
-    told = []
+    phrases = []
     for step in steps:
         if isinstance(step, Observation):
-            told.append(step.words)
+            phrases.append(step.words)
         elif step.key in keys:
             key = shown(step.key)
-            told.append(f"deleted {key}" if step.value is None else f"set {key} to {shown(step.value)}")
-    return " and ".join(dict.fromkeys(told))
+            phrases.append(f"deleted {key}" if step.value is None else f"set {key} to {shown(step.value)}")
+    return " and ".join(dict.fromkeys(phrases))
 
 
 def _observations(programs: Iterable[Program]) -> Iterator[Observation]:

@@ -36,15 +36,15 @@ UNREAD = _Unread()
 def _transaction(operation: Operation) -> Action | None:
     if operation.type is EventType.FAIL:
         return None
-    told = operation.result if operation.known and operation.result is not None else operation.value
-    micros = tuple(_micro(micro, operation.known) for micro in told or ())
+    payload = operation.result if operation.known and operation.result is not None else operation.value
+    micros = tuple(_micro(micro, operation.known) for micro in payload or ())
     return Action(operation, Kind.STEPS, gives=micros, known=operation.known)
 
 
-def _micro(told: Any, known: bool) -> Micro:
-    if not isinstance(told, list | tuple) or len(told) != 3:
-        raise HistoryError(f"a transaction is made of [f key value], not of {told!r:.60}")
-    f, key, value = told
+def _micro(micro: Any, known: bool) -> Micro:
+    if not isinstance(micro, list | tuple) or len(micro) != 3:
+        raise HistoryError(f"a transaction is made of [f key value], not of {micro!r:.60}")
+    f, key, value = micro
     if f in READS:
         return Micro("r", value_of(key), value_of(value) if known else UNREAD)
     if f in WRITES:

@@ -80,7 +80,7 @@ class Watched(Machine):
         later = [each for each in self._reached if each.result and each.returned > culprit.returned]
         return Finding(found.sentence, [*found.operations, *later[:1]])
 
-    def told(self, state: State) -> str:
+    def describe(self, state: State) -> str:
         value, changes = state
         coming = f" (and watchers heard {_change(self._heard[changes][0])} next)" if changes in self._heard else ""
         return f"{shown(value)} after {counted(changes, 'change')}{coming}"
@@ -106,14 +106,14 @@ class Watched(Machine):
 
 
 def _options(watch: Operation) -> Mapping[str, Any]:
-    told, types = {} if watch.value is None else watch.value, {"from": int, "complete": bool}
-    if not isinstance(told, Mapping) or not all(
-        type(told[name]) is types.get(name) and told[name] >= 0 for name in told
+    options, types = {} if watch.value is None else watch.value, {"from": int, "complete": bool}
+    if not isinstance(options, Mapping) or not all(
+        type(options[name]) is types.get(name) and options[name] >= 0 for name in options
     ):
-        raise HistoryError(f'a watch begins with null or {{"from": 0, "complete": true}}, not with {shown(told)}')
+        raise HistoryError(f'a watch begins with null or {{"from": 0, "complete": true}}, not with {shown(options)}')
     if not isinstance(watch.result, list | tuple | None):
         raise HistoryError(f"a watch returns the list of values that were heard, not {shown(watch.result)}")
-    return told
+    return options
 
 
 def _change(value: Any) -> str:

@@ -148,16 +148,16 @@ def _unordered(heard: Sequence[Heard]) -> str:
 def _unexplained(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
     """Describe the first event whose value was never written or was refused, or that came twice or out of order."""
     writes = {_written(operation): operation for operation in done if operation.f in WRITES}
-    begun_last, told = -1, set[str]()
+    begun_last, delivered = -1, set[str]()
     for event in heard:
         if event.value is None:
             continue
         write = writes.get(event.value)
         if write is None or write.type is EventType.FAIL:
             return f"heard that {event.key} was set to {event.value}, which was refused or never written"
-        if event.value in told:
+        if event.value in delivered:
             return f"heard twice that {event.key} was set to {event.value}"
-        told.add(event.value)
+        delivered.add(event.value)
         if write.returned < begun_last:
             return f"heard too late that {event.key} was set to {event.value}: behind a write that began afterwards"
         begun_last = max(begun_last, write.invoked)

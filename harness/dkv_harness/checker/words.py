@@ -42,17 +42,21 @@ def described(operation: Operation) -> str:
         return f"{f} → {shown(operation.result) if operation.known else '?'}"
     if f == "cas" and isinstance(value, list | tuple) and len(value) == 2:
         return f"cas {shown(value[0])} → {shown(value[1])}"
-    told = operation.result if operation.known and operation.result is not None else value
-    if f == "txn" and isinstance(told, list | tuple) and all(isinstance(m, list | tuple) and len(m) == 3 for m in told):
-        return ", ".join(_micro(micro, operation.known) for micro in told)
+    payload = operation.result if operation.known and operation.result is not None else value
+    if (
+        f == "txn"
+        and isinstance(payload, list | tuple)
+        and all(isinstance(m, list | tuple) and len(m) == 3 for m in payload)
+    ):
+        return ", ".join(_micro(micro, operation.known) for micro in payload)
     if f == "delete" and isinstance(operation.result, bool):
         return f"delete → {'found' if operation.result else 'nothing there'}"
     asked = f if value is None else f"{f} {shown(value)}"
-    return asked if told == value else f"{asked} → {shown(told)}"
+    return asked if payload == value else f"{asked} → {shown(payload)}"
 
 
-def _micro(told: Any, known: bool) -> str:
-    f, key, value = told
+def _micro(micro: Any, known: bool) -> str:
+    f, key, value = micro
     if f in ("r", "read"):
         return f"{shown(key)} → {shown(value) if known else '?'}"
     return f"{shown(key)} {'+' if f == 'append' else '='} {shown(value)}"

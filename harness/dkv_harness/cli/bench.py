@@ -164,10 +164,10 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       locust -f "$(dkv-harness loadtests)" WriteHeavyUser --headless -u 10 -r 10 -t 5s --dkv-value-size 1000
     """
 
-    def told(as_json: bool) -> int:
+    def print_path(as_json: bool) -> int:
         if missing := [package for package in ("hdrh", "locust") if find_spec(package) is None]:
             raise Refused(f"the load test cannot run without {' and '.join(missing)}: {how_to_install('load')}")
         print(json.dumps({"path": str(LOADTESTS)}) if as_json else LOADTESTS)
         return 0
 
-    ended(told, wants_json(context, output))
+    ended(print_path, wants_json(context, output))

@@ -64,12 +64,12 @@ def _model(context: click.Context, parameter: click.Parameter, name: str | None)
         raise click.BadParameter(f"{name} cannot be used: {type(error).__name__}: {error}") from error
 
 
-def _parse_initial_values(context: click.Context, parameter: click.Parameter, told: str | None) -> dict[str, Any]:
-    if told is None:
+def _parse_initial_values(context: click.Context, parameter: click.Parameter, text: str | None) -> dict[str, Any]:
+    if text is None:
         return {}
     wanted = 'give a JSON object such as {"x": 1}, or a file with one'
     try:
-        values = json.loads(told if told.lstrip().startswith("{") else Path(told).read_bytes())
+        values = json.loads(text if text.lstrip().startswith("{") else Path(text).read_bytes())
     except (OSError, ValueError) as error:
         raise click.BadParameter(f"{wanted} ({error})") from error
     if not isinstance(values, dict):
@@ -198,8 +198,8 @@ def _judge(
     return results.code(checking.exit_code(verdicts))
 
 
-def _value(told: str) -> Any:
+def _value(text: str) -> Any:
     try:
-        return json.loads(told)
+        return json.loads(text)
     except ValueError:
-        return told
+        return text

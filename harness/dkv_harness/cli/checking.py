@@ -235,10 +235,10 @@ def page(verdict: FileVerdict) -> str:
     retimed = _from_the_start(verdict.operations) if timed else _spaced
     operations = [_plainly(retimed(operation)) for operation in verdict.operations]
     explanations = [
-        replace(told, operations=tuple(_plainly(retimed(operation)) for operation in told.operations))
-        for told in verdict.explanations
+        replace(found, operations=tuple(_plainly(retimed(operation)) for operation in found.operations))
+        for found in verdict.explanations
     ]
-    told = _checks(verdict, [replace(e, time_s=_end_s(e.operations)) for e in explanations])
+    found = _checks(verdict, [replace(e, time_s=_end_s(e.operations)) for e in explanations])
     fine = f"{count(len(operations), 'operation')} can be explained"
     manifest = {"history": Path(verdict.path).name, "format": verdict.format, "note": verdict.note}
     recording = Recording(
@@ -250,8 +250,8 @@ def page(verdict: FileVerdict) -> str:
         samples=(),
         verdict=Verdict(
             validity=verdict.validity,
-            sentence=told[0].sentence or fine,
-            checks=told,
+            sentence=found[0].sentence or fine,
+            checks=found,
             assumptions=() if timed else (TIMELESS,),
             statistics={},
         ),
@@ -270,7 +270,7 @@ def _checks(verdict: FileVerdict, explained: Sequence[Explanation]) -> tuple[Che
     if verdict.assessment is not None:
         name, standing = str(verdict.assessment.asked), verdict.assessment.standing
         sentence = f"{name} holds" if standing.validity is Validity.VALID else standing.doubt
-        operations = tuple(operation.as_dict() for told in explained for operation in told.operations)
+        operations = tuple(operation.as_dict() for each in explained for operation in each.operations)
         sentence, time_s = (explained[0].sentence, explained[0].time_s) if explained else (sentence, None)
         sentence += standing.anomaly.legend if standing.anomaly else ""
         return (Check(name=name, validity=standing.validity, sentence=sentence, time_s=time_s, operations=operations),)
@@ -374,7 +374,7 @@ def document(verdict: FileVerdict) -> dict[str, Any]:
     found: dict[str, Any] = {"file": verdict.path, "validity": str(verdict.validity)}
     if judgement is None:
         return {**found, "error": verdict.trouble}
-    told = _checks(verdict, verdict.explanations)
+    checks = _checks(verdict, verdict.explanations)
     return {
         **found,
         "format": verdict.format,
@@ -386,10 +386,10 @@ def document(verdict: FileVerdict) -> dict[str, Any]:
         ],
         "violations": [
             {"key": check.key, "sentence": check.sentence, "time_s": check.time_s, "operations": check.operations}
-            for check in told
+            for check in checks
             if check.validity is Validity.INVALID
         ],
-        "doubts": [check.sentence for check in told if check.validity is Validity.UNKNOWN],
+        "doubts": [check.sentence for check in checks if check.validity is Validity.UNKNOWN],
         "note": verdict.note,
         **(verdict.assessment.as_dict() if verdict.assessment else {}),
     }

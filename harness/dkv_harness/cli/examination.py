@@ -61,8 +61,8 @@ def examine(*, as_json: bool, port_offset: int) -> int:
             kernel.close()
     counts = counted(findings)
     if as_json:
-        told = {"ok": not counts[State.NOT_AVAILABLE], "kinds": findings, "outside": outside}
-        print(json.dumps(msgspec.to_builtins(told)))
+        document = {"ok": not counts[State.NOT_AVAILABLE], "kinds": findings, "outside": outside}
+        print(json.dumps(msgspec.to_builtins(document)))
     else:
         show(findings, counts, reason)
         for finding in outside:

@@ -168,9 +168,9 @@ def _ask_status(run_dir: RunDir) -> Callable[[str], NodeStatus | None] | None:
 def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]) -> None:
     with view.progress() as say:
         cluster = _cluster(run_dir, say)
-        told = action(cluster)
+        sentences = action(cluster)
         survey, broken = partitions.survey_with_faults(cluster, detailed=True)
-    view.done(told, survey, broken)
+    view.done(sentences, survey, broken)
 
 
 @verb("up")
@@ -296,9 +296,9 @@ def _up_adapted(
         with view.progress() as cluster.say:
             version = cluster.wait_serving(supervisor)
         began = "went on from its data in" if plan.resumed else "new in"
-        told = [f"{terminal.counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
+        sentences = [f"{terminal.counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
         survey = cluster.survey(detailed=True)
-        view.done([*told, *startup.passed_over(plan, offset, None)], survey, resumed=plan.resumed)
+        view.done([*sentences, *startup.passed_over(plan, offset, None)], survey, resumed=plan.resumed)
     except BaseException:  # An adapter may raise anything, and a detached cluster would be left running.
         startup.give_up(supervisor, GRACE_S)
         raise
@@ -324,32 +324,32 @@ def _present(
 ) -> None:
     survey, names = serving.survey, plan.roster.names
     began = "went on from its data in" if plan.resumed else "new in"
-    told = [f"{terminal.counted(len(names), 'node')}, {began} {run_dir.path}"]
-    told.append(f"first write after {serving.first_write_s:.2f} s")
+    sentences = [f"{terminal.counted(len(names), 'node')}, {began} {run_dir.path}"]
+    sentences.append(f"first write after {serving.first_write_s:.2f} s")
     if serving.all_voters_s is not None:
-        told[-1] += f", all voters after {serving.all_voters_s:.2f} s"
+        sentences[-1] += f", all voters after {serving.all_voters_s:.2f} s"
         if serving.settled_s is None:
-            told.append(f"WARNING: the groups have not settled within {moves.SETTLE_S:g} s")
+            sentences.append(f"WARNING: the groups have not settled within {moves.SETTLE_S:g} s")
         elif survey.groups:
-            told[-1] += f", {len(survey.groups)} groups settled after {serving.settled_s:.2f} s"
+            sentences[-1] += f", {len(survey.groups)} groups settled after {serving.settled_s:.2f} s"
     else:
-        told.append(f"WARNING: not all nodes vote; the voters are {', '.join(survey.voters)}")
+        sentences.append(f"WARNING: not all nodes vote; the voters are {', '.join(survey.voters)}")
     if len(survey.voters) in (1, 2):
         few = ("a single voter", "two voters")[len(survey.voters) - 1]
-        told.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")
-    told += not_done
+        sentences.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")
+    sentences += not_done
     if plan.roster.offset:  # The default addresses would reach another cluster, or none.
-        told.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
-        told.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
+        sentences.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
+        sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):
-        told += ["the nodes want credentials; for `dkv` and your programs:", *exports]
+        sentences += ["the nodes want credentials; for `dkv` and your programs:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,
         "settled_s": serving.settled_s,
         "resumed": plan.resumed,
     }
-    view.done(told, survey, **times)
+    view.done(sentences, survey, **times)
     if view.as_json:
         return
     leader = survey.leader or survey.members[0]
@@ -374,8 +374,8 @@ def down(view: View, run_dir: RunDir) -> None:
     with view.progress() as say:
         say("stopping all nodes")
         killed = startup.end(run_dir, GRACE_S)
-    told = [f"stopped all nodes; the data stays in {run_dir.path}"]
-    view.done(told + [f"{name} did not stop within {GRACE_S:g} s and was killed" for name in killed])
+    sentences = [f"stopped all nodes; the data stays in {run_dir.path}"]
+    view.done(sentences + [f"{name} did not stop within {GRACE_S:g} s and was killed" for name in killed])
 
 
 @verb("status")
@@ -644,9 +644,9 @@ def corrupt(
     """
     seed = random.randrange(SEEDS) if seed is None else seed
     aim = Aim(DamageKind(kind) if kind else None, file, offset)
-    damage, told = corruption.corrupt(run_dir, name, aim, seed, force=force)
+    damage, sentences = corruption.corrupt(run_dir, name, aim, seed, force=force)
     offset = None if damage.kind is DamageKind.LOSE_FILE else damage.offset
-    view.done(told, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
+    view.done(sentences, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
 
 
 @verb("clean")

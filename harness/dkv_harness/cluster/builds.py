@@ -122,11 +122,11 @@ def git(package: Path = Path(__file__).parent) -> str:
     A package in some project's virtual environment lies inside that project's checkout, but is not tracked by it.
     """
 
-    def told(*words: str) -> str:
+    def output(*words: str) -> str:
         command = ["git", "-C", str(package), *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=GIT_S, check=False).stdout.strip()
 
     try:
-        return told("describe", "--always", "--dirty") if told("ls-files", "__init__.py") else ""
+        return output("describe", "--always", "--dirty") if output("ls-files", "__init__.py") else ""
     except (OSError, subprocess.TimeoutExpired):
         return ""

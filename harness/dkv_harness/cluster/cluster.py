@@ -121,8 +121,8 @@ class Cluster:
     def restart(self, selector: str) -> list[str]:
         """Stop the selected nodes together, and start them again. Nodes that do not run are only started."""
         chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
-        told = self.stop(",".join(running)) if (running := _names(m for m in chosen if m.pid is not None)) else []
-        return told + self.start_named(_names(chosen))
+        stopped = self.stop(",".join(running)) if (running := _names(m for m in chosen if m.pid is not None)) else []
+        return stopped + self.start_named(_names(chosen))
 
     def restart_in_turn(self, selector: str) -> list[str]:
         """Restart the selected nodes one at a time. Each is ready again before the next one stops."""

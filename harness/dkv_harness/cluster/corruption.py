@@ -37,10 +37,13 @@ def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> 
         damage = damage_node(run_dir, name, aim, random.Random(seed))
     except Refused as refusal:
         raise Refused(f"{name} cannot be damaged in this way: {refusal}") from refusal
-    told = [f"{name}: {damage.sentence}, by seed {seed}"]
+    sentences = [f"{name}: {damage.sentence}, by seed {seed}"]
     if danger:
-        told.append(f"WARNING: {danger}, so acknowledged writes may be lost")
-    return damage, [*told, f"`dkv-harness {'up' if survey is None else f'start {name}'}` shows what {name} makes of it"]
+        sentences.append(f"WARNING: {danger}, so acknowledged writes may be lost")
+    return damage, [
+        *sentences,
+        f"`dkv-harness {'up' if survey is None else f'start {name}'}` shows what {name} makes of it",
+    ]
 
 
 def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Damage:

@@ -34,8 +34,8 @@ def parse(text: str) -> DamageLog:
     uncaused: list[str] = []
     for line in text.splitlines():
         try:
-            told = json.loads(line)
-            event = told["event"]
+            entry = json.loads(line)
+            event = entry["event"]
         except (ValueError, LookupError, TypeError):
             continue
         if event == CORRUPTED:
@@ -43,7 +43,7 @@ def parse(text: str) -> DamageLog:
         elif event == "damaged":
             is_pending = is_reported = True
             if not is_caused:
-                uncaused.append(str(told.get("what", "")))
+                uncaused.append(str(entry.get("what", "")))
         elif event == "ready":
             is_pending, is_caused, is_reported = False, is_caused and not is_reported, False
     return DamageLog(is_pending, tuple(uncaused))

@@ -31,20 +31,20 @@ class Broken:
 
     def sentences(self) -> list[str]:
         """Describe the faults for the user. The list is empty if there are none."""
-        told = [f"cut: {', '.join(_drawn(self.cuts, '↮', '↛'))}"] if self.cuts else []
+        lines = [f"cut: {', '.join(_drawn(self.cuts, '↮', '↛'))}"] if self.cuts else []
         for delay_s in sorted({shape.delay_s for shape in self.shapes.values()}):
             slow = {link for link, shape in self.shapes.items() if shape.delay_s == delay_s}
             how = f"slower by {delay_s * 1000:g} ms" if delay_s else "shaped"
-            told.append(f"{how}: {', '.join(_drawn(slow, '↔', '→'))}")
-        told += [f"{name}'s disk is slower by {s * 1000:g} ms" for name, s in self.flush_delays_s.items()]
-        return told + [f"{name} runs {share * 100:g}% of the time" for name, share in self.cpu_shares.items()]
+            lines.append(f"{how}: {', '.join(_drawn(slow, '↔', '→'))}")
+        lines += [f"{name}'s disk is slower by {s * 1000:g} ms" for name, s in self.flush_delays_s.items()]
+        return lines + [f"{name} runs {share * 100:g}% of the time" for name, share in self.cpu_shares.items()]
 
     def document(self) -> dict[str, Any]:
         """Return the faults as JSON, with only those fields of a shape that differ from the default."""
         shaped = [{"from": a, "to": b, **_fields(shape)} for (a, b), shape in sorted(self.shapes.items())]
         slowed = {"flush_delays_s": dict(self.flush_delays_s), "cpu_shares": dict(self.cpu_shares)}
-        told = {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
-        return told | {name: nodes for name, nodes in slowed.items() if nodes}
+        document = {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
+        return document | {name: nodes for name, nodes in slowed.items() if nodes}
 
 
 def both_ways(one: Iterable[str], other: Iterable[str]) -> frozenset[Link]:
@@ -67,11 +67,11 @@ def around(names: Collection[str], nodes: Collection[str]) -> frozenset[Link]:
 
 def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, Shape]) -> dict[str, Document]:
     """Return the ``Document`` to send to each node. It is ``{}`` for a node whose links have no faults."""
-    told: dict[str, Document] = {node: {} for node in nodes}
+    by_node: dict[str, Document] = {node: {} for node in nodes}
 
     def tell(node: str, peer: str, direction: str, fields: Mapping[str, Any]) -> None:
-        if node in told:
-            told[node].setdefault(peer, {}).setdefault(direction, {}).update(fields)
+        if node in by_node:
+            by_node[node].setdefault(peer, {}).setdefault(direction, {}).update(fields)
 
     for source, target in cuts:
         tell(source, target, "send", {"cut": True})
@@ -79,14 +79,14 @@ def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, 
     for (source, target), shape in shapes.items():
         if fields := _fields(shape):
             tell(source, target, "send", fields)
-    return told
+    return by_node
 
 
-def understood(told: Mapping[str, Document]) -> Broken:
+def understood(by_node: Mapping[str, Document]) -> Broken:
     """Convert nodes' documents back into faults. A link is cut if either of its ends says so."""
     cuts: set[Link] = set()
     shapes: dict[Link, Shape] = {}
-    for node, document in told.items():
+    for node, document in by_node.items():
         for peer, directions in document.items():
             for direction, fields in directions.items():
                 link = (node, peer) if direction == "send" else (peer, node)
@@ -100,10 +100,10 @@ def understood(told: Mapping[str, Document]) -> Broken:
 
 def _fields(shape: Shape) -> dict[str, Any]:
     whole = msgspec.to_builtins(Shape())
-    told = {name: value for name, value in msgspec.to_builtins(shape).items() if value != whole[name]}
+    changed = {name: value for name, value in msgspec.to_builtins(shape).items() if value != whole[name]}
     if shape.messages:
-        told["messages"] = {str(say): _fields(own) for say, own in shape.messages.items()}
-    return told
+        changed["messages"] = {str(say): _fields(own) for say, own in shape.messages.items()}
+    return changed
 
 
 def _drawn(of: Collection[Link], both: str, one: str) -> list[str]:

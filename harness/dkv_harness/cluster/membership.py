@@ -66,12 +66,12 @@ def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str
         raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
     cluster.say(f"waiting until {name} is no voter any more")
     cluster.wait(lambda s: s.leader is not None and not _votes(s, name), timeout_s, f"{name} to be removed")
-    told = cluster.stop(name) if cluster.survey().member(gone.name).pid is not None else []
+    stopped = cluster.stop(name) if cluster.survey().member(gone.name).pid is not None else []
     ask(cluster.run_dir, "drop", name=name)
     done = f"removed {name} from the cluster"
     if reply is not None and reply.status == NO_MEMBER:
         done = f"{name} was no member any more"
-    return [done, *told, f"the files of {name} stay until `clean`"]
+    return [done, *stopped, f"the files of {name} stay until `clean`"]
 
 
 def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) -> list[str]:

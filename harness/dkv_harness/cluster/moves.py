@@ -71,10 +71,10 @@ def _move(cluster: Cluster, survey: Survey, order: Mapping[str, Any], what: str)
     cluster.say(f"moving {what}")
     began = time.monotonic()
     table = command(survey.leader.rest, "POST", MOVES, order, MOVE_S, cluster.credentials)
-    told = [f"moved {what} in {time.monotonic() - began:.2f} s"]
+    sentences = [f"moved {what} in {time.monotonic() - began:.2f} s"]
     if table.balance and not table.settled:
-        told.append("balancing is on, so the cluster now evens out by moving something else")
-    return told
+        sentences.append("balancing is on, so the cluster now evens out by moving something else")
+    return sentences
 
 
 def command(address: str, method: str, path: str, body: Any, timeout_s: float, credentials: Credentials) -> Table:

@@ -42,12 +42,14 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     paths = ("/status", "/nodes") if detailed else ("/status",)
     credentials = security.credentials(run_dir)
     replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials)
-    told = {node["name"]: status_of(reply, pid=node["pid"]) for node, reply in zip(running, replies, strict=False)}
+    statuses = {node["name"]: status_of(reply, pid=node["pid"]) for node, reply in zip(running, replies, strict=False)}
     views = zip(running, replies[len(running) :], strict=False)
-    bodies = {node["name"]: body_of(reply) for node, reply in views if told[node["name"]]}
+    bodies = {node["name"]: body_of(reply) for node, reply in views if statuses[node["name"]]}
     seen = sightings([node["name"] for node in facts], bodies)
     usage = usage_of([node["pid"] for node in running]) if detailed else {}
-    members = (member_of(node, state_of(node), told.get(node["name"]), seen, usage.get(node["pid"])) for node in facts)
+    members = (
+        member_of(node, state_of(node), statuses.get(node["name"]), seen, usage.get(node["pid"])) for node in facts
+    )
     found = Survey(tuple(replace(member, scheme=credentials.scheme) for member in members), strangers=seen.strangers)
     autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
     return replace(found, autopilot=autopilot, table=_table(found, credentials))

@@ -35,10 +35,12 @@ def current_faults(run_dir: RunDir) -> Broken:
     nodes = ask(run_dir, "state")["nodes"]
     awake = [node for node in nodes if node["fault"] and state_of(node) is State.RUNNING]
     replies = get_all([(node["fault"], "/faults") for node in awake], FAULT_S)
-    told = {node["name"]: reply.body for node, reply in zip(awake, replies, strict=True) if reply and _accepted(reply)}
-    delays_s = {name: body.get("disk", {}).get("fsync_delay_s") for name, body in told.items()}
+    bodies = {
+        node["name"]: reply.body for node, reply in zip(awake, replies, strict=True) if reply and _accepted(reply)
+    }
+    delays_s = {name: body.get("disk", {}).get("fsync_delay_s") for name, body in bodies.items()}
     return replace(
-        links.understood({name: body["links"] for name, body in told.items()}),
+        links.understood({name: body["links"] for name, body in bodies.items()}),
         flush_delays_s={name: delay_s for name, delay_s in delays_s.items() if delay_s},
         cpu_shares={node["name"]: cpu_share(node) for node in nodes if cpu_share(node) < 1},
     )
@@ -169,8 +171,8 @@ def _directed(cluster: Cluster, source: str, target: str) -> frozenset[Link]:
 
 def _set_links(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
     names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
-    told = links.documents(names, wanted.cuts, wanted.shapes)
-    return [done, *_ask_nodes(cluster, lambda name: ("PUT", "/faults/links", told[name]))]
+    documents = links.documents(names, wanted.cuts, wanted.shapes)
+    return [done, *_ask_nodes(cluster, lambda name: ("PUT", "/faults/links", documents[name]))]
 
 
 def _ask_nodes(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:

@@ -92,16 +92,16 @@ class Table(msgspec.Struct, frozen=True):
 
     def moving(self) -> list[str]:
         """Return a sentence for each move of slots or replicas that is under way."""
-        told = []
+        sentences = []
         if move := self.move:
             because = f", because {move.reason}" if move.reason else ""
-            told.append(f"moving {named(move.slots)} from group {move.source} to group {move.target}{because}")
+            sentences.append(f"moving {named(move.slots)} from group {move.source} to group {move.target}{because}")
         for group in self.groups:
             if group.adding:
-                told.append(f"adding a replica of group {group.id} on {', '.join(group.adding)}")
+                sentences.append(f"adding a replica of group {group.id} on {', '.join(group.adding)}")
             if group.removing:
-                told.append(f"removing the replica of group {group.id} from {', '.join(group.removing)}")
-        return told
+                sentences.append(f"removing the replica of group {group.id} from {', '.join(group.removing)}")
+        return sentences
 
 
 def table_of(body: Any) -> Table | None:

@@ -179,16 +179,16 @@ def words_of(node_command: str) -> tuple[str, ...]:
 
 def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | None) -> list[str]:
     """Return a warning for each option that had no effect. ``fault_ports`` is None if that option was not given."""
-    told, known = [], plan.roster
+    warnings, known = [], plan.roster
     asked, got = (ports.ports_of(1, offset).rest for offset in (port_offset, known.offset))
     if plan.is_known and port_offset not in (0, known.offset):
-        told.append(f"WARNING: its ports still begin at {got}: --port-offset is for new ones")
+        warnings.append(f"WARNING: its ports still begin at {got}: --port-offset is for new ones")
     elif not plan.is_known and asked != got:
-        told.append(f"WARNING: the ports from {asked} on are taken; these nodes' begin at {got}")
+        warnings.append(f"WARNING: the ports from {asked} on are taken; these nodes' begin at {got}")
     if plan.is_known and fault_ports not in (None, known.fault_ports):
         flag = "--fault-port" if fault_ports else "--no-fault-port"
-        told.append(f"WARNING: the cluster stays as it is: {flag} is for new ones")
-    return told
+        warnings.append(f"WARNING: the cluster stays as it is: {flag} is for new ones")
+    return warnings
 
 
 def _startable(known: Roster) -> Roster:
@@ -349,8 +349,8 @@ class Refusals:
         if reply is None:
             return
         self.last = f"; the node at {address} says: {reply.error}"
-        told = reply.body if isinstance(reply.body, dict) else {}
-        if told.get("code") != NO_SPACE and told.get("retryable") is not False:
+        body = reply.body if isinstance(reply.body, dict) else {}
+        if body.get("code") != NO_SPACE and body.get("retryable") is not False:
             self._definite.pop(address, None)
         elif address not in self._definite:
             self._definite[address] = AwakeDeadline(REFUSED_S)

@@ -58,12 +58,12 @@ def sightings(ours: Collection[str], views: Mapping[str, Any]) -> Sightings:
         for name, fact in (*_members(view), *_others(view)):
             seen.setdefault(name, {}).setdefault(str(fact.get("status")), []).append(seer)
             facts[name] = {**facts.get(name, {}), **fact}
-    told = {name: _by_others(name, statuses) for name, statuses in seen.items()}
+    opinions = {name: _by_others(name, statuses) for name, statuses in seen.items()}
     return Sightings(
-        {name: told[name] for name in ours if name in told},
+        {name: opinions[name] for name in ours if name in opinions},
         tuple(
             Stranger(name, str(facts[name].get("address", "")), dict(facts[name].get("tags") or {}), statuses)
-            for name, statuses in sorted(told.items())
+            for name, statuses in sorted(opinions.items())
             if name not in ours and statuses.keys() != {LEFT}
         ),
     )
@@ -103,8 +103,8 @@ def _is_a_row(value: Any) -> bool:
 
 
 def _by_others(name: str, seen: Mapping[str, list[str]]) -> Seen:
-    told = {status: tuple(seer for seer in seers if seer != name) for status, seers in seen.items()}
-    return {status: seers for status, seers in told.items() if seers} or {
+    others = {status: tuple(seer for seer in seers if seer != name) for status, seers in seen.items()}
+    return {status: seers for status, seers in others.items() if seers} or {
         status: tuple(seers) for status, seers in seen.items()
     }
 
@@ -367,8 +367,8 @@ def causes(survey: Survey) -> list[str]:
         if trouble.code != NO_LEADER or (survey.leader is not None and name not in silent):
             found.setdefault(trouble.message.removeprefix(name), []).append((name, trouble))
     return [
-        told[0][1].message + (f"; likewise {', '.join(name for name, _ in told[1:])}" if told[1:] else "")
-        for told in found.values()
+        reports[0][1].message + (f"; likewise {', '.join(name for name, _ in reports[1:])}" if reports[1:] else "")
+        for reports in found.values()
     ]
 
 
@@ -433,15 +433,15 @@ def versions(survey: Survey) -> str:
 
 def changes(before: Survey, after: Survey) -> list[str]:
     """Return a sentence for each change between two surveys."""
-    told: list[str] = []
+    sentences: list[str] = []
     old = {member.name: member for member in before.members}
     for member in after.members:
-        told += member_changes(old.get(member.name), member)
-    told += [f"{name} is no longer part of this cluster" for name in before.names if name not in after.names]
-    told += leader_changes(before, after) + new_decisions(before, after)
+        sentences += member_changes(old.get(member.name), member)
+    sentences += [f"{name} is no longer part of this cluster" for name in before.names if name not in after.names]
+    sentences += leader_changes(before, after) + new_decisions(before, after)
     if health(before) != health(after):
-        return [*told, headline(after)]
-    return told + trouble_changes(before, after)
+        return [*sentences, headline(after)]
+    return sentences + trouble_changes(before, after)
 
 
 def leader_changes(before: Survey, after: Survey) -> list[str]:

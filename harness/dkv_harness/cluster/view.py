@@ -73,14 +73,14 @@ class View:
         self.as_json = as_json
 
     def done(
-        self, told: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
+        self, sentences: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
     ) -> None:
-        """Print the sentences ``told``, which say what a command did, and then the cluster's state if it is given."""
+        """Print the ``sentences``, which say what a command did, and then the cluster's state if it is given."""
         if self.as_json:
             state = _state(survey, broken) if survey is not None else {}
-            self.line({"ok": True, "done": list(told), **fields, **state})
+            self.line({"ok": True, "done": list(sentences), **fields, **state})
             return
-        for sentence in told:
+        for sentence in sentences:
             self.say(sentence)
         if survey is not None:
             self.survey(survey, broken)
@@ -202,9 +202,9 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
 
 def _autopilot_lines(survey: Survey) -> list[str]:
     """Describe the autopilot's last decisions, except promotions, which are routine."""
-    told = [decision for decision in survey.autopilot if decision.get("decision") != PROMOTE][-DECISIONS:]
+    latest = [decision for decision in survey.autopilot if decision.get("decision") != PROMOTE][-DECISIONS:]
     return [
-        f"autopilot: {d.get('decision')} {d.get('member')} ({d.get('at')}), because {d.get('reason')}" for d in told
+        f"autopilot: {d.get('decision')} {d.get('member')} ({d.get('at')}), because {d.get('reason')}" for d in latest
     ]
 
 

@@ -126,8 +126,8 @@ class Disk:
                 self._undo(change)
             paths = {inode: path or self.path_of(self._written[inode]) for inode, path in paths.items()}
             self._release_undo_data(Durable([*self._written], lost.kept_names))
-            told = _in_words(lost, paths)
-            return Loss(len(lost.writes), len(lost.names), lost.torn, self._is_used, len(lost.kept_names), told)
+            phrases = _in_words(lost, paths)
+            return Loss(len(lost.writes), len(lost.names), lost.torn, self._is_used, len(lost.kept_names), phrases)
 
     # ---- Reading
 
@@ -361,12 +361,12 @@ def _in_words(lost: Lost, paths: dict[int, str | None]) -> list[str]:
     for change in reversed(lost.names):
         what = "creation" if change.old is None else "removal" if change.new is None else "rename"
         losses.setdefault(change.paths[-1], Counter())[what] += 1
-    told = [
+    phrases = [
         f"{path[1:]:.200} ({', '.join(counted(count, what) for what, count in its.items())})"
         for path, its in sorted(losses.items())[:FILES_TOLD_MAX]
     ]
-    told = [words.encode(errors="backslashreplace").decode() for words in told]  # A name may be any bytes.
-    return [*told, f"{len(losses) - len(told)} more"] if len(losses) > len(told) else told
+    phrases = [words.encode(errors="backslashreplace").decode() for words in phrases]  # A name may be any bytes.
+    return [*phrases, f"{len(losses) - len(phrases)} more"] if len(losses) > len(phrases) else phrases
 
 
 def file_of(descriptor: int) -> str:

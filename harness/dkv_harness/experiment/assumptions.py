@@ -79,9 +79,11 @@ def fired(due: Due) -> Assumption:
     """Return the assumption that every due fault fired, leaving aside those that are undecided."""
     undecided = sum(word is None for _, word in due)
     idle = [(fault, word) for fault, word in due if word]
-    told = "; ".join(f"{fault.kind} at {fault.start_s:g} s: {word}" for fault, word in idle[:FAULTS_SHOWN_MAX])
+    examples = "; ".join(f"{fault.kind} at {fault.start_s:g} s: {word}" for fault, word in idle[:FAULTS_SHOWN_MAX])
     more = f"; and {len(idle) - FAULTS_SHOWN_MAX} more" if len(idle) > FAULTS_SHOWN_MAX else ""
-    sentence = f"{len(due) - len(idle) - undecided} of {len(due)} faults fired" + (f" ({told}{more})" if idle else "")
+    sentence = f"{len(due) - len(idle) - undecided} of {len(due)} faults fired" + (
+        f" ({examples}{more})" if idle else ""
+    )
     if undecided:
         sentence += f"; {undecided} undecided, still on when the run stopped"
     return Assumption(name="faults fired", held=not idle, sentence=sentence)

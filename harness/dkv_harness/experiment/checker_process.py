@@ -99,8 +99,8 @@ class HistoryChecker:
                 history, steps_max = self._checker.history(key), STEPS_MAX if last else INTERIM_STEPS_MAX
                 standing = self._standings[key] = standing_of(self._promise, self._model, history, steps_max)
             if anomaly := standing.anomaly:
-                told = explanation_of(key, anomaly.sentence + anomaly.legend, anomaly.operations)
-                return _violation(name, told, {"anomaly": anomaly.name})
+                explanation = explanation_of(key, anomaly.sentence + anomaly.legend, anomaly.operations)
+                return _violation(name, explanation, {"anomaly": anomaly.name})
             if standing.validity is Validity.UNKNOWN:
                 doubts.append(f"{key} is not known to be linearizable, and {standing.doubt}")
         if doubts:
@@ -115,14 +115,14 @@ class HistoryChecker:
         return _violation(NAME, min(explanations, key=lambda explanation: explanation.time_s), {"keys": keys})
 
 
-def _violation(name: str, told: Explanation, detail: dict[str, Any]) -> Check:
+def _violation(name: str, explanation: Explanation, detail: dict[str, Any]) -> Check:
     return Check(
         name=name,
         validity=Validity.INVALID,
-        sentence=told.sentence,
-        key=told.key,
-        time_s=told.time_s,
-        operations=tuple(operation.as_dict() for operation in told.operations),
+        sentence=explanation.sentence,
+        key=explanation.key,
+        time_s=explanation.time_s,
+        operations=tuple(operation.as_dict() for operation in explanation.operations),
         detail=detail,
     )
 
@@ -133,8 +133,10 @@ def _without_violation(judgement: Judgement) -> Check:
     if judgement.validity is Validity.VALID:
         return Check(name=NAME, validity=Validity.VALID, detail=detail)
     open_keys = [verdict for verdict in judgement.keys.values() if verdict.validity is Validity.UNKNOWN]
-    told = "; ".join(f"{verdict.key}, {verdict.overlap} operations at once: {verdict.advice}" for verdict in open_keys)
-    return Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"not decided: {told}", detail=detail)
+    reasons = "; ".join(
+        f"{verdict.key}, {verdict.overlap} operations at once: {verdict.advice}" for verdict in open_keys
+    )
+    return Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"not decided: {reasons}", detail=detail)
 
 
 def main() -> None:

@@ -95,11 +95,11 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
     ``last`` holds the nodes' final samples, taken after all writes have ended. Returns None if no node reports a
     digest.
     """
-    told = [sample for sample in last if sample.digest]
-    if not told:
+    digested = [sample for sample in last if sample.digest]
+    if not digested:
         return None
-    most = max(told, key=lambda sample: sample.applied)
-    for sample in told:
+    most = max(digested, key=lambda sample: sample.applied)
+    for sample in digested:
         if sample.applied == most.applied and sample.digest != most.digest:
             return Check(
                 name=DIGESTS,
@@ -111,7 +111,7 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
     if behind:
         sentence = f"{bound_s:g} s after the last write {listed(behind)} had not applied what {most.node} has"
         return Check(name=DIGESTS, validity=Validity.INVALID, sentence=sentence, time_s=most.time_s)
-    return Check(name=DIGESTS, validity=Validity.VALID, detail={"index": most.applied, "nodes": len(told)})
+    return Check(name=DIGESTS, validity=Validity.VALID, detail={"index": most.applied, "nodes": len(digested)})
 
 
 def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: float) -> Check:
@@ -125,8 +125,10 @@ def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: floa
             holders.setdefault(digest, []).append(node)
     if len(holders) > 1:
         groups = sorted(holders.items(), key=lambda group: len(group[1]))
-        told = "; ".join(f"{', '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} {its}" for its, nodes in groups)
-        sentence = f"at rest, {after_s:.0f} s after everything was healed, the nodes hold different data: {told}"
+        holdings = "; ".join(
+            f"{', '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} {its}" for its, nodes in groups
+        )
+        sentence = f"at rest, {after_s:.0f} s after everything was healed, the nodes hold different data: {holdings}"
         return Check(name=DIGESTS, validity=Validity.INVALID, sentence=sentence, time_s=time_s)
     if silent := [node for node, digest in digests.items() if digest is None]:
         return Check(name=DIGESTS, validity=Validity.UNKNOWN, sentence=f"no digest came from {listed(silent)}")

@@ -115,5 +115,5 @@ def figures(statistics: dict[str, Any]) -> str:
 
 def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any]:
     """Return the verdict as the object that ``-o json`` prints."""
-    told: dict[str, Any] = msgspec.to_builtins(verdict)
-    return {"ok": verdict.validity is Validity.VALID, "run": str(path), "report": report and str(report), **told}
+    fields: dict[str, Any] = msgspec.to_builtins(verdict)
+    return {"ok": verdict.validity is Validity.VALID, "run": str(path), "report": report and str(report), **fields}

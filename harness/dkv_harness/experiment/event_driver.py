@@ -63,8 +63,8 @@ class EventDriver:
                 self._settle(until_s)
             else:
                 _sleep_until(began_s + event.at_s - (0 if event.ends_a_fault else LEAD_S))
-            told = self._carry_out(event, window, before)
-            self._say(f"event {number} of {len(self._events)} at {window.at_s - began_s:.1f} s: {told}")
+            outcome = self._carry_out(event, window, before)
+            self._say(f"event {number} of {len(self._events)} at {window.at_s - began_s:.1f} s: {outcome}")
             before, until_s = window, time.time() + (self._healed_s if event.ends_a_fault else self._window_s)
         self._settle(until_s)
         before.to_s = time.time()

@@ -154,8 +154,8 @@ class SystemOperator:
         return "" if Ability.PROCESS in self._abilities else f"the adapter of {name} allows no signals"
 
     def carry_out(self, event: Event) -> list[str]:
-        told: str = self._wait(self._carry_out(event.verb, event.words))
-        return [told]
+        sentence: str = self._wait(self._carry_out(event.verb, event.words))
+        return [sentence]
 
     def wait_for_election(self) -> None:
         self._wait(self._elected())

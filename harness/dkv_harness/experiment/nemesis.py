@@ -243,7 +243,7 @@ class Nemesis:
         fired: bool | None = None,
         detail: str = "",
     ) -> None:
-        told = injection or Injection(nodes, detail=detail)
+        recorded = injection or Injection(nodes, detail=detail)
         self.record(
             FaultRecord(
                 fault=fault.number,
@@ -251,9 +251,9 @@ class Nemesis:
                 phase=phase,
                 began_s=began_s,
                 ended_s=self.clock(),
-                nodes=told.nodes,
-                links=told.links if phase is Phase.INJECT else (),
+                nodes=recorded.nodes,
+                links=recorded.links if phase is Phase.INJECT else (),
                 fired=fired,
-                detail=told.detail,
+                detail=recorded.detail,
             )
         )

@@ -78,8 +78,8 @@ class ClockKind(Kind):
             states.append(await world.node_clocks.state(node))
 
         await world.require(name, ask)
-        told: Mapping[str, float] = states[-1].get("clock", {}).get(self.which, {})
-        return told
+        clock: Mapping[str, float] = states[-1].get("clock", {}).get(self.which, {})
+        return clock
 
 
 class ClockJump(ClockKind):

@@ -58,18 +58,18 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
 
 async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
     """Damage a file of each of these stopped nodes, and return a description. Raises Refused if no file has changed."""
-    told, before = [], world.view.samples.values()
+    sentences, before = [], world.view.samples.values()
     for name in names:
         try:
             what = await world.data_files.corrupt(name, aim, rng)
         except Refused as refusal:
-            told.append(f"{name} was not damaged: {refusal}")
+            sentences.append(f"{name} was not damaged: {refusal}")
             continue
         world.damaged.note(name, what, world.clock(), before)
-        told.append(f"{name}: {what}")
-    if not any(sentence.startswith(f"{name}: ") for name, sentence in zip(names, told, strict=True)):
-        raise Refused("; ".join(told))
-    return "; ".join(told)
+        sentences.append(f"{name}: {what}")
+    if not any(sentence.startswith(f"{name}: ") for name, sentence in zip(names, sentences, strict=True)):
+        raise Refused("; ".join(sentences))
+    return "; ".join(sentences)
 
 
 class Corruption(Kind):

@@ -84,7 +84,7 @@ class ShardsKind(Kind):
         return Draft(milli(rng.uniform(*MOVING_S)))
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return any(not told.endswith(UNSEEN) for told in injection.detail.split("; ")) or None
+        return any(not part.endswith(UNSEEN) for part in injection.detail.split("; ")) or None
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         return None

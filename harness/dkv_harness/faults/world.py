@@ -405,20 +405,20 @@ class World:
             # ``cut_power``.
             await self.disks.set_disk(name, Faults(**{key: state[key] for key in state.keys() - {"volatile", "torn"}}))
 
-    async def require(self, name: str, told: Callable[[str], Awaitable[None]]) -> None:
+    async def require(self, name: str, request: Callable[[str], Awaitable[None]]) -> None:
         """Like ``tell``, but raise Refused if the node's process is dead. It waits for a node that is starting."""
-        if not await self.tell(name, told):
+        if not await self.tell(name, request):
             raise Refused(f"{name} is not running, so the fault cannot be injected")
 
-    async def tell(self, name: str, told: Callable[[str], Awaitable[None]]) -> bool:
-        """Retry ``told(name)`` until it succeeds, for at most ANSWER_S. Returns False if the node's process is dead.
+    async def tell(self, name: str, request: Callable[[str], Awaitable[None]]) -> bool:
+        """Retry ``request(name)`` until it succeeds, for at most ANSWER_S. Returns False if the node's process is dead.
 
         Retries are needed because a node with a slow disk answers late.
         """
         give_up = self.clock() + ANSWER_S
         while True:
             try:
-                await told(name)
+                await request(name)
                 return True
             except HarnessError:
                 if await self.dead([name]):
@@ -449,10 +449,10 @@ class World:
         samples = await self.system.observe()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)
-        if (told := self.clocks or self.hooks) is not None:
+        if (control := self.clocks or self.hooks) is not None:
             for name in [sample.node for sample in samples] if self.clocks else living:
                 with suppress(HarnessError):  # The node has exited meanwhile, and its injected faults went with it.
-                    await told.heal(name)
+                    await control.heal(name)
         await self.launch([sample.node for sample in samples])
         self.claims.clear()
 

@@ -144,16 +144,18 @@ def _foreign(name: str, found: Sequence[jepsen.Row], written: Callable[[Any], st
     if records := porcupine.rows(found):
         name, found = "Porcupine's records", records
     rows = intervals.unfolded(found)
-    told = jepsen.events(rows.rows, written, closed=rows.closed)
-    events = jepsen.without_versions(told.events)
-    versions = "" if events is told.events else " without its versions"
-    ordered = Ordered(events, told.sorted and not rows.closed, jepsen.without_versions(told.loose), told.processes)
+    parsed = jepsen.events(rows.rows, written, closed=rows.closed)
+    events = jepsen.without_versions(parsed.events)
+    versions = "" if events is parsed.events else " without its versions"
+    ordered = Ordered(
+        events, parsed.sorted and not rows.closed, jepsen.without_versions(parsed.loose), parsed.processes
+    )
     return replace(_history(name, None, ordered, versions), beginnings=rows.beginnings, sessions=rows.sessions)
 
 
-def _history(name: str, header: Header | None, told: Ordered, done: str = "") -> History:
-    order = " in the order of its times" if told.sorted else ""
-    return History(f"{name}{order}{done}", header, told.events, told.loose, told.processes)
+def _history(name: str, header: Header | None, ordered: Ordered, done: str = "") -> History:
+    order = " in the order of its times" if ordered.sorted else ""
+    return History(f"{name}{order}{done}", header, ordered.events, ordered.loose, ordered.processes)
 
 
 def _unpacked(content: bytes) -> bytes:
@@ -177,8 +179,8 @@ def _own(text: str) -> History:
             f"this program reads {FORMAT} up to version {VERSION}: use a newer one"
         )
     events = lines.Events(text, start)
-    told = Ordered(events)
+    ordered = Ordered(events)
     if not events.in_order:
         kept = list(events)
-        told = times.ordered(kept, [event.time_s for event in kept])
-    return _history(f"{FORMAT} {header.version}", header, told)
+        ordered = times.ordered(kept, [event.time_s for event in kept])
+    return _history(f"{FORMAT} {header.version}", header, ordered)

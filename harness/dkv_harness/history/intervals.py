@@ -80,12 +80,12 @@ def unfolded(rows: Sequence[Map]) -> Unfolded:
 
 
 def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
-    told = row.get("type", "ok") if ended else row.get("type") or "info"
-    if str(told) not in OUTCOMES:
-        raise HistoryError(f"line {row.line}: {told!r} is not a type of event: invoke, ok, fail, info")
+    outcome = row.get("type", "ok") if ended else row.get("type") or "info"
+    if str(outcome) not in OUTCOMES:
+        raise HistoryError(f"line {row.line}: {outcome!r} is not a type of event: invoke, ok, fail, info")
     if "type" not in row and row.get("error") and ended:
         raise HistoryError(f"line {row.line} has an error and no type: say fail if it did not happen, else info")
-    if not ended and OUTCOMES[told] == "ok":
+    if not ended and OUTCOMES[outcome] == "ok":
         raise HistoryError(f"line {row.line}: an operation that is ok needs the time of its end")
     same = {name: row[name] for name in ("process", "f", "key", "node") if name in row}
     value, result, question = row.get("value"), row.get("result"), row.get("f") in VALUE_IS_RESULT
@@ -95,7 +95,7 @@ def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     answer = {"value": result} if row.keys() & {"value", "result"} else {}
     return (
         row_at(row.line, {**same, "type": "invoke", "value": value}),
-        row_at(row.line, {**same, "type": OUTCOMES[told], "error": row.get("error"), **answer}),
+        row_at(row.line, {**same, "type": OUTCOMES[outcome], "error": row.get("error"), **answer}),
     )
 
 

@@ -71,7 +71,7 @@ def rows(text: str) -> Iterator[Map]:
             except EdnError as error:
                 raise HistoryError(f"line {number}: {error}") from error
         logged = pattern is LOGGED
-        row = _row(found["process"], found["type"], known[rest], told=logged and found["mark"] == "-")
+        row = _row(found["process"], found["type"], known[rest], fail_is_mismatch=logged and found["mark"] == "-")
         row.line = row["index"] = number
         moment = MOMENT.match(line) if logged else None
         if moment is not None:
@@ -96,20 +96,20 @@ def _words(rest: str) -> Sequence[Any]:
     return f, values[0] if values else None, error or None
 
 
-def _row(process: str, kind: str, words: Sequence[Any], *, told: bool) -> Map:
+def _row(process: str, kind: str, words: Sequence[Any], *, fail_is_mismatch: bool) -> Map:
     """Make the row of one line. An operation that timed out has ``:timed-out`` in place of its value.
 
     A failed cas has two meanings. In the old log format (``jepsen.util - ``), which Jepsen's etcd test wrote, it means
-    that the key did not have the expected value. ``told`` is true for that format. Everywhere else ``:fail`` only says
-    that the cas did not happen. That includes the newer logs and history.txt, because they must give the same verdict
-    as the ``history.edn`` of the same run.
+    that the key did not have the expected value. ``fail_is_mismatch`` is true for that format. Everywhere else
+    ``:fail`` only says that the cas did not happen. That includes the newer logs and history.txt, because they must
+    give the same verdict as the ``history.edn`` of the same run.
 
     A cas or write that "failed" by timing out has an unknown outcome.
     """
     f, value, error = str(words[0]), *(*words[1:3], None, None)[:2]
     if isinstance(value, str) and value in TIMED_OUT:
         value, error = None, value
-    if told and kind == "fail" and f == "cas" and error is None:
+    if fail_is_mismatch and kind == "fail" and f == "cas" and error is None:
         error = MISMATCH
     if kind == "fail" and f not in READS and error in TIMED_OUT:
         kind = "info"
@@ -215,15 +215,15 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
     ]
     indices = [_number(row.get("index")) for row in clients]
     if not all(isinstance(index, int) for index in indices):
-        told = times.ordered(found, when, closed=closed)
+        ordered = times.ordered(found, when, closed=closed)
     elif all(earlier <= later for earlier, later in pairwise(indices)):
-        told = Ordered(found)
+        ordered = Ordered(found)
     else:
         # The rows are out of order, and the indices that the recorder gave them are the best evidence of the true one.
-        told = Ordered([found[place] for place in sorted(range(len(found)), key=indices.__getitem__)], sorted=True)
+        ordered = Ordered([found[place] for place in sorted(range(len(found)), key=indices.__getitem__)], sorted=True)
     if nameless and not any("client" in row for row in nameless):
-        _refuse_overlaps(told.events)
-    return told
+        _refuse_overlaps(ordered.events)
+    return ordered
 
 
 def _refuse_overlaps(these: Sequence[Event]) -> None:
@@ -239,11 +239,11 @@ def _refuse_overlaps(these: Sequence[Event]) -> None:
             )
 
 
-def _number(told: Any) -> Any:
+def _number(value: Any) -> Any:
     """Convert "3" and 3.0, as spreadsheets write whole numbers, into 3. Other values stay as they are."""
-    if isinstance(told, str) and told.strip().isdecimal():
-        return int(told)
-    return int(told) if isinstance(told, float) and told.is_integer() else told
+    if isinstance(value, str) and value.strip().isdecimal():
+        return int(value)
+    return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
 def _with_process(row: Row) -> Row:

@@ -30,8 +30,8 @@ def rows(records: Sequence[Map]) -> list[Map] | None:
     return [_row(record, named) for record in found]
 
 
-def _fields(told: Any) -> dict[str, Any]:
-    return {str(name).lower().replace("_", ""): told[name] for name in told} if isinstance(told, Mapping) else {}
+def _fields(value: Any) -> dict[str, Any]:
+    return {str(name).lower().replace("_", ""): value[name] for name in value} if isinstance(value, Mapping) else {}
 
 
 def _paired(events: Sequence[Map]) -> list[Map]:
@@ -61,11 +61,11 @@ def _row(record: Map, named: bool) -> Map:
 
 
 def _meaning(input_: Any, output: Any) -> dict[str, Any]:
-    asked, told = _fields(input_), _fields(output)
+    asked, answer = _fields(input_), _fields(output)
     f, names = asked.get("op"), ETCD_OPERATIONS if "arg1" in asked else KV_OPERATIONS
     if str(f).removesuffix(".0") in ("0", "1", "2") and asked.keys() & {"key", "arg1"}:
         f = names[int(str(f)[0])]
-    plain = asked.keys() <= {"op", "key", "value", "arg1", "arg2"} and told.keys() <= {
+    plain = asked.keys() <= {"op", "key", "value", "arg1", "arg2"} and answer.keys() <= {
         "value",
         "ok",
         "exists",
@@ -74,11 +74,11 @@ def _meaning(input_: Any, output: Any) -> dict[str, Any]:
     if not isinstance(f, str) or not plain:
         return {"f": "call", "value": input_, "result": output}
     f, value = f.lower(), asked.get("value", asked.get("arg1"))
-    result = None if told.get("exists") is False else told.get("value") if isinstance(output, Mapping) else output
+    result = None if answer.get("exists") is False else answer.get("value") if isinstance(output, Mapping) else output
     row = {"f": f, "key": asked.get("key"), "value": value, "result": None}
     if f == "cas":
         row["value"] = (value, asked["arg2"]) if "arg2" in asked else value
-        return row if told.get("ok", output) is True else row | {"type": "fail", "error": MISMATCH}
+        return row if answer.get("ok", output) is True else row | {"type": "fail", "error": MISMATCH}
     if f in ("put", "write", "set", "append", "add", "enqueue"):
         return row
     return row | {"result": result} | ({"value": None} if f in ("get", "read", "dequeue") else {})

@@ -77,8 +77,8 @@ def _conditional(asked: Mapping[str, Any], answer: Any, succeeded: bool | None) 
             raise HistoryError(f"a comparison is [key, one of {' '.join(RELATIONS)}, value], not {each!r:.60}")
     results = None
     if answer is not UNTOLD:
-        told = isinstance(answer, Mapping) and answer.keys() <= {"succeeded", "results", *asked}
-        if not told or not isinstance(answer.get("succeeded"), bool):
+        has_known_keys = isinstance(answer, Mapping) and answer.keys() <= {"succeeded", "results", *asked}
+        if not has_known_keys or not isinstance(answer.get("succeeded"), bool):
             raise HistoryError(f'a transaction ends with {{"succeeded": …, "results": […]}}, not {answer!r:.60}')
         succeeded, results = answer["succeeded"], answer.get("results")
     then = _branch(_list(asked.get("then")), results if succeeded else None)
@@ -92,34 +92,34 @@ def _branch(commands: Sequence[Any], results: Any) -> list[Command]:
     return [_command(*each) for each in zip(commands, results, strict=True)]
 
 
-def _list(told: Any) -> Sequence[Any]:
-    if told is not None and not isinstance(told, list | tuple):
-        raise HistoryError(f"a list is expected where {told!r:.60} stands")
-    return told or ()
+def _list(value: Any) -> Sequence[Any]:
+    if value is not None and not isinstance(value, list | tuple):
+        raise HistoryError(f"a list is expected where {value!r:.60} stands")
+    return value or ()
 
 
-def _command(told: Any, result: Any) -> Command:
-    f = COMMANDS.get(str(told[0])) if len(_list(told)) in (2, 3) else None
-    if f is None or (f == "w" and len(told) != 3):
+def _command(parts: Any, result: Any) -> Command:
+    f = COMMANDS.get(str(parts[0])) if len(_list(parts)) in (2, 3) else None
+    if f is None or (f == "w" and len(parts) != 3):
         raise HistoryError(
-            f"a command is [r key], [w key value], [d key], [scan range] or [delete-prefix prefix], not {told!r:.60}"
+            f"a command is [r key], [w key value], [d key], [scan range] or [delete-prefix prefix], not {parts!r:.60}"
         )
     if f == "scan":
-        return Command(f, _range(told[1]), result if result is UNTOLD else _items(result))
-    if f == "delete-prefix" and not isinstance(told[1], str):
-        raise HistoryError(f"a prefix is a text, not {told[1]!r:.60}")
-    if f == "delete-prefix" and result not in (UNTOLD, None, told[1]) and type(result) is not int:
+        return Command(f, _range(parts[1]), result if result is UNTOLD else _items(result))
+    if f == "delete-prefix" and not isinstance(parts[1], str):
+        raise HistoryError(f"a prefix is a text, not {parts[1]!r:.60}")
+    if f == "delete-prefix" and result not in (UNTOLD, None, parts[1]) and type(result) is not int:
         raise HistoryError(f"deleting a prefix returns a number of keys or null, not {result!r:.60}")
     if f == "d" and result not in (UNTOLD, None) and not isinstance(result, bool):
         raise HistoryError(f"a delete returns true, false or null, not {result!r:.60}")
-    return Command(f, told[1], told[2] if f == "w" else result)
+    return Command(f, parts[1], parts[2] if f == "w" else result)
 
 
-def _range(told: Any) -> Mapping[str, Any]:
-    asked = told if isinstance(told, Mapping) else {"prefix": told}
+def _range(scope: Any) -> Mapping[str, Any]:
+    asked = scope if isinstance(scope, Mapping) else {"prefix": scope}
     types = {"prefix": str, "after": str, "limit": int}
     if not all(each is None or isinstance(each, types.get(name, ())) for name, each in asked.items()):
-        raise HistoryError(f'a scan asks for a prefix, or for {{"prefix", "after", "limit"}}, not for {told!r:.60}')
+        raise HistoryError(f'a scan asks for a prefix, or for {{"prefix", "after", "limit"}}, not for {scope!r:.60}')
     return asked
 
 
@@ -140,7 +140,7 @@ def phrase(operation: Operation, shown: Show) -> str | None:
 
 def _phrase(request: Request, shown: Show) -> str:
     then, otherwise = (
-        ", ".join(_told(command, shown) for command in branch) or "nothing"
+        ", ".join(_in_words(command, shown) for command in branch) or "nothing"
         for branch in (request.then, request.otherwise)
     )
     if not request.compare:
@@ -151,16 +151,16 @@ def _phrase(request: Request, shown: Show) -> str:
     return f"if {condition}: " + (f"yes, so {then}" if request.succeeded else f"no, so {otherwise}")
 
 
-def comparison(told: Sequence[Any], shown: Show) -> str:
+def comparison(condition: Sequence[Any], shown: Show) -> str:
     """Format a comparison, as in ``a = 1`` or ``a exists``."""
-    key, relation, operand = told
+    key, relation, operand = condition
     name = "the value" if key is None else shown(key)
     if operand is None:
         return f"{name} {'is absent' if relation == '=' else 'exists'}"
     return f"{name} {relation} {shown(operand)}"
 
 
-def _told(command: Command, shown: Show) -> str:
+def _in_words(command: Command, shown: Show) -> str:
     f, key, value = command
     if f == "w":
         return f"{shown(key)} = {shown(value)}"

@@ -65,31 +65,31 @@ def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
     kinds = {kind for kind, _ in found if kind}
     if len(kinds) > 1:
         raise HistoryError(f"the rows tell their times in {' and '.join(sorted(kinds))}: they cannot be compared")
-    told = [moment for _, moment in found]
-    return told, _seconds(told, SCALES[name] if kinds == {"numbers"} else 1 / SECOND_NS)
+    moments = [moment for _, moment in found]
+    return moments, _seconds(moments, SCALES[name] if kinds == {"numbers"} else 1 / SECOND_NS)
 
 
 def _moment(row: Map, name: str) -> tuple[str, Moment | None]:
     """Return the form of a row's time, and the time. Times of different forms cannot be compared."""
-    told = row.get(name)
-    if told is None:
+    value = row.get(name)
+    if value is None:
         return "", None
-    told = told.value if isinstance(told, Tagged) else told
-    if isinstance(told, str):
-        instant = INSTANT.match(told)
+    value = value.value if isinstance(value, Tagged) else value
+    if isinstance(value, str):
+        instant = INSTANT.match(value)
         if instant is not None:
             return _instant(instant, row.line)
-        told = _number(told) if NUMBER.match(told) else None
-    if isinstance(told, bool) or not isinstance(told, int | float) or not math.isfinite(told):
+        value = _number(value) if NUMBER.match(value) else None
+    if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
         raise HistoryError(f"line {row.line}: {name} is {row[name]!r:.60}, which is not a time: {FORMS}")
-    return "numbers", int(told) if told == int(told) else told
+    return "numbers", int(value) if value == int(value) else value
 
 
-def _number(told: str) -> Moment:
+def _number(text: str) -> Moment:
     try:
-        return int(told)
+        return int(text)
     except ValueError:
-        return float(told)
+        return float(text)
 
 
 def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
@@ -104,19 +104,19 @@ def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
     return kind, seconds * SECOND_NS + int((fraction or "").ljust(9, "0"))
 
 
-def _seconds(told: Sequence[Moment | None], scale: float | None) -> list[float]:
+def _seconds(moments: Sequence[Moment | None], scale: float | None) -> list[float]:
     """Convert times into seconds. ``scale`` is their unit in seconds, or None to guess it.
 
     Unix times are converted into seconds since the earliest of them.
     """
-    known = [moment for moment in told if moment is not None]
+    known = [moment for moment in moments if moment is not None]
     start, most = min(known), max(known)
     if scale is None:
         whole = all(isinstance(moment, int) for moment in known)
         usual = 1.0 if not whole else 1e-9 if most >= NANOSECONDS_MIN else 0.0
         scale = next((unit for unit in UNITS if _is_unix_time(start, most, unit)), usual)
     zero = start if _is_unix_time(start, most, scale) else 0
-    return [0.0 if moment is None else (moment - zero) * scale for moment in told]
+    return [0.0 if moment is None else (moment - zero) * scale for moment in moments]
 
 
 def _is_unix_time(start: Moment, most: Moment, unit: float) -> bool:

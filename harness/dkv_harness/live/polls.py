@@ -74,18 +74,18 @@ def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
     if before is None or not before.survey.members:
         return [FeedEntry(at_s, f"{'a cluster was started' if before else 'first poll'}: {headline(now)}", "watch")]
     was = {member.name: member for member in before.survey.members}
-    told = [h for member in now.members for h in _of_member(was.get(member.name), member, at_s)]
+    entries = [h for member in now.members for h in _of_member(was.get(member.name), member, at_s)]
     gone = [name for name in before.survey.names if name not in now.names]
-    told += [FeedEntry(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
-    told += _of_voters(before, after)
-    told += [FeedEntry(at_s, text, "leader") for text in leader_changes(before.survey, now)]
-    told += [FeedEntry(at_s, text, "shards") for text in new_decisions(before.survey, now)]
-    told += [FeedEntry(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
+    entries += [FeedEntry(at_s, f"{name} is no longer part of this cluster", "members", name) for name in gone]
+    entries += _of_voters(before, after)
+    entries += [FeedEntry(at_s, text, "leader") for text in leader_changes(before.survey, now)]
+    entries += [FeedEntry(at_s, text, "shards") for text in new_decisions(before.survey, now)]
+    entries += [FeedEntry(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
     if before.broken != after.broken:
         now_so, was_so = after.broken.sentences(), before.broken.sentences()
         news = [text for text in now_so if text not in was_so] or now_so or ["every link is whole again"]
-        told += [FeedEntry(at_s, text, "links") for text in news]
-    return told
+        entries += [FeedEntry(at_s, text, "links") for text in news]
+    return entries
 
 
 def _of_member(was: Member | None, now: Member, at_s: float) -> list[FeedEntry]:

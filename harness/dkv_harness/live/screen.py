@@ -122,10 +122,10 @@ def _lane(dashboard: Dashboard, card: Card, size: int) -> Text:
 
 
 def _gaps(dashboard: Dashboard) -> list[Text]:
-    told = ", ".join(
+    gaps = ", ".join(
         f"{_length(gap)} ({dashboard.at_s - gap.until_s:.0f} s ago)" for gap in reversed(dashboard.gaps[-4:])
     )
-    return [Text(f"without a leader: {told}", "red" if dashboard.gaps[-1].open else "dim")] if told else []
+    return [Text(f"without a leader: {gaps}", "red" if dashboard.gaps[-1].open else "dim")] if gaps else []
 
 
 def _length(gap: Gap) -> str:
@@ -164,7 +164,7 @@ def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
     """
     style = HEALTH_STYLE.get(dashboard.health, BAD)
     lines = [Text(line, style) for line in folded(dashboard.headline, width)]
-    broken = [line for told in dashboard.broken for line in wrap(told, width)]
+    broken = [line for sentence in dashboard.broken for line in wrap(sentence, width)]
     room = max(BROKEN_MIN, height // 8)
     lines += [Text(line, LINKS) for line in (broken if len(broken) <= room else [*broken[: room - 1], "…"])]
     lines.append(Text())
@@ -228,9 +228,9 @@ def _route(row: Route) -> Text:
 
 
 def _opinions(dashboard: Dashboard, width: int) -> list[Text]:
-    told = [line for opinion in dashboard.disagreements[:OPINIONS_MAX] for line in wrap(opinion, width)]
+    lines = [line for opinion in dashboard.disagreements[:OPINIONS_MAX] for line in wrap(opinion, width)]
     agreement = [] if dashboard.adapted else [Text("no disagreement among the nodes", DIM)]
-    return [Text(line, BAD) for line in told] or agreement
+    return [Text(line, BAD) for line in lines] or agreement
 
 
 def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:

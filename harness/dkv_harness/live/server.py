@@ -258,8 +258,8 @@ class Server:
             check(command, [card.name for card in self._broadcast.dashboard.cards])
         except (msgspec.MsgspecError, UsageError) as error:
             return _answer(Result(False, (str(error),)), 400)
-        told = await do(self._run_dir, command)
-        return _answer(told, 200 if told.done else 409)
+        result = await do(self._run_dir, command)
+        return _answer(result, 200 if result.done else 409)
 
 
 def ui(run_dir: RunDir, view: View, port: int, options: list[str], host: str, adapter: Adapted) -> None:
@@ -284,5 +284,5 @@ async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: lis
             await server.stop()
 
 
-def _answer(told: Result, status: int) -> web.Response:
-    return web.Response(body=msgspec.json.encode(told), status=status, content_type="application/json")
+def _answer(result: Result, status: int) -> web.Response:
+    return web.Response(body=msgspec.json.encode(result), status=status, content_type="application/json")

@@ -48,12 +48,12 @@ def opinions(poll: Poll) -> list[str]:
     return [f"{by}, but {name} {opinion}" for opinion, names in held.items() for name in [" and ".join(names)]]
 
 
-def lasting(since_s: Mapping[str, float], told: list[str], now_s: float) -> dict[str, float]:
-    """Return the time since which each sentence in ``told`` has held without a break.
+def lasting(since_s: Mapping[str, float], sentences: list[str], now_s: float) -> dict[str, float]:
+    """Return the time since which each sentence in ``sentences`` has held without a break.
 
     ``since_s`` is the result of the previous call.
     """
-    return {sentence: since_s.get(sentence, now_s) for sentence in told}
+    return {sentence: since_s.get(sentence, now_s) for sentence in sentences}
 
 
 def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[str, str]]:
@@ -129,17 +129,17 @@ class Timeline:
 
     def _remember(self, poll: Poll) -> None:
         heard: dict[int, dict[str, Digest]] = {}
-        for name, told in poll.digests.items():
-            for digest in told.groups or (told,):
+        for name, reported in poll.digests.items():
+            for digest in reported.groups or (reported,):
                 heard.setdefault(digest.id, {})[name] = digest
         for group, digests in heard.items():
             self._digests[group] = remembered(self._digests.get(group, {}), digests)
 
     def _damage(self) -> list[str]:
         return [
-            told
+            sentence
             for group, known in sorted(self._digests.items())
-            for told in damage(known, f" of group {group}" if len(self._digests) > 1 else "")
+            for sentence in damage(known, f" of group {group}" if len(self._digests) > 1 else "")
         ]
 
     def _measure(self, poll: Poll) -> None:
@@ -150,4 +150,4 @@ class Timeline:
             self._traffic, self._meters = traffic(self._meters, poll.meters), poll.meters
 
     def _lasting(self, now_s: float) -> list[str]:
-        return [told for told, since_s in self._disagreeing_since_s.items() if now_s - since_s >= LASTING_S]
+        return [sentence for sentence, since_s in self._disagreeing_since_s.items() if now_s - since_s >= LASTING_S]

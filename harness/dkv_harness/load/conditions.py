@@ -83,14 +83,14 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
             return {}
 
     with ThreadPoolExecutor(len(addresses)) as pool:
-        told = dict(zip(addresses, pool.map(status, addresses), strict=True))
-    faults = [f"{address} does not answer" for address, body in told.items() if not body]
-    if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in told.values()):
+        bodies = dict(zip(addresses, pool.map(status, addresses), strict=True))
+    faults = [f"{address} does not answer" for address, body in bodies.items() if not body]
+    if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in bodies.values()):
         return Poll([Condition("the token may not read /status", is_fault=False), *map(Condition, faults)])
-    faults += [f"{address}: {each['code']}" for address, body in told.items() for each in body.get("troubles", ())]
-    leaders = [(body["term"], address) for address, body in told.items() if body.get("role") == "leader"]
+    faults += [f"{address}: {each['code']}" for address, body in bodies.items() for each in body.get("troubles", ())]
+    leaders = [(body["term"], address) for address, body in bodies.items() if body.get("role") == "leader"]
     leader = max(leaders)[1] if leaders else None
-    return Poll([_leading(leader), *map(Condition, faults)], told[leader].get("voters") if leader else None)
+    return Poll([_leading(leader), *map(Condition, faults)], bodies[leader].get("voters") if leader else None)
 
 
 def _leading(name: str | None) -> Condition:

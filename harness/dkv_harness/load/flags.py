@@ -49,8 +49,8 @@ def add_flags(parser: Any) -> None:
     """
     group = parser.add_argument_group("dkv")
 
-    def add(flag: str, told: str, *, on_page: bool = True, **how: Any) -> None:
-        action = group.add_argument(flag, help=told, **how)
+    def add(flag: str, help_text: str, *, on_page: bool = True, **how: Any) -> None:
+        action = group.add_argument(flag, help=help_text, **how)
         # Only Locust's parser takes this as an argument; an argument group does not.
         action.include_in_web_ui = on_page
 

@@ -105,10 +105,12 @@ class Foreign:
     def follow_health(self) -> None:
         """Run until killed, restricting the clients to nodes that answer and are not candidates, if there are any."""
         while True:
-            told = self._statuses()
-            self._avoided = {address for address, status in told.items() if not status or status.role == Role.CANDIDATE}
-            if len(self._avoided) == len(told):
-                self._avoided = {address for address, status in told.items() if not status}
+            statuses = self._statuses()
+            self._avoided = {
+                address for address, status in statuses.items() if not status or status.role == Role.CANDIDATE
+            }
+            if len(self._avoided) == len(statuses):
+                self._avoided = {address for address, status in statuses.items() if not status}
             for order, targets in list(self._targets.values()):
                 self._narrow(order, targets)
             sleep(CHECK_S)
@@ -136,12 +138,12 @@ class Foreign:
 
     def conditions(self) -> Poll:
         """Poll the nodes for the chart: which one leads, and which do not answer."""
-        told = self._statuses()
+        statuses = self._statuses()
         # Use the testbed's node names, and omit silent nodes: the testbed reports those with the cause.
         if self.run_dir:
-            told = {node.name: told[node.address] for node in self.nodes if told[node.address]}
-        leaders = [address for address, status in told.items() if status and status.role == Role.LEADER]
-        silent = [Condition(f"{address} does not answer") for address, status in told.items() if status is None]
+            statuses = {node.name: statuses[node.address] for node in self.nodes if statuses[node.address]}
+        leaders = [address for address, status in statuses.items() if status and status.role == Role.LEADER]
+        silent = [Condition(f"{address} does not answer") for address, status in statuses.items() if status is None]
         return Poll([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
 
     def _statuses(self) -> dict[str, Status | None]:

@@ -111,9 +111,11 @@ def conclusion(steps: Sequence[Step]) -> Iterator[str]:
         return
     held = best(steps)
     failed = min((step for step in steps if step.missed), key=lambda step: step.rate_per_s, default=None)
-    told = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
-    told += [f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second"] if failed else []
-    yield f"limit: {', '.join(told)}"
+    parts = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
+    parts += (
+        [f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second"] if failed else []
+    )
+    yield f"limit: {', '.join(parts)}"
     if next_rate(steps) is not None:
         yield "WARNING: the test ended before the search did, so the limit may be higher."
     if failed and failed.is_generators_limit:

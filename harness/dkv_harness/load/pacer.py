@@ -291,6 +291,6 @@ class PacedEvent:
         waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
         return self._request(*arguments, context={**(context or {}), **waited}, **options)
 
-    def fire(self, *, response_time: float, context: dict[str, Any], **told: Any) -> None:
+    def fire(self, *, response_time: float, context: dict[str, Any], **fields: Any) -> None:
         """Fire Locust's request event, with the latency counted from the request's scheduled start."""
-        self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **told)
+        self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **fields)

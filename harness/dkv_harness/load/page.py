@@ -39,9 +39,9 @@ def section(timeline: Timeline, rows: Sequence[Cost], verdict: Sequence[str]) ->
     if not timeline.users:
         return ""
     lines = (*verdict, *event_costs.remarks(rows))
-    told = "".join(f'<p class="{"missed" if "MISSED" in line else "held"}">{escape(line)}</p>' for line in lines)
+    paragraphs = "".join(f'<p class="{"missed" if "MISSED" in line else "held"}">{escape(line)}</p>' for line in lines)
     return (
-        f"<section {MARK}><style>{STYLE}</style><h2>Load and Cluster Faults</h2>{told}{_table(rows)}"
+        f"<section {MARK}><style>{STYLE}</style><h2>Load and Cluster Faults</h2>{paragraphs}{_table(rows)}"
         f"<p>{chart.caption(timeline)}</p>{chart.svg(timeline, rows)}</section>"
     )
 

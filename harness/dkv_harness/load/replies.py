@@ -125,9 +125,9 @@ def _no_reply(error: BaseException | None, mutates: bool) -> str:
 
     The HTTP library wraps the original exception, so the message is searched as well as the type's name.
     """
-    told = f"{type(error).__name__} {error}".lower()
-    if any(word.lower() in told for word in REFUSED):
+    message = f"{type(error).__name__} {error}".lower()
+    if any(word.lower() in message for word in REFUSED):
         return UNREACHABLE
-    if any(word in told for word in LATE):
+    if any(word in message for word in LATE):
         return TIMEOUT
     return UNKNOWN_OUTCOME if mutates else UNREACHABLE

@@ -179,5 +179,5 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
 
 def verdict_lines(findings: Sequence[Finding]) -> list[str]:
     """Format a line for the terms that held, then one for those that were missed."""
-    told = {held: ", ".join(str(each) for each in findings if each.held is held) for held in (True, False)}
-    return [f"requirement {'held' if held else 'MISSED'}: {what}" for held, what in told.items() if what]
+    by_outcome = {held: ", ".join(str(each) for each in findings if each.held is held) for held in (True, False)}
+    return [f"requirement {'held' if held else 'MISSED'}: {what}" for held, what in by_outcome.items() if what]

@@ -251,7 +251,7 @@ def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
         return
     window = outcome.window
     whole = _sample(outcome, outcome.cell, window, 1, range(math.ceil(window.began_s), math.floor(window.ended_s)))
-    points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.told(whole))
+    points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.percentile_curve(whole))
     yield Curves(
         "percentiles",
         "How long a request takes",
@@ -294,7 +294,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
     manifest, timeline = outcome.manifest, outcome.timeline
     events = (f"{span.condition.label} ({span.when(min(timeline.users))})" for span in timeline.spans)
     host = manifest["host"]
-    told = {
+    facts = {
         "events": "; ".join(events),
         "definition": "; ".join(manifest.get("definition", {}).values()),
         "command": manifest["command"],
@@ -303,7 +303,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         f"load average before {wording.number(host['load_average_before'])}",
         "begun": manifest["began"],
     }
-    yield from ((name, value) for name, value in told.items() if value)
+    yield from ((name, value) for name, value in facts.items() if value)
 
 
 def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:

@@ -112,20 +112,20 @@ def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
     return Target(tuple(members), access, source, follows=is_direct)
 
 
-def of_master(told: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """At a worker: build the target that the master described in ``told``. Raises NoCluster.
+def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """At a worker: build the target that the master described in ``description``. Raises NoCluster.
 
     The token in a testbed's run directory is used only if all addresses belong to that directory's nodes.
     """
-    addresses = tuple(told["addresses"])
-    if told["kind"] == "temporary":
+    addresses = tuple(description["addresses"])
+    if description["kind"] == "temporary":
         access = OPEN
     else:
         is_here = False
         with suppress(NoCluster):
-            is_here = told["kind"] == "testbed" and set(addresses) <= set(_started(run_dir))
-        access = find_access(None if is_here else f"{told['scheme']}://{addresses[0]}", run_dir, environ)
-    return Target(addresses, access, "the master", follows=told["follows"])
+            is_here = description["kind"] == "testbed" and set(addresses) <= set(_started(run_dir))
+        access = find_access(None if is_here else f"{description['scheme']}://{addresses[0]}", run_dir, environ)
+    return Target(addresses, access, "the master", follows=description["follows"])
 
 
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:

@@ -72,8 +72,8 @@ class UnderLoad:
         Raises NoCluster.
         """
         environment, options = self._environment, self._options
-        if isinstance(environment.runner, WorkerRunner) and (told := getattr(options, "dkv_target", None)):
-            self._adopt(targets.of_master(told, options.dkv_run_dir, os.environ))
+        if isinstance(environment.runner, WorkerRunner) and (description := getattr(options, "dkv_target", None)):
+            self._adopt(targets.of_master(description, options.dkv_run_dir, os.environ))
             return None
         if self.has_nodes:
             return None

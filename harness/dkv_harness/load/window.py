@@ -102,12 +102,12 @@ class Window:
 
     def generator_lines(self) -> Iterator[str]:
         """Yield a line on the generator's CPU use and punctuality, and warnings if it distorted the results."""
-        told = [f"{self.generator_share:.0%} of a core"]
+        parts = [f"{self.generator_share:.0%} of a core"]
         if self.late_micros:
-            told.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+            parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
         if added := self.counts["added"]:
-            told.append(f"{wording.count(added, 'user')} added to keep the rate")
-        yield f"load generator: {'; '.join(told)}"
+            parts.append(f"{wording.count(added, 'user')} added to keep the rate")
+        yield f"load generator: {'; '.join(parts)}"
         if self.generator_share > GENERATOR_SHARE_MAX:
             less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"
             yield "WARNING: the load generator was too busy: these latencies contain its own queue."

@@ -68,8 +68,8 @@ class Workers:
                 self._orders[worker] = order
                 # Stagger the workers by one request each, so that together they send evenly.
                 delay_s = place / rate_per_s if own_per_s else 0
-                told = {"rate_per_s": own_per_s, "weights": dict(users), "delay_s": delay_s}
-                self._runner.send_message(RATE, told, worker)
+                message = {"rate_per_s": own_per_s, "weights": dict(users), "delay_s": delay_s}
+                self._runner.send_message(RATE, message, worker)
         return bool(sending)
 
     def follow(self) -> None:

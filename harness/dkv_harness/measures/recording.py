@@ -65,14 +65,14 @@ class Recording:
     def processors(self) -> int | None:
         """The number of the host's processors, if the manifest has it."""
         host = self.manifest.get("host")
-        told = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
-        return told if isinstance(told, int) else None
+        count = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
+        return count if isinstance(count, int) else None
 
     @property
     def seed(self) -> int:
         """The random seed for the summary's bootstrap intervals; 0 if the manifest has none."""
-        told = self.manifest.get("seed")
-        return told if isinstance(told, int) else 0
+        seed = self.manifest.get("seed")
+        return seed if isinstance(seed, int) else 0
 
 
 def read(run_directory: Path) -> Recording:

@@ -266,7 +266,7 @@ def nines(percentile: float) -> float:
     return -math.log10(1 - percentile / 100)
 
 
-def told(sample: Sample) -> Curve:
+def percentile_curve(sample: Sample) -> Curve:
     """Return a sample's curve of p50, p90, p99 and p99.9, the percentiles that every load generator reports."""
     values = (sample.p50_ms, sample.p90_ms, sample.p99_ms, sample.p999_ms)
     return tuple((nines(per_cent), value) for (per_cent, _), value in zip(TOLD, values, strict=True))

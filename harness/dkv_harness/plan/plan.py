@@ -107,15 +107,15 @@ def from_json(data: bytes) -> Plan:
     return msgspec.structs.replace(plan, faults=tuple(faults), settings=settings)
 
 
-def _numbers(told: Any) -> Any:
+def _numbers(parsed: Any) -> Any:
     """Convert numeric strings back into numbers, anywhere in a JSON value. An editor may have put them in quotes."""
-    if isinstance(told, dict):
-        return {name: _numbers(value) for name, value in told.items()}
-    if isinstance(told, list):
-        return [_numbers(value) for value in told]
-    if isinstance(told, str) and re.fullmatch(r"-?\d+(\.\d+)?", told):
-        return float(told) if "." in told else int(told)
-    return told
+    if isinstance(parsed, dict):
+        return {name: _numbers(value) for name, value in parsed.items()}
+    if isinstance(parsed, list):
+        return [_numbers(value) for value in parsed]
+    if isinstance(parsed, str) and re.fullmatch(r"-?\d+(\.\d+)?", parsed):
+        return float(parsed) if "." in parsed else int(parsed)
+    return parsed
 
 
 def to_lines(operations: Sequence[PlannedOperation]) -> bytes:

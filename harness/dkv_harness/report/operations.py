@@ -74,8 +74,8 @@ def describe(operation: Operation) -> str:
     if operation.f == "cas" and isinstance(asked, list | tuple) and len(asked) == 2:
         return f"cas {shown(asked[0])} → {shown(asked[1])}"
     if operation.f == "txn" and isinstance(asked, list | tuple):
-        told = operation.result if operation.known and operation.result is not None else asked
-        return ", ".join(_micro(*micro) for micro in told)
+        micros = operation.result if operation.known and operation.result is not None else asked
+        return ", ".join(_micro(*micro) for micro in micros)
     return operation.f if asked is None else f"{operation.f} {shown(asked)}"
 
 

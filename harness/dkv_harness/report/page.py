@@ -269,9 +269,9 @@ def render(recording: Recording, plain: str, assets: Mapping[str, str]) -> str:
 
 def title(recording: Recording) -> str:
     """Return the title of the browser's tab."""
-    told = dict(summary.facts(recording))
-    seed = f", seed {told['seed']}" if "seed" in told else ""
-    return f"{summary.WORDS[recording.verdict.validity]}: {told.get('system') or told.get('history', 'a run')}{seed}"
+    facts = dict(summary.facts(recording))
+    seed = f", seed {facts['seed']}" if "seed" in facts else ""
+    return f"{summary.WORDS[recording.verdict.validity]}: {facts.get('system') or facts.get('history', 'a run')}{seed}"
 
 
 def embedded(value: Any) -> str:
@@ -343,12 +343,12 @@ def _answer(recording: Recording) -> dict[str, Any]:
 
 def _stories(recording: Recording) -> list[dict[str, Any]]:
     place = {(op.process, op.invoke_s, op.f): index for index, op in enumerate(recording.operations)}
-    told = [
+    numbered = [
         (number, check)
         for number, check in enumerate(recording.verdict.checks)
         if check.operations and check.validity is not Validity.VALID
     ]
-    drawn = [(number, check, story) for number, check in told if (story := summary.story(check))]
+    drawn = [(number, check, story) for number, check in numbered if (story := summary.story(check))]
     return [_story(number, check, story, place) for number, check, story in drawn[:CHECKS_DRAWN_MAX]]
 
 

@@ -56,8 +56,8 @@ class Recording:
     @property
     def nodes(self) -> tuple[str, ...]:
         """All nodes that the manifest, a sample or a fault names, with n2 before n10."""
-        told = self.manifest.get("nodes")
-        names = set(map(str, told)) if isinstance(told, list) else set()
+        listed = self.manifest.get("nodes")
+        names = set(map(str, listed)) if isinstance(listed, list) else set()
         names |= {sample.node for sample in self.samples}
         names |= {name for band in self.faults for name in band.nodes}
         return tuple(sorted(names, key=by_number))

@@ -50,7 +50,7 @@ def _band(records: Sequence[FaultRecord]) -> Band:
     first = next((record for record in records if record.phase is Phase.INJECT), records[0])
     heals = [record.ended_s for record in records if record.phase is Phase.HEAL and record.fired is not False]
     refused = first.phase is Phase.INJECT and first.fired is False
-    told = [record.fired for record in records if record.phase is Phase.PROBE and record.fired is not None]
+    probes_fired = [record.fired for record in records if record.phase is Phase.PROBE and record.fired is not None]
     return Band(
         fault=first.fault,
         kind=first.kind,
@@ -59,7 +59,7 @@ def _band(records: Sequence[FaultRecord]) -> Band:
         healed_s=max(heals) if heals else first.ended_s if refused else None,
         nodes=first.nodes,
         links=first.links,
-        fired=False if refused else any(told) if told else None,
+        fired=False if refused else any(probes_fired) if probes_fired else None,
         detail="; ".join(dict.fromkeys(record.detail for record in records if record.detail)),
         refusal=(first.detail or "it was not injected") if refused else "",
     )

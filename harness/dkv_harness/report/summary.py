@@ -33,7 +33,7 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
     """Describe the run (system, workload, seed and so on) as pairs of name and value."""
     manifest, header = recording.manifest, recording.header
     nodes = manifest.get("nodes") or recording.nodes
-    told: list[tuple[str, Any]] = [
+    pairs: list[tuple[str, Any]] = [
         ("history", manifest.get("history")),
         ("system", manifest.get("system") or header.system),
         ("workload", header.workload),
@@ -45,13 +45,13 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
         *((DISK_MODEL, each.sentence) for each in recording.verdict.assumptions if each.name == DISK_MODEL),
         ("time", f"{recording.duration_s:.1f} s"),
     ]
-    return tuple((name, str(value)) for name, value in told if value not in (None, ""))
+    return tuple((name, str(value)) for name, value in pairs if value not in (None, ""))
 
 
 def command(recording: Recording) -> str:
     """Return the command line that started the run, or "" if the manifest lacks it."""
-    told = recording.manifest.get("command", "")
-    return shlex.join(map(str, told)) if isinstance(told, list) else str(told)
+    command = recording.manifest.get("command", "")
+    return shlex.join(map(str, command)) if isinstance(command, list) else str(command)
 
 
 def replay(recording: Recording) -> str:
@@ -145,9 +145,9 @@ def _throughput(recording: Recording, ok: int) -> Figure:
 
     It is taken from the verdict if possible, so that it agrees with the verdict's assumption "minimum rate".
     """
-    told, end_s = recording.verdict.statistics.get("succeeded_per_s"), recording.duration_s
-    if isinstance(told, int | float):
-        return Figure(f"{told:,.0f}/s", "throughput", "planned operations only")
+    succeeded_per_s, end_s = recording.verdict.statistics.get("succeeded_per_s"), recording.duration_s
+    if isinstance(succeeded_per_s, int | float):
+        return Figure(f"{succeeded_per_s:,.0f}/s", "throughput", "planned operations only")
     return Figure(f"{ok / end_s:,.0f}/s" if end_s else "–", "throughput")
 
 
@@ -160,13 +160,13 @@ def _fired(recording: Recording) -> str:
     counts = {word: sum(band.fired is fired for band in recording.faults) for fired, word in words.items()}
     if counts["fired"] == len(recording.faults) > 0:
         return "all fired"
-    told = (f"{count} {word}" for word, count in counts.items() if count or (word == "fired" and counts["did not"]))
-    return ", ".join(told)
+    parts = (f"{count} {word}" for word, count in counts.items() if count or (word == "fired" and counts["did not"]))
+    return ", ".join(parts)
 
 
 def particulars(recording: Recording) -> dict[str, Any]:
     """Return the verdict's statistics, except those that the figures and tables already show."""
-    return {name: told for name, told in recording.verdict.statistics.items() if name not in TOLD_ABOVE}
+    return {name: value for name, value in recording.verdict.statistics.items() if name not in TOLD_ABOVE}
 
 
 def _percent(share: float) -> str:
@@ -197,9 +197,9 @@ def story(check: Check) -> tuple[Operation, ...]:
         return ()
 
 
-def _operation(told: Mapping[str, Any]) -> Operation:
+def _operation(fields: Mapping[str, Any]) -> Operation:
     """Build an ``Operation`` from the result of ``Operation.as_dict``."""
-    return Operation(**{**told, "type": EventType(told["type"])}, invoked=0)
+    return Operation(**{**fields, "type": EventType(fields["type"])}, invoked=0)
 
 
 def culprit(check: Check, operations: Sequence[Operation]) -> Operation | None:

@@ -236,8 +236,8 @@ def render_junit(recording: Recording, plain: str) -> str:
     """
     verdict = recording.verdict
     checks = verdict.checks or (Check(name="verdict", validity=verdict.validity, sentence=verdict.sentence),)
-    told = dict(summary.facts(recording))
-    name = f"chaos.{told.get('system', 'unknown')}.{told['workload']}"
+    facts = dict(summary.facts(recording))
+    name = f"chaos.{facts.get('system', 'unknown')}.{facts['workload']}"
     count = [check.validity for check in checks]
     suite = ElementTree.Element(
         "testsuite",
@@ -257,13 +257,13 @@ def render_junit(recording: Recording, plain: str) -> str:
 
 
 def _properties(parent: ElementTree.Element, recording: Recording) -> None:
-    told = [
+    pairs = [
         *summary.facts(recording),
         ("command", summary.command(recording)),
         ("replay", summary.replay(recording)),
         *((f"assumption {a.name}", "held" if a.held else a.sentence) for a in recording.verdict.assumptions),
     ]
-    for name, value in told:
+    for name, value in pairs:
         ElementTree.SubElement(parent, "property", name=_legal(name), value=_legal(value))
 
 
@@ -273,11 +273,11 @@ def _case(suite: ElementTree.Element, name: str, check: Check, recording: Record
         ElementTree.SubElement(case, "skipped", message=_legal(check.why_not_run))
     if check.validity in OUTCOMES:
         sentence = check.sentence or recording.verdict.sentence
-        told = ElementTree.SubElement(
+        element = ElementTree.SubElement(
             case, OUTCOMES[check.validity], type=str(check.validity), message=_legal(sentence)
         )
         before = [f"\n{_section(heading, lines)}".rstrip() for heading, lines in lead_up(recording)]
-        told.text = _legal("\n".join([sentence, *story(check), f"again: {summary.replay(recording)}", *before]))
+        element.text = _legal("\n".join([sentence, *story(check), f"again: {summary.replay(recording)}", *before]))
 
 
 def _legal(given: str) -> str:

@@ -51,9 +51,9 @@ def sweep(*, as_json: bool, **options: Any) -> int:
     crashes = _crashes(options)
     given: Path | None = options["out"]
     out = given or Path(tempfile.mkdtemp(prefix="dkv-sweep-"))
-    told = (lambda _: None) if as_json else _progress_printer(len(crashes))
+    on_progress = (lambda _: None) if as_json else _progress_printer(len(crashes))
     try:
-        verdict, done = _execute(crashes, out, options, told)
+        verdict, done = _execute(crashes, out, options, on_progress)
     except BaseException:
         if given is None:  # The user was never told of the temporary directory, so delete it.
             shutil.rmtree(out, ignore_errors=True)
@@ -169,10 +169,10 @@ def _show(verdict: Verdict, done: Sequence[Finding], guilty: Finding | None, las
     for row in findings.rows(done, guilty):
         table.add_row(*map(clean, row))
     console.print(table)
-    told = verdict.statistics
+    stats = verdict.statistics
     console.print(
-        f"{told['operations']} operations in {told['elapsed_s']:.0f} s: {told['ok']} ok, {told['fail']} fail, "
-        f"{told['info']} unknown; {counted(told['leaders'], 'leader')}, last term {told['last_term']}"
+        f"{stats['operations']} operations in {stats['elapsed_s']:.0f} s: {stats['ok']} ok, {stats['fail']} fail, "
+        f"{stats['info']} unknown; {counted(stats['leaders'], 'leader')}, last term {stats['last_term']}"
     )
     console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=STYLE[verdict.validity]))
     for line in last:

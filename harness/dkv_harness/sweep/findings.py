@@ -149,18 +149,18 @@ def checks(findings: Sequence[Finding], planned: int) -> list[Check]:
     missed = [finding for finding in findings if finding.validity is Validity.UNKNOWN]
     stuck = [finding for finding in findings if finding.validity is Validity.INVALID]
     undone = planned - len(findings)
-    told = [*_sentences(missed), *([f"{undone} were not begun"] if undone else [])]
-    happened = Validity.UNKNOWN if told else Validity.VALID
+    shortfalls = [*_sentences(missed), *([f"{undone} were not begun"] if undone else [])]
+    happened = Validity.UNKNOWN if shortfalls else Validity.VALID
     back = Validity.INVALID if stuck else Validity.VALID
     return [
         Check(name=BACK, validity=back, sentence="; ".join(_sentences(stuck))),
-        Check(name=REACHED, validity=happened, sentence="; ".join(told), detail={"crashes": len(findings)}),
+        Check(name=REACHED, validity=happened, sentence="; ".join(shortfalls), detail={"crashes": len(findings)}),
     ]
 
 
 def _sentences(findings: Sequence[Finding]) -> list[str]:
-    told = [f"{finding.crash.name}: {finding.why}" for finding in findings[:SHOWN_MAX]]
-    return told + ([f"{len(findings) - SHOWN_MAX} more"] if len(findings) > SHOWN_MAX else [])
+    sentences = [f"{finding.crash.name}: {finding.why}" for finding in findings[:SHOWN_MAX]]
+    return sentences + ([f"{len(findings) - SHOWN_MAX} more"] if len(findings) > SHOWN_MAX else [])
 
 
 def culprit(check: Check, findings: Sequence[Finding]) -> Finding | None:

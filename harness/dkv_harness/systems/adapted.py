@@ -195,10 +195,10 @@ class AdaptedSystem(Supervised):
         processes = {name: process for name, (_, process) in (await self._processes()).items()}
         running = [node for node in self.layout if processes.get(node.name) == "running"]
         answers = await asyncio.gather(*(status_of(self.adapter, node, self.layout) for node in running))
-        told = {node.name: status for node, status in zip(running, answers, strict=True) if status}
-        for name in told.keys() & copies.keys():
+        statuses = {node.name: status for node, status in zip(running, answers, strict=True) if status}
+        for name in statuses.keys() & copies.keys():
             self._copies.pop(name, None)  # The node serves again, and may have acknowledged writes that the copy lacks.
-        return [_sample(name, process, told) for name, process in processes.items()]
+        return [_sample(name, process, statuses) for name, process in processes.items()]
 
     async def digests(self) -> Mapping[str, str | None]:
         """Return a digest of each node's own copy of the data, or None for a node that gives none."""
@@ -321,10 +321,10 @@ def _copied(source: Path, target: Path) -> Path:
         return shutil.copytree(source, target, symlinks=True, dirs_exist_ok=True)
 
 
-def _sample(name: str, process: str, told: Mapping[str, Status]) -> NodeSample:
-    if (status := told.get(name)) is None:
+def _sample(name: str, process: str, statuses: Mapping[str, Status]) -> NodeSample:
+    if (status := statuses.get(name)) is None:
         return NodeSample(time_s=0.0, node=name, process=process)
-    leaders = [other for other, its in told.items() if its.role == Role.LEADER and its.term == status.term]
+    leaders = [other for other, its in statuses.items() if its.role == Role.LEADER and its.term == status.term]
     return NodeSample(
         time_s=0.0,
         node=name,

@@ -69,10 +69,12 @@ class AdaptedCluster(Cluster):
     def survey(self, *, detailed: bool = False) -> Survey:
         facts = ask(self.run_dir, "state")["nodes"]
         states = {node["name"]: observe.state_of(node) for node in facts}
-        told = asyncio.run(self._statuses([name for name, state in states.items() if state is State.RUNNING]))
+        statuses = asyncio.run(self._statuses([name for name, state in states.items() if state is State.RUNNING]))
         usage = observe.usage_of([node["pid"] for node in facts if node["running"]]) if detailed else {}
         members = (
-            observe.member_of(node, states[node["name"]], told.get(node["name"]), Sightings(), usage.get(node["pid"]))
+            observe.member_of(
+                node, states[node["name"]], statuses.get(node["name"]), Sightings(), usage.get(node["pid"])
+            )
             for node in facts
         )
         return Survey(tuple(replace(member, scheme="tcp") for member in members))
@@ -111,6 +113,6 @@ class AdaptedCluster(Cluster):
         nodes = tuple(self._nodes.values())
         answers = await asyncio.gather(*(status_of(self._adapter, self._nodes[name], nodes) for name in names))
         return {
-            name: None if told is None else NodeStatus(str(told.role), told.term, told.commit, told.applied)
-            for name, told in zip(names, answers, strict=True)
+            name: None if status is None else NodeStatus(str(status.role), status.term, status.commit, status.applied)
+            for name, status in zip(names, answers, strict=True)
         }

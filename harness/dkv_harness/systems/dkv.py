@@ -254,7 +254,7 @@ class DkvSystem(Supervised):
         """
         requests = [(self._facts[name]["rest"], "POST", "/v1/txn", body) for name in names]
         replies = await asyncio.to_thread(exchange_all, requests, ASKED_S, self.user)
-        return [told for reply in replies if (told := body_of(reply))]
+        return [answer for reply in replies if (answer := body_of(reply))]
 
     async def install(self, command: Sequence[str]) -> None:
         """Use this command for all later starts of nodes."""
@@ -276,7 +276,7 @@ class DkvSystem(Supervised):
         The watches share one client, which rotates over the nodes.
         """
 
-        async def told(events: AsyncWatch) -> AsyncIterator[Change]:
+        async def changes(events: AsyncWatch) -> AsyncIterator[Change]:
             try:
                 async for event in events:
                     yield Change(event.key, None if event.val is None else str(event.val), event.revision)
@@ -287,7 +287,7 @@ class DkvSystem(Supervised):
         async def watch(prefix: str) -> AsyncIterator[AsyncIterator[Change]]:
             try:
                 async with client.watch(prefix) as events:
-                    yield told(events)
+                    yield changes(events)
             except DkvError as error:
                 raise NotApplied(error.code) from error
 
@@ -305,11 +305,11 @@ class DkvSystem(Supervised):
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         paths = ("/status", "/hashkv") if digests else ("/status",)
         replies = await self._get_all((processes[name][0]["rest"], path) for path in paths for name in asked)
-        told = dict(zip(asked, replies, strict=False))
+        reply_by_node = dict(zip(asked, replies, strict=False))
         hashes = dict(zip(asked, replies[len(asked) :], strict=False))
         samples = []
         for name, (facts, process) in processes.items():
-            status = status_of(told.get(name), pid=facts["pid"]) or NodeStatus()
+            status = status_of(reply_by_node.get(name), pid=facts["pid"]) or NodeStatus()
             if status.config:
                 (self._refusing.discard if status.config.get("on_damage") == "mend" else self._refusing.add)(name)
             samples.append(_sample(name, process, status, digest_of(hashes.get(name))))
@@ -322,8 +322,8 @@ class DkvSystem(Supervised):
         """
         outs = sorted(self.run_dir.path.glob("nodes/*"))
         uncaused = {home.name: damage_log.read(self.run_dir.out(home.name)).uncaused for home in outs}
-        told = "{} reported damage, although the testbed had not damaged these files: {}"
-        return [*(told.format(name, whats[0]) for name, whats in uncaused.items() if whats), *super().crashes()]
+        template = "{} reported damage, although the testbed had not damaged these files: {}"
+        return [*(template.format(name, whats[0]) for name, whats in uncaused.items() if whats), *super().crashes()]
 
     # ---- faults.world.DataFiles
 
@@ -379,8 +379,8 @@ class DkvSystem(Supervised):
         processes = await self._processes()
         asked = [name for name, (_, process) in processes.items() if process == "running"]
         replies = await self._get_all((processes[name][0]["rest"], "/nodes") for name in asked)
-        told = {name: body_of(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
-        return {name: statuses(body) for name, body in told.items() if body}
+        bodies = {name: body_of(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
+        return {name: statuses(body) for name, body in bodies.items() if body}
 
     # ---- system.Members
 

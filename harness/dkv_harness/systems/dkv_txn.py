@@ -51,7 +51,7 @@ class TxnClient(DkvClient):
         """Read these keys in one batch."""
 
         async def ask() -> list[Version]:
-            return [_told(answer) for answer in await self._client.batch([Get(key) for key in keys])]
+            return [_version(answer) for answer in await self._client.batch([Get(key) for key in keys])]
 
         return await self._do(ask())
 
@@ -161,8 +161,8 @@ class _Optimistic(Transaction):
             raise Conflict(node=self._client.node)
 
 
-def _command(told: Sequence[str]) -> dict[str, Any]:
-    f, key, *value = told
+def _command(micro: Sequence[str]) -> dict[str, Any]:
+    f, key, *value = micro
     return Set(key, value[0]) if f == "w" else Get(key) if f == "r" else Delete(key)
 
 
@@ -175,7 +175,7 @@ def _sets(key: str, value: str) -> list[dict[str, Any]]:
     return [Set(part, value) for part in parts_of(key)]
 
 
-def _told(answer: Answer | DkvError) -> Version:
+def _version(answer: Answer | DkvError) -> Version:
     if isinstance(answer, DkvError):
         raise answer
     return ABSENT if answer.val is None else Version(str(answer.val), answer.revision)

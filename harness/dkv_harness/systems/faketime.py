@@ -66,8 +66,8 @@ def available() -> str | None:
     if (library := _library()) is None:
         return "libfaketime is not installed (Debian: libfaketime)"
     environ = {**os.environ, "LD_PRELOAD": str(library), "FAKETIME": "1999-01-01 12:00:00"}
-    told = subprocess.run(["date", "+%Y"], env=environ, capture_output=True, text=True, timeout=TRIAL_S, check=False)
-    return None if told.stdout.strip() == "1999" else f"{library} has no effect here"
+    trial = subprocess.run(["date", "+%Y"], env=environ, capture_output=True, text=True, timeout=TRIAL_S, check=False)
+    return None if trial.stdout.strip() == "1999" else f"{library} has no effect here"
 
 
 class FakeClocks:
@@ -129,8 +129,8 @@ class FakeClocks:
         """
         if self._was_read(name):
             self._has_read.add(name)
-        told = {"rate": self._skews.rates.get(name, 1.0), "offset_s": self._jumps_s[name]}
-        return {"clock": {self._which: told}} if name in self._has_read else {}
+        clock = {"rate": self._skews.rates.get(name, 1.0), "offset_s": self._jumps_s[name]}
+        return {"clock": {self._which: clock}} if name in self._has_read else {}
 
     async def heal(self, name: str) -> None:
         """Reset the clock's rate to 1, and undo the jumps of a wall clock."""

@@ -78,13 +78,13 @@ class FaultPorts:
         """Remove all of the node's faults."""
         await self._ask(name, "DELETE", "/faults")
 
-    async def each(self, names: Iterable[str], told: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-        """Set the links of all ``names`` concurrently, each to its state in ``told``.
+    async def each(self, names: Iterable[str], states: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+        """Set the links of all ``names`` concurrently, each to its state in ``states``.
 
         Return the nodes for which that failed, with the reasons.
         """
         wanted = list(names)
-        results = await asyncio.gather(*(self.links(name, told[name]) for name in wanted), return_exceptions=True)
+        results = await asyncio.gather(*(self.links(name, states[name]) for name in wanted), return_exceptions=True)
         return _failures(dict(zip(wanted, results, strict=True)))
 
     async def states(self, names: Iterable[str]) -> dict[str, dict[str, Any]]:

@@ -96,10 +96,10 @@ def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
     if asked == "cas" and code in (KEY_DOES_NOT_EXIST, PRECONDITION_FAILED):
         return Mismatch()
     name, text = DEFINITE.get(code) or INDEFINITE.get(code, f"error {code}"), reply.get("text")
-    told = f"{name}: {text!s:.{TEXT_CHARS_MAX}}".encode(errors="backslashreplace").decode() if text else name
+    message = f"{name}: {text!s:.{TEXT_CHARS_MAX}}".encode(errors="backslashreplace").decode() if text else name
     if code == NOT_SUPPORTED:
-        return Unsupported(f"{told} (the testbed's workload is lin-kv)")
-    return NotApplied(told) if code in DEFINITE else Unknown(told)
+        return Unsupported(f"{message} (the testbed's workload is lin-kv)")
+    return NotApplied(message) if code in DEFINITE else Unknown(message)
 
 
 class MaelstromConnection(TcpConnection):

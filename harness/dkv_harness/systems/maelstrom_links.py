@@ -37,7 +37,7 @@ class Carrier:
 
     def __init__(self, home: Path, rng: random.Random) -> None:
         self._home, self._rng = home, rng
-        self._told = b""
+        self._encoded = b""
         self._lines: dict[str, Line] = {}
         self._waiting: dict[str, list[tuple[float, int, bytes]]] = {}
         """For each address, a heap of its delayed messages as (arrival time, sequence number, message)."""
@@ -85,13 +85,13 @@ class Carrier:
 
     def _line(self, address: str) -> Line | None:
         try:
-            told = (self._home / SHAPES).read_bytes()
+            encoded = (self._home / SHAPES).read_bytes()
         except FileNotFoundError:
             return None
-        if told != self._told:
-            shapes = msgspec.json.decode(told, type=dict[str, Shape])
+        if encoded != self._encoded:
+            shapes = msgspec.json.decode(encoded, type=dict[str, Shape])
             kept = {to: line for to, line in self._lines.items() if line.shape == shapes.get(to)}
-            self._told, self._lines = told, {to: kept.get(to) or Line(shape) for to, shape in shapes.items()}
+            self._encoded, self._lines = encoded, {to: kept.get(to) or Line(shape) for to, shape in shapes.items()}
         return self._lines.get(address)
 
     def _count(self, address: str) -> None:

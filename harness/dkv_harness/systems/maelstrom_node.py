@@ -293,8 +293,8 @@ def main() -> None:
         parser.add_argument(flag, required=True)
     parser.add_argument("--node", action="append", required=True, metavar="NAME=HOST:PORT")
     parser.add_argument("program", nargs="+")
-    told = parser.parse_args()
-    asyncio.run(run(told.name, dict(node.split("=") for node in told.node), told.clients, told.data_dir, told.program))
+    args = parser.parse_args()
+    asyncio.run(run(args.name, dict(node.split("=") for node in args.node), args.clients, args.data_dir, args.program))
 
 
 if __name__ == "__main__":

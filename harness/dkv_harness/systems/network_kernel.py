@@ -398,5 +398,5 @@ class KernelNetwork:
         return addresses[link[0]], addresses[link[1]]
 
     async def _tell(self, script: str) -> None:
-        told = functools.partial(run, "nft", "-f", "-", script=script)
-        await asyncio.get_running_loop().run_in_executor(self._teller, told)
+        load_rules = functools.partial(run, "nft", "-f", "-", script=script)
+        await asyncio.get_running_loop().run_in_executor(self._teller, load_rules)

@@ -63,13 +63,13 @@ class PySyncObj(Adapter):
         return await PySyncObjConnection.open(node.host, node.port)
 
     async def status(self, node: Node, nodes: Sequence[Node]) -> Status:
-        told = await self._get(node, "/status")
-        role = Role.LEADER if told["leads"] else Role.FOLLOWER if told["leader"] else Role.CANDIDATE
-        return Status(role, told["term"], told["commit"], told["applied"])
+        body = await self._get(node, "/status")
+        role = Role.LEADER if body["leads"] else Role.FOLLOWER if body["leader"] else Role.CANDIDATE
+        return Status(role, body["term"], body["commit"], body["applied"])
 
     async def digest(self, node: Node) -> str:
-        told = await self._get(node, "/digest")
-        return f"index {told['applied']} with hash {told['hash']}"
+        body = await self._get(node, "/digest")
+        return f"index {body['applied']} with hash {body['hash']}"
 
     def setting_names(self) -> list[str]:
         return list(vars(SyncObjConf()))

@@ -78,13 +78,13 @@ class Store:
 
     def status(self) -> dict[str, Any]:
         """Return this node's role, leader, term and indexes."""
-        told = self._raft.getStatus()
+        status = self._raft.getStatus()
         return {
-            "leads": told["state"] == LEADER,
-            "leader": str(told["leader"] or ""),
-            "term": told["raft_term"],
-            "commit": told["commit_idx"],
-            "applied": told["last_applied"],
+            "leads": status["state"] == LEADER,
+            "leader": str(status["leader"] or ""),
+            "term": status["raft_term"],
+            "commit": status["commit_idx"],
+            "applied": status["last_applied"],
         }
 
     def digest(self) -> dict[str, Any]:
@@ -149,10 +149,10 @@ def main() -> None:
         parser.add_argument(flag, required=True)
     for flag in ("--peer", "--setting"):
         parser.add_argument(flag, action="append", default=[])
-    told = parser.parse_args()
-    settings = {name: json.loads(value) for name, value in (setting.split("=", 1) for setting in told.setting)}
-    store = Store(told.raft, told.peer, Path(told.data_dir), settings)
-    host, _, port = told.rest.rpartition(":")
+    args = parser.parse_args()
+    settings = {name: json.loads(value) for name, value in (setting.split("=", 1) for setting in args.setting)}
+    store = Store(args.raft, args.peer, Path(args.data_dir), settings)
+    host, _, port = args.rest.rpartition(":")
     Server((host, int(port)), store).serve_forever()
 
 

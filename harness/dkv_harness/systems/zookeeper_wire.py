@@ -188,9 +188,9 @@ def _framed(packet: bytes) -> bytes:
     return _INT.pack(len(packet)) + packet
 
 
-def mode(told: str) -> tuple[bool, int] | None:
+def mode(reply: str) -> tuple[bool, int] | None:
     """Parse the answer to ``srvr`` into (is leader, epoch). Returns None while the server neither leads nor follows."""
-    fields = dict(line.split(": ", 1) for line in told.splitlines() if ": " in line)
+    fields = dict(line.split(": ", 1) for line in reply.splitlines() if ": " in line)
     if fields.get("Mode") not in ("leader", "follower"):
         return None
     return fields["Mode"] == "leader", int(fields["Zxid"], 16) >> 32

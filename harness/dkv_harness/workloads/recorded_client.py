@@ -66,33 +66,33 @@ class RecordedClient:
         )
         return made
 
-    def hear(self, told: users.Event) -> None:
+    def hear(self, event: users.Event) -> None:
         """Record a client's event, from any thread. Raises UsageError for an operation that no model can check."""
         with self._lock:
-            self._recorder.tell(self._translated(told))
+            self._recorder.tell(self._translated(event))
 
-    def _translated(self, told: users.Event) -> Event:
-        if told.f not in OPERATIONS or told.key is None or (told.f == "delete" and told.cas is not None):
+    def _translated(self, event: users.Event) -> Event:
+        if event.f not in OPERATIONS or event.key is None or (event.f == "delete" and event.cas is not None):
             raise UsageError(
-                f"a {told.f} like this one cannot be judged: use get, set (also with cas) and plain delete"
+                f"a {event.f} like this one cannot be judged: use get, set (also with cas) and plain delete"
             )
-        f, value = OPERATIONS[told.f], told.value
-        if told.f == "set" and told.cas is not None:
-            f, value = "cas", [self._expected(told.key, told.cas), told.value]
-        ended_ok = told.type is users.EventType.OK
-        if ended_ok and told.revision and isinstance(told.value, str):
-            self._values[told.key, told.revision] = told.value
-        if told.f != "set" and not ended_ok:
+        f, value = OPERATIONS[event.f], event.value
+        if event.f == "set" and event.cas is not None:
+            f, value = "cas", [self._expected(event.key, event.cas), event.value]
+        ended_ok = event.type is users.EventType.OK
+        if ended_ok and event.revision and isinstance(event.value, str):
+            self._values[event.key, event.revision] = event.value
+        if event.f != "set" and not ended_ok:
             value = None
         return Event(
-            process=told.process,
-            type=EventType(told.type),
+            process=event.process,
+            type=EventType(event.type),
             f=f,
-            key=told.key,
+            key=event.key,
             value=value,
-            time_s=told.time_s,
-            node=None if told.node is None else self._name_of(told.node),
-            error=told.error,
+            time_s=event.time_s,
+            node=None if event.node is None else self._name_of(event.node),
+            error=event.error,
         )
 
     def _expected(self, key: str, revision: int) -> str | None:

@@ -20,7 +20,7 @@ class Numbered:
     def __init__(self, revision: Token, key: str, node: str, time_s: float) -> None:
         self.revision, self.key, self.node, self.time_s = revision, key, node, time_s
 
-    def told(self) -> str:
+    def describe(self) -> str:
         return f"{self.key} at revision {self.revision} ({self.node or 'a node'}, {self.time_s:.3f} s)"
 
 
@@ -65,7 +65,7 @@ class Order:
             self.violation = Check(
                 name=ORDER,
                 validity=Validity.INVALID,
-                sentence=f"a write of {write.told()} began after one of {before.told()} had been acknowledged: "
+                sentence=f"a write of {write.describe()} began after one of {before.describe()} had been acknowledged: "
                 "revisions went back, so what was acknowledged is gone",
                 key=key,
                 time_s=write.time_s,

@@ -140,7 +140,7 @@ class EventRounds:
         try:
             await target.system.start()
             async with steady_load.running(_job(name, target), lambda: _members(target)) as requests:
-                driver = await self._drive(target, lambda told: runner.progress.say(f"{name}: {told}"))
+                driver = await self._drive(target, lambda line: runner.progress.say(f"{name}: {line}"))
         finally:
             if kernel is not None:
                 await kernel.heal()

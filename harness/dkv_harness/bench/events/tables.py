@@ -120,11 +120,11 @@ class EventTable:
             for number in range(1, len(self.commands))
         ]
         common = [row for row in stalls if None not in row]
-        told = (
+        longest = (
             f"{wording.style(system).label} {_text(max(row[place] or 0.0 for row in common))}"
             for place, system in enumerate(self.systems)
         )
-        return f"Longest stall in ms: {', '.join(told)}" if common else "No event was measured on all systems"
+        return f"Longest stall in ms: {', '.join(longest)}" if common else "No event was measured on all systems"
 
     def data(self) -> Iterator[dict[str, Any]]:
         """Yield the medians for ``summary.json``, one dict per event and system. Infinity is written as "never"."""

@@ -73,12 +73,12 @@ def _connection(address: str, timeout_s: float) -> socket.socket:
 
 def _ask(address: str, request: bytes, timeout_s: float) -> int:
     """Send one request in a new session, and return ZooKeeper's error code. Raises OSError and ValueError."""
-    replies, told = Replies(), list[tuple[int, int]]()
+    replies, answers = Replies(), list[tuple[int, int]]()
     with _connection(address, timeout_s) as link:
         link.sendall(connect(SESSION_MS) + request + close())
-        while len(told) < 2:
+        while len(answers) < 2:
             part = link.recv(4_096)
             if not part:
                 raise ConnectionResetError("the server closed the connection")
-            told += replies.feed(part)
-    return told[1][0]
+            answers += replies.feed(part)
+    return answers[1][0]

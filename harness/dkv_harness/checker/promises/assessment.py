@@ -116,8 +116,8 @@ def assess(
     wanted = found.standing.validity is not Validity.VALID
     anomaly = anomaly_of(ledger, Promise.LINEARIZABLE, steps_max) if ledger and wanted else None
     if anomaly is None or not anomaly.cycle:
-        told = explanations(checker, judgement)[0]
-        anomaly = Anomaly("", told.sentence, told.operations)
+        explanation = explanations(checker, judgement)[0]
+        anomaly = Anomaly("", explanation.sentence, explanation.operations)
     found.note(Promise.LINEARIZABLE, PromiseVerdict(Validity.INVALID, anomaly))
     return found
 

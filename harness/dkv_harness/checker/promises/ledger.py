@@ -204,8 +204,8 @@ class _Registers:
 
 def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
     """Yield (whether it appends, key, element or list) for each append and each answered read of an operation."""
-    told = operation.result if operation.known and operation.result is not None else operation.value
-    for f, key, value in (told or ()) if operation.f == "txn" else [(operation.f, operation.key, told)]:
+    payload = operation.result if operation.known and operation.result is not None else operation.value
+    for f, key, value in (payload or ()) if operation.f == "txn" else [(operation.f, operation.key, payload)]:
         if f not in READS:
             yield True, value_of(key), value_of(value)
         elif operation.known:
