@@ -47,12 +47,19 @@ class Mistake(Kind):
         await self._stack.aclose()
 
 
+class DiskLow(DiskKind):
+    """Leaves a disk little room. No write fails, so the only effect is the alert, which the trial demands."""
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return True
+
+
 @asynccontextmanager
-async def repeated(deed: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+async def repeated(action: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
     async def repeat() -> None:
         for _ in range(round(FIRING_S / POLL_S)):
             with suppress(DkvError):
-                await deed()
+                await action()
             await asyncio.sleep(POLL_S)
 
     async with asyncio.TaskGroup() as group:
@@ -179,7 +186,7 @@ TRIALS = {
         "a disk has 200 MB left",
         {"DkvDiskLow"},
         planned("disk-low", "follower", free_bytes=200_000_000),
-        lambda _: DiskKind(),
+        lambda _: DiskLow(),
     ),
     "damage": Trial(
         "a follower loses a file", {"DkvDamageMended"}, planned("lost-journal", "follower"), mistake(damaged)
