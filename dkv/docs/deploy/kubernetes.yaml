@@ -45,7 +45,9 @@ spec:
   # With Parallel, a RollingUpdate deletes the highest pod though a lower one is down, and asks no disruption budget.
   # So a changed template replaces no pod until roll-out.sh does. The null clears what a RollingUpdate left.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
-  minReadySeconds: 10
+  # roll-out.sh waits this long before the next pod. Nodes forward requests to the leader's name, and the cluster's DNS
+  # may give a new pod's old address for 30 s.
+  minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: dkv}
   template:
