@@ -50,9 +50,11 @@ def test_the_budget_covers_the_pods() -> None:
 
 
 def roll_out(cluster: Cluster, directory: Path, rounds: int) -> int:
-    """The script with the real ``kubectl``, which knows only the model's server, and with a ``sleep`` that does not."""
-    (directory / "sleep").write_text("#!/bin/sh\n")
-    (directory / "sleep").chmod(0o755)
+    """The script with the real ``kubectl``, which knows only the model's server, and a clock that ``sleep`` moves."""
+    (directory / "now").write_text("0\n")
+    for name, body in {"date": "cat ~/now", "sleep": "echo $(($(date) + $1)) > ~/now"}.items():
+        (directory / name).write_text(f"#!/bin/sh\n{body}\n")
+        (directory / name).chmod(0o755)
     with HTTPServer(("127.0.0.1", 0), Api) as server:
         server.cluster = cluster
         config = {

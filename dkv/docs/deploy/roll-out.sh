@@ -8,7 +8,7 @@ if [ $# -lt 1 ] || [ $# -gt 2 ]; then
     exit 2
 fi
 namespace=$1
-left_s=${2:-900}
+deadline=$(($(date +%s) + ${2:-900}))
 pause_s=3
 
 set_fields='{.metadata.generation},{.status.observedGeneration},{.status.updateRevision},{.spec.replicas},{.status.availableReplicas}'
@@ -24,7 +24,7 @@ evict() {
 # Without the budget, every eviction would be granted.
 kubectl -n "$namespace" get poddisruptionbudget dkv > /dev/null
 
-while [ "$left_s" -gt 0 ]; do
+while [ "$(date +%s)" -lt "$deadline" ]; do
     statefulset=$(kubectl -n "$namespace" get statefulset dkv -o jsonpath="$set_fields")
     pods=$(kubectl -n "$namespace" get pods -l app.kubernetes.io/name=dkv -o jsonpath="{range .items[*]}$pod_fields {end}")
     IFS=, read -r generation observed wanted replicas available <<END
@@ -60,7 +60,6 @@ END
         fi
     fi
     sleep "$pause_s"
-    left_s=$((left_s - pause_s))
 done
 
 echo "$0: the time is over, and not all pods are up to date and ready. Mend that and run this again." >&2
