@@ -80,10 +80,10 @@ def come_back(testbed: Testbed, name: str) -> tuple[float, float]:
     """Kill -9 and start: seconds to the ready line, and what of them the node had of a processor."""
     out = testbed.run_dir.out(name)
     testbed.kill([name])
-    lines = out.read_text().count("\n")
+    starts = out.read_text().count('"ready"')
     began = time.monotonic()
     ask(testbed.run_dir, "start", names=[name])
-    elapsed_s = wait("ready", lambda: out.read_text().count("\n") > lines) - began
+    elapsed_s = wait("ready", lambda: out.read_text().count('"ready"') > starts) - began
     spent = psutil.Process(testbed.survey().member(name).pid).cpu_times()
     return elapsed_s, spent.user + spent.system
 
