@@ -157,7 +157,7 @@ def refuse_repeated_fields(body: bytes, strings_min: int = 0) -> None:
     strings that the decoded content needs. A body with no more than these has no repeat, and is not parsed again.
     """
     if _count_strings(body) > strings_min:
-        json.loads(body.decode(errors="replace"), object_pairs_hook=_refuse_repeated_names, parse_int=str)
+        _names_checker.decode(body.decode(errors="replace"))
 
 
 def _refuse_repeated_names(pairs: list[tuple[str, object]]) -> None:
@@ -166,6 +166,10 @@ def _refuse_repeated_names(pairs: list[tuple[str, object]]) -> None:
         if name in names:
             raise BadRequest(f"Field {name[:100]!r} is given twice in one object.")
         names.add(name)
+
+
+_names_checker: Final = json.JSONDecoder(object_pairs_hook=_refuse_repeated_names, parse_int=str)
+"""Parses only to find repeated names. Integers stay text, because ``int`` refuses very long ones."""
 
 
 def parse_put(body: bytes) -> PutBody:

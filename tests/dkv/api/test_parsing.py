@@ -136,7 +136,7 @@ def test_a_body_with_only_the_needed_fields_is_parsed_once(monkeypatch):
     full = {"cmd": "set", "key": "a:b", "val": '"\\', "ttl": 5}
     compare = [{"key": "a", "revision": 1, "op": "<"}, {"key": "b", "val": "x"}]
     with monkeypatch.context() as patch:
-        patch.setattr(json, "loads", None)
+        patch.setattr(json.JSONDecoder, "decode", None)
         assert plans.parse_commands(json.dumps([{**full, "cas": 0}, {"cmd": "get", "key": "a", "meta": True}]).encode())
         assert plans.parse_put(b'{"val": "1", "cas": 0, "id": "i"}')
         assert txn.parse_txn(json.dumps({"compare": compare, "then": [full], "else": [], "id": "i"}).encode())
