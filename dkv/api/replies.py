@@ -129,9 +129,10 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
             "take a new id for each new command."
         )
     assert result.code is Code.MARK_EXPIRED, f"a {command.op.name} has ended as {result.code.name}"
+    reason = "has forgotten ids since this call's mark" if result.revision else "takes no new id with the mark 0"
     expired = MarkExpired(
-        f"The cluster does not know the id {text_of(command.id)!r}, and has forgotten ids since this call's mark. This "
-        "attempt was not applied, and an earlier one may have been."
+        f"The cluster does not know the id {text_of(command.id)!r}, and {reason}. This attempt was not applied, and an "
+        "earlier one may have been."
     )
     expired.details.update(floor=result.revision, reach_s=result.value / 1000)
     return expired

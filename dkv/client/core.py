@@ -244,7 +244,7 @@ class Operation(Generic[T]):
             self._resume_at = self._pause_left_s = _NEVER
             return self._retry_at(self._choose(now, any_speed=self._pauses > 0), now)
         attempt = self._end_attempt(of)
-        if attempt.call is not self._call:  # The read has been sent again with base64; ignore this outcome.
+        if attempt.call is not self._call:  # The call has been sent again with base64 or a new mark; ignore this one.
             return self._wait(now) if self._is_waiting() else self._send(self._choose(now), now)
         if self._mark_sent_at is None and not (isinstance(event, Failed) and event.failure is Failure.NOT_SENT):
             self._mark_sent_at = self._sent_at
@@ -352,7 +352,8 @@ class Operation(Generic[T]):
                 return self._on_parts(settled, event, refusal.error, now)
             expired = refusal.error if settled is None else _first_expired(settled)
             if isinstance(expired, MarkExpired):
-                if not self._is_in_doubt() and self._last_reply is None and self._take_new_mark(refusal.error, now):
+                may_renew = self._last_reply is None and (self._mark == EARLIEST or not self._is_in_doubt())
+                if may_renew and self._take_new_mark(refusal.error, now):
                     return self._send(self._asked(), now)
                 return self._on_refusal(Refusal(expired, False), now)
             return self._on_refusal(refusal, now) if settled is None else self._done(settled, event, now)
@@ -378,6 +379,9 @@ class Operation(Generic[T]):
 
         A mark expires if its client is idle while others write. The caller has checked that no attempt is in doubt. But
         a proxy may have sent an attempt twice, so the first attempt must also be too recent to have been forgotten.
+
+        ``EARLIEST`` expires when the cluster is upgraded, and is replaced even if an attempt is in doubt. That attempt
+        never had a mark's protection, only its id's, and the same test of its age shows that the id is not forgotten.
         """
         reach_s: float = error.details.get("reach_s", IDS_KEPT_S)
         if not self._is_marked or self._mark_sent_at is None or now - self._mark_sent_at >= REACH_SHARE * reach_s:
@@ -385,6 +389,9 @@ class Operation(Generic[T]):
         mark = error.details.get("mark")
         if mark is None or self._new_marks == NEW_MARKS_MAX:
             return False
+        if self.unanswered:  # Make ``advance`` ignore these attempts: their refusals concern the old mark.
+            self._mark_outcome_unknown()
+            self._call = replace(self._call)
         self._nodes.marks.newest = mark  # Even if lower: the old mark may be from another cluster.
         self._new_marks += 1
         self._attempts -= 1
@@ -395,8 +402,9 @@ class Operation(Generic[T]):
     def _on_parts(self, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
         """Handle the answers to a non-atomic batch. If one Raft group has failed, the whole batch is sent again."""
         self._parts.add(cast("list[Answer | DkvError]", answers))
-        is_refused = _first_expired(answers) is not None and not self._parts.is_in_doubt and not self.unanswered
-        if is_refused and error is not None and self._take_new_mark(error, now):
+        is_in_doubt = self._parts.is_in_doubt or len(self.unanswered) > 0
+        may_renew = not is_in_doubt or (self._mark == EARLIEST and self._parts.is_settled)
+        if may_renew and _first_expired(answers) is not None and error is not None and self._take_new_mark(error, now):
             self._call, self._last_reply = part_of(self._whole_call, self._parts.narrow()), reply
             self._slot = self._nodes.slot(self._call.routed_by)
             return self._send(self._choose(now), now)
@@ -603,7 +611,7 @@ class Operation(Generic[T]):
         """Whether the call's mark may still change, which is true until an attempt has been sent.
 
         ``EARLIEST`` is an exception. A cluster with marks applies no attempt that carries it, so it may be replaced
-        with a real mark as long as no attempt is in doubt.
+        with a real mark as long as no attempt is in doubt. Otherwise only a refusal replaces it (``_take_new_mark``).
         """
         if self._mark_sent_at is None:
             return True

@@ -7,8 +7,11 @@ import shutil
 import subprocess
 import zipfile
 from pathlib import Path
+from typing import Any
 
 import pytest
+
+from tests.system.processes import Process, Start
 
 COMMITS = {
     "0.1.0": "d1bcc129bbc41b0a34daefa689c3e612f47f6dbc",
@@ -43,3 +46,16 @@ def unpacked(version: str, directory: Path) -> Path:
     with zipfile.ZipFile(archive(version, directory)) as package:
         package.extractall(directory / version)
     return directory / version
+
+
+def released(version: str, start: Start, directory: Path) -> Start:
+    """Starts nodes of that version."""
+    folder = unpacked(version, directory)
+
+    def begin(name: str, *flags: str, **more: Any) -> Process:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PYTHONPATH", str(folder))
+            patch.setenv("PYTHONSAFEPATH", "1")  # Otherwise the checkout in the working directory comes first.
+            return start(name, *flags, **more)
+
+    return begin

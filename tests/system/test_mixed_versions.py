@@ -17,24 +17,11 @@ from dkv.kv.features import LATEST, SCOPED_IDS
 from dkv.slots import slot_of
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
-from tests.system.releases import unpacked
+from tests.system.releases import released
 
 TXN = {"compare": [], "then": [{"cmd": "set", "key": "by", "val": "txn"}]}
 
 pytestmark = pytest.mark.slow
-
-
-def released(version: str, start: Start, directory: Path) -> Start:
-    """Starts nodes of that version."""
-    folder = unpacked(version, directory)
-
-    def begin(name: str, *flags: str, **more: Any) -> Process:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("PYTHONPATH", str(folder))
-            patch.setenv("PYTHONSAFEPATH", "1")  # Otherwise the checkout in the working directory comes first.
-            return start(name, *flags, **more)
-
-    return begin
 
 
 def transact(node: Process) -> str:

@@ -1,4 +1,4 @@
-"""A write whose reply is lost while other clients fill the table of ids."""
+"""A write whose reply is lost while other clients fill the table of ids, or while the cluster is upgraded."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import force_setattr
 
 from dkv.client import Client, Set, UnknownOutcome
 from dkv.client.pool_sync import Exchange
 from dkv.client.protocol import Reply
 from dkv.client.steps import Failed, Failure, Send
+from dkv.kv.features import LATEST
 from dkv.kv.idempotency import IDS_MAX
 from tests.system import kept_data
-from tests.system.processes import PATIENCE_S, Process, Start
+from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
+from tests.system.releases import released
 
 pytestmark = pytest.mark.slow
 BATCH = 1000
@@ -115,3 +118,38 @@ def test_every_kind_of_write_over_groups_passes_after_an_overflow_and_none_is_re
             assert isinstance(ends, list)
             assert {type(end) for end in ends} == {UnknownOutcome}
             assert {item.value for item in bob.scan("k/")} == {"bob"}
+
+
+@pytest.mark.parametrize(("groups", "atomic"), [(1, True), (2, True), (2, False)])
+@pytest.mark.parametrize("arrives", [True, False], ids=["reply lost", "request lost"])
+def test_a_write_in_doubt_during_the_upgrade_to_marks_takes_effect_once(
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, groups: int, atomic: bool, arrives: bool
+) -> None:
+    nodes = cluster(released("0.7.0.dev0", start, tmp_path), 1)
+    keys = [f"k/{number}" for number in range(12)]
+
+    def upgrade() -> None:
+        assert [bob.get(key) for key in keys] == ["alice" if arrives else None] * len(keys)
+        bob.set(keys[0], "bob")
+        assert nodes[0].end() == 0
+        nodes[0] = start("n1", rest=nodes[0].ready["rest"])
+        eventually(lambda: nodes[0].ask("GET", "/status").json["feature_level"], LATEST)
+        assert bob.get(keys[0]) == "bob"
+
+    def lose_first_request(send: Send, exchanges: list[Exchange]) -> None:
+        if send.request.method == "POST":
+            monkeypatch.setattr(alice._pool, "begin", begin)
+            force_setattr(send.request, "path", "/nowhere")
+        begin(send, exchanges)
+
+    with timeless(nodes[0]) as alice, Client(nodes[0].ready["rest"], timeout=PATIENCE_S) as bob:
+        if groups > 1:
+            bob.set_shards(groups=groups)
+            kept_data.settle(bob)
+        begin = alice._pool.begin
+        if not arrives:
+            monkeypatch.setattr(alice._pool, "begin", lose_first_request)
+        lose_first_reply(alice, upgrade, monkeypatch)
+        answers = alice.batch([Set(key, "alice") for key in keys], atomic=atomic)
+        assert [answer.val for answer in answers] == ["alice"] * len(keys)
+        assert [bob.get(key) for key in keys] == ["bob" if arrives else "alice"] + ["alice"] * (len(keys) - 1)

@@ -16,7 +16,7 @@ from dkv.client.latencies import EXTRA_BURST, EXTRA_SHARE
 from dkv.client.nodes import Nodes
 from dkv.client.retry import Retry
 from dkv.client.steps import Done, Failed, Failure, Raise
-from dkv.errors import Outcome
+from dkv.errors import MarkExpired, Outcome
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, B, C, Cluster, Run, refusal, reply
 from tests.zoo.mutant import Mutant, edit
@@ -122,6 +122,29 @@ def test_a_wait_for_a_lock_has_its_whole_time_and_half_of_the_rest():
     assert (run.sent[0].timeout_s, run.sent[0].wake_s, run.sent[0].is_long) == (3.0, math.inf, True)
 
 
+@pytest.mark.parametrize("first_s", [0.6, 1.2, math.inf], ids=["first", "late", "never"])
+def test_a_write_outlasts_an_upgrade_whenever_its_open_request_is_refused(first_s):
+    """The first two requests overlap and carry the mark 0. The second one is refused at about 0.9 s."""
+    expired = reply(*refusal("MARK_EXPIRED", mark=900, reach_s=600), term=2, leader=B, mark=900)
+    stored = reply({"val": "v", "revision": 7}, term=2, leader=B)
+    script, marks = [(first_s, expired), (0.6, expired)], []
+
+    def serve(send, trace, deliver):
+        if trace is not None:
+            marks.append(send.request.headers["X-DKV-Mark"])
+            delay_s, outcome = script.pop(0) if script else (1.0, stored)
+            run.after(delay_s, partial(deliver, outcome))
+
+    run = Run(serve)
+    run.nodes.marks.newest = 0
+    run.nodes.hear_leader(A, reply({}).headers)
+    run.nodes.latencies.of_calls(0, SET.queue or SET.f).record(0.002, 0.0)
+    run.after(0.3, partial(run.nodes.hear_leader, B, reply({}, term=2, leader=B).headers))
+    run.call(SET, timeout_s=10.0)
+    run.finish()
+    assert (marks[:2], set(marks[2:]), type(run.traces[0].end)) == (["0", "0"], {"900"}, Done)
+
+
 # ---- Safety, where every request may meet any fate while leaders change
 
 
@@ -132,6 +155,7 @@ class Hostile:
         self.rng = rng = random.Random(seed)
         self.run, self.term, self.leader = Run(self.serve, seed, rng.choice([NODES, NODES, (A,)])), 1, A
         self.effective, self.scale = [], 200 if seed % 5 == 0 else 1
+        self.refused_marks = []
         self.run.nodes.hear_term(reply({}).headers)
         self.run.nodes.marks.newest = rng.choice([0, 1000])
         self.run.nodes.marks.served(math.inf)
@@ -151,19 +175,22 @@ class Hostile:
             self.run.after(0.001, partial(deliver, told({"id": self.leader, "rest": self.leader})))
             return
         self.check(send, trace)
+        expired = told(*refusal("MARK_EXPIRED", mark=mark, reach_s=10_000))
         fates = [
             (told({"val": "v", "revision": 7, "token": 1, "ttl": 1, "waited": 0}), True),
             (Failed(Failure.LOST, "reset"), True),
             (told(*refusal("LEADERSHIP_LOST")), True),
             (Failed(Failure.NOT_SENT, "refused"), False),
             (told(*refusal("NOT_LEADER", rng.choice(NODES))), False),
-            (told(*refusal("MARK_EXPIRED", mark=mark, reach_s=10_000)), False),
+            (expired, False),
             *((told(*refusal(code)), False) for code in ("NO_LEADER", "BUSY", "NO_SPACE", "FORBIDDEN")),
         ]
         outcome, is_effective = rng.choice(fates)
         delay_s = rng.choice([0.001, 0.001, 0.3, 2.0, math.inf]) * self.scale
         if is_effective or delay_s >= send.timeout_s:
             self.effective.append((send, self.run.now))
+        if outcome is expired and delay_s < send.timeout_s:
+            self.run.after(delay_s, partial(self.refused_marks.append, send.request.headers.get("X-DKV-Mark")))
         self.run.after(delay_s, partial(deliver, outcome))
 
     def check(self, send, trace):
@@ -171,13 +198,17 @@ class Hostile:
         assert not (trace.open and self.call in (BARE, LOCK_WAIT, SNAPSHOT)), "two requests at once"
         assert not (self.effective and self.call is BARE), "sent again without an id"
         for earlier, sent_at in self.effective if self.call.mutation else []:
-            assert earlier.request.headers["X-DKV-Mark"] == send.request.headers["X-DKV-Mark"], "another mark"
+            mark = earlier.request.headers["X-DKV-Mark"]
+            is_upgraded = mark == "0" and "0" in self.refused_marks
+            assert is_upgraded or mark == send.request.headers["X-DKV-Mark"], "another mark"
             assert earlier.request.body == send.request.body
             assert self.run.now - sent_at < IDS_KEPT_S, "the id may be forgotten"
 
     def judge(self):
         self.run.finish()
         (trace,) = self.run.traces
+        if isinstance(trace.end, Raise) and isinstance(trace.end.error.__cause__, MarkExpired):
+            assert set(self.refused_marks) != {"0"}, "an upgrade has ended the call"
         assert trace.took_s <= 5.0 * self.scale + 1e-6
         assert not any(self.run.nodes.latencies.of_node(node).open for node in NODES)
         if isinstance(trace.end, Raise) and trace.end.error.outcome is Outcome.NOT_APPLIED:
@@ -208,6 +239,10 @@ MUTANTS = {
     "an expired mark is replaced beside an open request": (
         "another mark",
         edit(Operation, "_on_reply", ("self._is_in_doubt()", "self._may_be_applied")),
+    ),
+    "a request with the old mark counts as refused": (
+        "not_applied, but",
+        edit(Operation, "_take_new_mark", ("self._mark_outcome_unknown()", "pass")),
     ),
     "a second request takes the newest mark": (
         "another mark",

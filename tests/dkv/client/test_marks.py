@@ -155,10 +155,12 @@ def test_every_call_with_ids_carries_the_mark(call: Call[Any], has_mark: bool) -
         (5000, [expired(900), reply(900)], "5000 900", DONE),
         # The cluster comes to the level of marks during the call.
         (0, [no_leader(900), reply(900)], "0 900", DONE),
-        (0, [LOST, no_leader(900), expired(900)], "0 0 0", "UNKNOWN_OUTCOME"),
+        (0, [LOST, no_leader(900), expired(900), reply(900)], "0 0 0 900", DONE),
+        (0, [LOST, expired(900, reach_s=0.2)], "0 0", "UNKNOWN_OUTCOME"),
+        (0, [LOST, expired(900), expired(999)], "0 0 900", "UNKNOWN_OUTCOME"),
     ],
 )
-def test_a_call_gets_a_new_mark_only_if_nothing_can_have_been_applied(
+def test_a_call_gets_a_new_mark_only_if_no_attempt_can_have_been_forgotten(
     mark: int, events: list[Event], carried: str, end: Any
 ) -> None:
     assert Caller(mark=mark).call(SET, *events) == (carried.split(), end)
@@ -176,6 +178,7 @@ def test_an_atomic_batch_is_sent_again_or_is_unknown_as_a_whole() -> None:
     call, refused = calls.batch(THREE, "none", "one"), expired(900, replies=[EXPIRED] * 3)
     assert Caller(mark=100).call(call, refused, reply(900, [STORED] * 3)) == (["100", "900"], [DONE] * 3)
     assert Caller(mark=100).call(call, LOST, refused) == (["100", "100"], "UNKNOWN_OUTCOME")
+    assert Caller(mark=0).call(call, LOST, refused, reply(900, [STORED] * 3)) == (["0", "0", "900"], [DONE] * 3)
 
 
 @pytest.mark.parametrize(
@@ -210,10 +213,15 @@ def test_of_a_split_batch_only_the_refused_commands_get_the_new_mark(call: Call[
             "100 100 900",
             "ok ok ok",
         ),
+        # The cluster comes to the level of marks during the call.
+        ([LOST, expired(900, replies=[EXPIRED, STORED, STORED]), reply(900, [STORED])], 20, "0 0 900", "ok ok ok"),
+        ([LOST, expired(900, replies=[EXPIRED, STORED, STORED]), REFUSED], 2, "0 0 900", "unknown ok ok"),
+        ([LOST, expired(900, 0.2, replies=[EXPIRED, STORED, STORED])], 20, "0 0", "unknown ok ok"),
+        ([expired(900, replies=[EXPIRED, STORED, TIMED_OUT])], 1, "0", "unknown ok unknown"),
     ],
 )
 def test_the_outcomes_of_a_split_batch(events: list[Event], attempts: int, carried: str, outcomes: str) -> None:
     call = calls.batch(THREE, "none", "one", atomic=False)
-    sent, answers = Caller(mark=100).call(call, *events, attempts=attempts)
+    sent, answers = Caller(mark=int(carried.split()[0])).call(call, *events, attempts=attempts)
     assert sent == carried.split()
     assert ["ok" if isinstance(each, Answer) else each.outcome for each in answers] == outcomes.split()
