@@ -99,9 +99,9 @@ class AutopilotOptions:
     replace_failed_after_s: float | None = None
 
     def __post_init__(self) -> None:
-        assert self.stabilization_s is None or self.stabilization_s >= 0, "stabilization_s is 0 or more"
-        assert self.replace_failed_after_s != 0, "replace_failed_after_s is more than 0"
-        assert self.remove_failed_after_s > 0, "remove_failed_after_s is more than 0"
+        assert self.stabilization_s is None or self.stabilization_s >= 0, "stabilization_s must be 0 or more"
+        assert self.replace_failed_after_s != 0, "replace_failed_after_s must be more than 0"
+        assert self.remove_failed_after_s > 0, "remove_failed_after_s must be more than 0"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ class IntegrityOptions:
 
     def __post_init__(self) -> None:
         for each in dataclasses.fields(self):
-            assert getattr(self, each.name) > 0, f"{each.name} is more than 0"
+            assert getattr(self, each.name) > 0, f"{each.name} must be more than 0"
 
 
 class Endpoint(NamedTuple):
@@ -280,8 +280,8 @@ class Config:
             found.append(f"--gossip-label {self.gossip_label!r} begins or ends with white space, which is part of it")
         if "*" in self.cors_origin:
             found.append(
-                "--cors-origin * lets every web page that somebody opens who can reach this node read and change all "
-                "keys; name the pages to let in only those"
+                "--cors-origin * lets every web page read and change all keys, if its browser can reach this node; "
+                "name the allowed origins instead"
             )
         found += [
             f"--{service} {listen} is reached from this machine only, and others are told {advertised.host}: "

@@ -69,7 +69,7 @@ def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[st
         raise StartupError(f"{path}: {error.strerror}.") from None
     except (msgspec.DecodeError, ValueError) as error:
         raise StartupError(
-            f"{path} does not say whom to join: {error}. Delete it and name somebody in --join."
+            f"{path} does not say whom to join: {error}. Delete it and name a member in --join."
         ) from None
 
 

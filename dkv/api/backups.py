@@ -67,7 +67,7 @@ class Download(asyncio.Protocol):
         """
         await asyncio.wait_for(self._writable.wait(), HAND_OVER_S)
         transport = self._transport
-        assert transport is not None, "writable without a connection"
+        assert transport is not None, "the backup's connection is writable but has no transport"
         try:
             async for chunk in backup.chunks:
                 if transport.is_closing():

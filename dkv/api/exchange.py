@@ -163,7 +163,7 @@ class Exchange:
         If the client waits for "100 Continue", ``check`` is called first, and may refuse the request by raising. The
         client then has not sent its body, which it may be able to send only once.
         """
-        assert self.content is not None, "a request without a stream has its body from the beginning"
+        assert self.content is not None, "a request has neither a body nor a stream to read it from"
         return self.content
 
     @property

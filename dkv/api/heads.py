@@ -218,7 +218,7 @@ class _Listener:
             self.plain = False
 
     def on_headers_complete(self) -> None:
-        assert self.parser is not None, "only the parser calls this"
+        assert self.parser is not None, "the parser's callback was called without a parser"
         self.complete = True
         self.keep_alive = self.parser.should_keep_alive()  # The parser forgets this at the message's end.
 

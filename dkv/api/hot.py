@@ -163,7 +163,7 @@ class HotRoutes:
             return False
         try:
             plan = self._plan(exchange, head.method)
-            assert not isinstance(plan, WatchPlan), "only a watch has such a plan"
+            assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
             way = _way_of(plan, pipeline)
             if way is ALONE and not (head.shared_group and pipeline.is_empty):
                 return False
@@ -277,7 +277,7 @@ class HotRoutes:
         """The response to a request that ``Pipeline.next_answered`` returned."""
         if request.response is not None:
             return request.response
-        assert request.refusal is not None, "a request is given as answered while it runs"
+        assert request.refusal is not None, "a request counts as answered but has no response or refusal"
         return self._handling.finish(request, self._handling.explain(request, request.refusal))
 
     def _leave(self, exchange: HotExchange) -> None:

@@ -64,7 +64,7 @@ class KeyValueRoutes:
             exchange.parse_parameters(method.parameters)
             body = await exchange.body(lambda: self._check_before_body(exchange, method)) if method.takes_body else b""
             plan = method.plan(exchange, body)
-            assert not isinstance(plan, WatchPlan), "a watch is no matter of keys and values"
+            assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
             return await self._carry_out(exchange, plan)
 
         return handle

@@ -221,7 +221,7 @@ class Lane(asyncio.Protocol):
 
     def _serve_buffered(self) -> None:
         """Begin the buffered requests, as many as the pipeline accepts."""
-        assert not self._is_serving, "a reply that came at once began another loop"
+        assert not self._is_serving, "_serve_buffered was re-entered, probably by an immediate reply"
         self._is_serving = True
         while self._pipeline.has_room and not self._unread and not self._is_over and self._begin_next():
             pass
@@ -281,7 +281,7 @@ class Lane(asyncio.Protocol):
 
     def ended(self) -> None:
         pipeline, hot = self._pipeline, self._lanes.hot
-        assert hot is not None, "only hot requests are in a pipeline"
+        assert hot is not None, "a pipeline has requests, but there is no hot path to answer them"
         while (request := pipeline.next_answered()) is not None:
             self._add_reply(request.head, hot.response_to(request))
         if self._is_over:

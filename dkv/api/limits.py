@@ -139,5 +139,5 @@ class Admission:
         """Stop counting a request, and release the bytes reserved for it."""
         self.in_flight -= 1
         self.body_bytes -= reserved_bytes
-        assert self.in_flight >= 0, "a request left that had never entered: an error path leaves twice"
+        assert self.in_flight >= 0, "more requests left than entered: an error path calls leave twice"
         assert self.body_bytes >= 0, "more body bytes were released than reserved"

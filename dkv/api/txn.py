@@ -127,7 +127,7 @@ def _compare(body: CompareBody) -> Compare:
     target, number = (
         (CompareTarget.REVISION, body.revision) if body.created is None else (CompareTarget.CREATED, body.created)
     )
-    assert number is not None, "one of the four is given"
+    assert number is not None, "a comparison names nothing to compare with"
     if not 0 <= number <= REVISION_MAX:
         raise BadRequest(f"{given[0]} is {str(number)[:24]}; a revision is from 0 (no value) to {REVISION_MAX}.")
     return Compare(body.key, target, relation, number)

@@ -218,7 +218,7 @@ class Streams:
             self._watchers.remove(stream)
 
     def _follow(self) -> None:
-        assert self._watchers is not None, "a feed is followed for somebody"
+        assert self._watchers is not None, "the feed is followed without watchers"
         if self._watchers.follow() or self._guard.grants() is not self._grants:
             self._wake()
 

@@ -165,7 +165,7 @@ class Merge:
     """
 
     def __init__(self, replicas: Sequence[Replica]) -> None:
-        assert replicas[0].group == HOME, f"group {replicas[0].group} stands in the place of home"
+        assert replicas[0].group == HOME, f"the first replica is of group {replicas[0].group}, not of the home group"
         self._replicas, self._home = replicas, replicas[0].machine
         self._sources = [
             _partial_holders(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole]

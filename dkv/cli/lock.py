@@ -176,8 +176,8 @@ class Run:
     def carry_out(self, lock: Lock) -> int:
         """Run the command, and return its exit code. Raises ``LockLost`` if it had to be terminated."""
         channel, watchdog = self._channel, self._watchdog
-        assert channel is not None, "a command runs unwatched"
-        assert watchdog is not None, "a channel to no watchdog"
+        assert channel is not None, "the command would run without a channel to its watchdog"
+        assert watchdog is not None, "the command would run without a watchdog"
         self._stage = Stage.RUNNING
         environment = {**os.environ, TOKEN: str(lock.token), NAME: lock.name}
         channel.send("until", lock.held_until)

@@ -657,7 +657,7 @@ class Operation(Generic[T]):
         error = self._refusal or last  # A refusal's reason is more useful than a later failure to connect.
         if not self._call.mutation:
             error.outcome = Outcome.NOT_APPLIED  # A read changes nothing, however it ended.
-        assert error.outcome is Outcome.NOT_APPLIED, f"{error.code} ends it as {error.outcome}, unmarked"
+        assert error.outcome is Outcome.NOT_APPLIED, f"{error.code} is {error.outcome}, but no attempt is in doubt"
         return Raise(error)
 
     def _is_verdict(self, error: DkvError) -> bool:

@@ -107,7 +107,7 @@ class ReplyStream:
         self._headers[name.decode("latin-1").lower()] = value.decode("latin-1").rstrip()
 
     def on_headers_complete(self) -> None:
-        assert self._parser is not None, "it is the parser that calls"
+        assert self._parser is not None, "the parser's callback was called without a parser"
         self._status, self._says_more = self._parser.get_status_code(), self._parser.should_keep_alive()
 
     def on_body(self, data: bytes) -> None:

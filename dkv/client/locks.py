@@ -348,7 +348,7 @@ class BaseLock:
     def token(self) -> int:
         """The fencing token: greater than that of every holder before. Raises ``LockLost`` without the lock."""
         self.check()
-        assert self._tenure is not None, "held by nobody"
+        assert self._tenure is not None, "the lock passed its check but is not held"
         return self._tenure.token
 
     @property
@@ -384,8 +384,8 @@ class BaseLock:
 
     def _finish(self, renewer: Renewer | None) -> tuple[Tenure, LockLost | None]:
         """Stop renewing at the end of the block. Returns the ``Tenure``, and a ``LockLost`` if the lock was lost."""
-        assert renewer is not None, "left before it was entered"
-        assert self._tenure is not None, "left twice"
+        assert renewer is not None, "the lock's block was left before it was entered"
+        assert self._tenure is not None, "the lock's block was left twice"
         if self._tenure.pid == os.getpid():  # A forked child has no renewer, and its mutex may be stuck.
             renewer.stop()
         lost = None if self.is_held else self._lost()

@@ -62,7 +62,7 @@ class Item:
     @staticmethod
     def of(found: _Found) -> Item:
         """Decode an item of a page."""
-        assert found.val is not None, "parse_page has looked"
+        assert found.val is not None, "an item without a value got past parse_page"
         value = b64decode(found.val) if found.type == "bytes" else found.val
         return Item(found.key, value, found.revision, found.ttl)
 

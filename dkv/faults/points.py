@@ -79,7 +79,7 @@ class Points:
 
     def hit(self, name: str) -> None:
         """Count a hit of the point ``name``, and kill the process if the point is armed for this hit."""
-        assert name in POINTS, f"{name} is no point"
+        assert name in POINTS, f"{name} is not a crash point"
         with self._lock:
             self._hits[name] += 1
             dies = name in self._armed and self._hits[name] == self._armed[name][1]

@@ -122,7 +122,7 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
             payloads.append(payload)
             mutated = set(_OWN_PAYLOAD)
             payload_bytes = BATCH_OVERHEAD_BYTES
-        assert payload_bytes + request_bytes <= BATCH_BYTES_MAX, "a request beyond the limit was let in"
+        assert payload_bytes + request_bytes <= BATCH_BYTES_MAX, "a request above the size limit was not refused"
         payload.commands.extend(request)
         payload.lengths.append(len(request))
         mutated.update(keys)

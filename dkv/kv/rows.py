@@ -303,7 +303,7 @@ class Rows:
     def renew(self, key: str, expires_ms: int) -> None:
         """Give an existing row a new time of expiry. Its value and revision stay."""
         old = self._find(key)
-        assert old is not None, f"{key!r} is to live longer, and has no row"
+        assert old is not None, f"{key!r} is to be renewed but has no row"
         dates = _decode_dates(old[DIGEST_BYTES:])
         if dates.expires_ms:
             self.expiries.discard(key, dates.expires_ms)

@@ -301,7 +301,7 @@ class KeyValue:
         failed = transactions.first_failure(transaction.compares, self.get)
         branch = transaction.then if failed is None else transaction.otherwise
         if branch is None:
-            assert failed is not None, "the branch of a transaction that holds is never missing"
+            assert failed is not None, "all comparisons hold, but the transaction has no then branch"
             return transactions.failure(failed, self.get(transaction.compares[failed].key))
         self._rows.merge(len(branch))  # ``apply`` counted the whole transaction as one command when it merged.
         return Result(_OK, self.revision, failed is None, [self.execute(each) for each in branch])

@@ -130,7 +130,7 @@ class Listener:
         self._unproven[link] = None
 
     def link_up(self, link: Inbound) -> None:
-        assert link.peer is not None, "up without a proof"
+        assert link.peer is not None, "a link came up before its peer was authenticated"
         del self._unproven[link]
         if link.peer not in self.inbound and len(self.inbound) >= self._options.inbound_max:
             link.abort(f"{self._options.inbound_max} peers are connected, the limit")

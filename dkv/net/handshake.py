@@ -241,7 +241,7 @@ def _pack_party(nonce: bytes, *names: str) -> bytes:
     packed = [nonce]
     for name in names:
         data = name.encode()
-        assert _is_name(data), f"not a cluster id or an identity that can travel: {name!r}"
+        assert _is_name(data), f"not a valid cluster id or identity: {name!r}"
         packed += [bytes([len(data)]), data]
     return b"".join(packed)
 

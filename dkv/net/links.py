@@ -293,7 +293,7 @@ class Inbound(Link):
 
     def take(self, frames: Sequence[Frame]) -> None:
         """Deliver decoded frames, and acknowledge them if that is due."""
-        assert self.peer is not None, "frames of nobody"
+        assert self.peer is not None, "frames were delivered before the handshake was complete"
         pinged = False
         for group, body in frames:
             if group == LINK_GROUP:

@@ -301,7 +301,7 @@ class Peers:
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
         """Set the peers' ``host:port`` by identity. Dials new and moved peers, and disconnects those left out."""
-        assert self._upkeep is not None, "start() first"
+        assert self._upkeep is not None, "the peers were used before start()"
         if self._closing:
             return
         for node in self._senders.keys() - addresses.keys():

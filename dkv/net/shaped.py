@@ -216,7 +216,7 @@ class ShapedOutbound(_Shaped, Outbound):
             self.ask()  # Repeat the ping, since it or its answer may be lost.
 
     def ask(self) -> None:
-        assert self._lanes is not None, "a ping on a link that is over"
+        assert self._lanes is not None, "a ping on a link that has ended"
         self._lanes.send.put(self._write_ping, len(PING), Kind.SIGN)
 
     def _write_ping(self) -> None:

@@ -79,7 +79,7 @@ class Wiring:
             try:
                 storage.write_identity(identities.encode(msgspec.structs.replace(identity, alone=False)))
             except DiskFull as error:
-                raise NoSpace(f"Nobody is let in now: {error}.") from None
+                raise NoSpace(f"No node can join now, because this node cannot save its identity: {error}.") from None
 
         host, peers = self._host_and_peers(storage, identity)
         # Recovery blocks, so it runs in a thread and /livez answers meanwhile.

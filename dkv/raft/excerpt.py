@@ -41,7 +41,7 @@ class Excerpt:
         """Return the next bytes of the checkpoint, without advancing. Blocks on the disk, so it may be run in a
         thread.
         """
-        assert self._file is not None, "there are no blocks without a file"
+        assert self._file is not None, "blocks are read from an excerpt that has no file"
         return self._file.read(self._offset, min(size_bytes, self._end - self._offset))
 
     def check(self, chunk: bytes) -> None:

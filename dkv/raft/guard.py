@@ -104,7 +104,7 @@ class Guard:
         if known <= 0:
             return message
         term = log.term_at(log.first_index)
-        assert term is not None, "a log has its first entry"
+        assert term is not None, "the log lacks the entry at its first index"
         return _following(message, log.first_index, term, message.entries[known:])
 
     def skip_matching(self, message: AppendEntries, log: LogView, commit_index: int) -> AppendEntries:
@@ -120,13 +120,13 @@ class Guard:
             matching += 1
         if matching == len(message.entries):
             last_term = log.term_at(log.last_index)
-            assert last_term is not None, "a log has its last entry"
+            assert last_term is not None, "the log lacks the entry at its last index"
             return _following(message, log.last_index, last_term, [])
         conflict = message.entries[matching]
         if conflict.index <= log.last_index:
             self.refuse_contradiction(conflict.index, commit_index)
         term = log.term_at(conflict.index - 1)
-        assert term is not None, f"{conflict.index} follows what matches"
+        assert term is not None, f"the log lacks the entry before the conflict at {conflict.index}"
         return _following(message, conflict.index - 1, term, message.entries[matching:])
 
     def limit_commit(self, message: AppendEntries, proven_index: int) -> AppendEntries:

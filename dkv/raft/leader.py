@@ -288,5 +288,5 @@ class Handover:
 
     def _end(self, error: DkvError | None) -> None:
         transfer, self._transfer = self._transfer, None
-        assert transfer is not None, "a transfer ends once"
+        assert transfer is not None, "a leadership transfer was ended twice"
         self._finish(transfer.ticket, error)

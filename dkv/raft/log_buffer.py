@@ -61,7 +61,7 @@ class LogBuffer:
 
     def load(self) -> LoggedState:
         """Read the log from disk. Allowed only before any change was buffered."""
-        assert not self._dirty, f"group {self.group}: the log is loaded once, before it is changed"
+        assert not self._dirty, f"group {self.group}: the log must be loaded once, before it is changed"
         state = self.state
         return LoggedState(self._read(), state.term, state.vote, state.commit_index, state.base_voters)
 

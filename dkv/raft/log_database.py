@@ -323,7 +323,7 @@ class LogDatabase:
 
     def raise_format(self, to: int) -> None:
         """Raise the format, so that versions that know only lower formats refuse the file. Durable on return."""
-        assert to <= FORMAT_MAX, f"format {to} is none of SQLite's"
+        assert to <= FORMAT_MAX, f"format {to} is not a format of the log in SQLite"
         if self._db.select("SELECT * FROM pragma_user_version")[0][0] < to:
             self._db.transact(partial(self._db.execute, f"PRAGMA user_version = {to}"))
 
@@ -373,7 +373,7 @@ class LogDatabase:
 
     def _put(self, change: Change) -> None:
         group, state, before = change.group, change.state, self.states.get(change.group)
-        assert 0 <= group < 1 << 63 - INDEX_BITS, f"group {group} has no place in a row's key"
+        assert 0 <= group < 1 << 63 - INDEX_BITS, f"group {group} does not fit into a row's key"
         if before is not None and change.kept_index < before.last_index:
             self._delete(_key(group, change.kept_index + 1), _key(group + 1, 0) - 1)
         for entry in change.entries:
@@ -452,5 +452,5 @@ def _put_identity(execute: Callable[[str, tuple[Binding, ...]], object], identit
 
 
 def _key(group: GroupId, index: int) -> int:
-    assert 0 <= index < 1 << INDEX_BITS, f"index {index} has no place in a row's key"
+    assert 0 <= index < 1 << INDEX_BITS, f"index {index} does not fit into a row's key"
     return group << INDEX_BITS | index

@@ -181,7 +181,7 @@ class Changes:
 
     def _give_up(self, why: str) -> None:
         change, self._change = self._change, None
-        assert change is not None, "only a change that is under way is given up"
+        assert change is not None, "a membership change is given up, but none is under way"
         self._learners.detach(change.node)
         self._finish(change.ticket, MembershipRefused(why))
 

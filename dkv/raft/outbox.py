@@ -136,7 +136,7 @@ class Outbox:
             message, previous = replace(message, acknowledged_index=self._acknowledged[node]), None
         whole = merged(previous, message, self._options.append_bytes) if isinstance(previous, AppendEntries) else None
         if whole is not None:
-            assert position is not None, "merged with the message there"
+            assert position is not None, "a message was merged with one that is not in the outbox"
             self._messages[position] = (node, whole)
         else:
             self._place(node, message)

@@ -94,12 +94,14 @@ class _LogJournal(Journal):
     def add(self, command: bytes, index: int, term: int) -> None:
         if index <= self.log.last_index:
             # After clear() the library adds the two base entries again, which reset() has already put there.
-            assert self.log.entry(index) == (command, index, term), f"another base entry {index}"
+            assert self.log.entry(index) == (command, index, term), (
+                f"pysyncobj's base entry {index} differs from the log's"
+            )
             return
         self.log.append(Entry(command, index, term))
 
     def clear(self) -> None:
-        assert self.snapshot is not None, "only the install of a snapshot clears a log"
+        assert self.snapshot is not None, "pysyncobj clears the log, but no snapshot is being installed"
         header, self.snapshot = self.snapshot, None
         self.log.reset((header.previous, header.last), header.voters)
 

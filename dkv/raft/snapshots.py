@@ -142,7 +142,7 @@ class SnapshotReceiver(Generic[M]):
         except DiskFull:
             self.abort()
             return None
-        assert transfer.sink is not None, "bytes of a transfer that was begun"
+        assert transfer.sink is not None, "a chunk was stored for a transfer that has no file"
         transfer.offset += len(chunk.data)
         transfer.asked_at = now
         if transfer.offset < transfer.size_bytes:
@@ -186,7 +186,7 @@ class SnapshotReceiver(Generic[M]):
             self._begin(transfer, chunk)
         if chunk.offset != transfer.offset or chunk.size_bytes != transfer.size_bytes:
             return False
-        assert transfer.sink is not None, "bytes of a transfer that was begun"
+        assert transfer.sink is not None, "a chunk arrived for a transfer that has no file"
         transfer.sink.write(chunk.data)
         return True
 

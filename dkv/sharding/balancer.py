@@ -125,7 +125,7 @@ class Balancer:
             self._hand_over_at = now
 
     async def _hand_over(self, shift: Shift, deadline: float) -> None:
-        assert shift.target is not None, "a leadership goes to somebody"
+        assert shift.target is not None, "a leadership transfer has no target"
         await self._routing.ask(HandOver(shift.group, shift.target), type(None), deadline)
 
     async def _write(self, table: Table, deadline: float) -> None:

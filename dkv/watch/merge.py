@@ -224,7 +224,7 @@ def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:
 
 
 def groups_of(deletion: Crossing) -> list[int]:
-    assert isinstance(deletion.barrier, Cleared), f"{deletion} is no deletion"
+    assert isinstance(deletion.barrier, Cleared), f"{deletion} is not a deletion"
     return deletion.barrier.groups
 
 

@@ -218,7 +218,7 @@ def test_refusals_say_what_to_write(settings: dict[str, object], sentence: str) 
         ("[raft_options]\nheartbeat_s = 9.0", r"three times heartbeat_s \(9\) must be less"),
         ("[raft_options]\nspeed = 9.0", "speed"),
         ("[autopilot]\nspeed = 9.0", "speed"),
-        ("[autopilot]\nremove_failed_after_s = 0.0", "more than 0"),
+        ("[autopilot]\nremove_failed_after_s = 0.0", "must be more than 0"),
     ],
 )
 def test_bad_files_are_refused(tmp_path: Path, text: str, sentence: str) -> None:

@@ -364,12 +364,12 @@ class Agent:
 
     @property
     def _started_kernel(self) -> Kernel:
-        assert self._kernel is not None, "not started"
+        assert self._kernel is not None, "the gossip agent was not started"
         return self._kernel
 
     @property
     def _started_driver(self) -> Driver:
-        assert self._driver is not None, "not started, or stopped"
+        assert self._driver is not None, "the gossip agent is not running"
         return self._driver
 
     def _clocks(self) -> Clocks:

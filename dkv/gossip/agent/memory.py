@@ -157,7 +157,7 @@ class Memory:
             self._close_snapshot()
             self._file, self._size_bytes = self._begin_anew(data), len(data)
         elif data:
-            assert self._file is not None, "appending to no file"
+            assert self._file is not None, "an append to a file that is not open"
             self._file.write(data)
             self._size_bytes += len(data)
             if self._has_left:

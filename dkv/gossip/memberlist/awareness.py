@@ -14,7 +14,7 @@ class Awareness:
     __slots__ = ("_multiplier_max", "score")
 
     def __init__(self, multiplier_max: int) -> None:
-        assert multiplier_max >= 1, f"no multiplier can be {multiplier_max}"
+        assert multiplier_max >= 1, f"multiplier_max must be at least 1, not {multiplier_max}"
         self._multiplier_max = multiplier_max
         self.score = 0
 

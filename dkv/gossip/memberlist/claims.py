@@ -161,7 +161,7 @@ class Claims:
             versions=claim.versions,
         )
         if verdict is Verdict.CONFLICT:
-            assert known is not None, f"nobody to be in conflict with {claim.node}"
+            assert known is not None, f"a name conflict with {claim.node}, which is not a known member"
             self._emit(NameConflict(described(known), described(node)))
         elif verdict is Verdict.INQUIRE:
             self._ping_former_address(node, now)
@@ -180,7 +180,7 @@ class Claims:
                 self._timers.set(Timer.SUSPICION, max(now, suspicion.due), claim.node)
                 self._broadcast(claim.node, claim)
         elif verdict is Verdict.ACCEPT:
-            assert known is not None, f"a suspicion of the stranger {claim.node}"
+            assert known is not None, f"a suspicion was accepted for the unknown member {claim.node}"
             self._broadcast(claim.node, claim)
             suspicion = Suspicion(self._profile, len(self._members), claim.from_node, now)
             self._suspicions[claim.node] = suspicion
@@ -195,7 +195,7 @@ class Claims:
         if verdict is Verdict.REFUTE:
             self._refute(claim.incarnation, now)
         elif verdict is Verdict.ACCEPT:
-            assert known is not None, f"the death of the stranger {claim.node}"
+            assert known is not None, f"a death was accepted for the unknown member {claim.node}"
             self._end_suspicion(claim.node)
             self._broadcast(claim.node, claim)
             left = claim.from_node == claim.node

@@ -37,7 +37,7 @@ class LogTail:
         self._lines: deque[LogLine] = deque(maxlen=LINES_MAX)
 
     def append(self, line: LogLine) -> None:
-        assert line.level in LEVELS, f"a line of log of level {line.level}"
+        assert line.level in LEVELS, f"a log line has the unknown level {line.level}"
         self._lines.append(line)
 
     def since(self, level: str) -> list[LogLine]:

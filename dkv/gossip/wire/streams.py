@@ -95,7 +95,7 @@ class StreamReader:
 
         After a message or an error, the reader must not be fed again.
         """
-        assert not self._over, "this message is read, or refused"
+        assert not self._over, "the reader was fed again after a message or an error"
         self._buffer.data += data
         self._over = True
         try:

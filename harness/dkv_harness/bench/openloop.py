@@ -80,7 +80,7 @@ class Link(asyncio.Protocol):
 
     def send(self, request: bytes) -> None:
         """Send one request. The link must be connected."""
-        assert self._transport is not None, "a lost connection was told of"
+        assert self._transport is not None, "a request is sent on a link that is not connected"
         if not self._transport.is_closing():  # Else ``connection_lost`` is about to fail the request.
             self._transport.write(request)
 

@@ -238,7 +238,7 @@ class ShardingBenchmark:
     async def _up(self, system: str, what: str, size: int = NODES) -> AsyncIterator[ShardedNodes]:
         self._runner.progress.say(f"starting {size} nodes: {system}")
         async with self._runner.up(system, size, what) as nodes:
-            assert isinstance(nodes, ShardedNodes), f"the workbench made {type(nodes).__name__}"
+            assert isinstance(nodes, ShardedNodes), f"expected ShardedNodes, got {type(nodes).__name__}"
             await nodes.fill(routed_load.KEYS, Values(len(routed_load.VALUE), random.Random(self._runner.seed)))
             if system in SHAPES:
                 await nodes.shard(*SHAPES[system])

@@ -548,7 +548,7 @@ class _Trials:
 
     def keep_only(self, outcome: Outcome, path: Path) -> None:
         """Move the run of ``outcome`` to ``path``, write its reports, and delete the other runs."""
-        assert outcome.run in self._failed, "only the directories of failed runs are there"
+        assert outcome.run in self._failed, "the run to keep did not fail, so its directory is gone"
         for run in self._failed:
             if run == outcome.run:
                 run.rename(path)

@@ -128,11 +128,11 @@ class Run:
         self._group = asyncio.TaskGroup()
         self._watchers: Watchers | None = None
         if plan.workload == "watch":
-            assert target.watch is not None, "only a system that tells of changes is built for this workload"
+            assert target.watch is not None, "the watch workload was planned for a system without watches"
             self._watchers = Watchers(target.watch, lambda: target.system.nodes, clock)
         self._pipelines: Pipelines | None = None
         if plan.workload == "pipeline":
-            assert target.pipeliner is not None, "only a system that takes pipelines is built for this workload"
+            assert target.pipeliner is not None, "the pipeline workload was planned for a system without pipelining"
             self._pipelines = Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s)
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
@@ -167,7 +167,7 @@ class Run:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
             task = asyncio.current_task()
-            assert task is not None, "a coroutine runs in a task"
+            assert task is not None, "a coroutine without a task"
             task.uncancel()
 
     async def _prepare(self) -> None:

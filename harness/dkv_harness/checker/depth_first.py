@@ -64,7 +64,7 @@ class DepthFirst:
     """
 
     def __init__(self, problem: Problem, remembered_max: int = REMEMBERED_MAX) -> None:
-        assert problem.final, "what comes after a horizon is not known here"
+        assert problem.final, "the depth-first search needs the history up to its end"
         self._problem, self._left = problem, remembered_max
         self.outcome = Outcome.RUNNING
         self.steps = 0
@@ -104,7 +104,9 @@ class DepthFirst:
             for index in indices:
                 used |= self._bit_of_unknown.get(index, 0)
                 placed |= self._bit.get(index, 0)
-            assert stage is None or placed.bit_count() + used.bit_count() == len(indices), "they are all open"
+            assert stage is None or placed.bit_count() + used.bit_count() == len(indices), (
+                "an action of an initial configuration is not open at the first return"
+            )
             yield self._settled(0, state, placed, used)
 
     def advance(self, steps: int) -> Outcome:

@@ -302,7 +302,7 @@ def explain_transactions(model: Model, key: str | None, operations: Sequence[Ope
     actions = model.actions(operations)
     if are_lists(actions):
         found = cycles.contradiction(actions)
-        assert found is not None, "only what was refuted is explained"
+        assert found is not None, "the transactions to explain have no contradiction"
         members, sentence = [actions[index] for index in found.members], _of_lists(found, actions)
     else:
         members = _minimal_transactions(model, actions)

@@ -266,7 +266,7 @@ def picture(verdict: FileVerdict) -> str | None:
 
 
 def _checks(verdict: FileVerdict, explained: Sequence[Explanation]) -> tuple[Check, ...]:
-    assert verdict.judgement is not None, "only what was judged has checks"
+    assert verdict.judgement is not None, "checks were requested for a file that was not judged"
     if verdict.assessment is not None:
         name, standing = str(verdict.assessment.asked), verdict.assessment.standing
         sentence = f"{name} holds" if standing.validity is Validity.VALID else standing.doubt

@@ -101,7 +101,7 @@ def choose(files: Sequence[DataFile], aim: Aim, rng: random.Random) -> Damage:
     if kind is DamageKind.LOSE_FILE:
         return Damage(kind, file)
     offset = _place(file, rng) if aim.offset is None else aim.offset
-    assert 0 <= offset < file.size_bytes, "damage lies within its file"
+    assert 0 <= offset < file.size_bytes, f"offset {offset} lies outside a file of {file.size_bytes} bytes"
     if kind is DamageKind.FLIP_BIT:
         return Damage(kind, file, offset, bit=rng.randrange(8))
     if kind is DamageKind.CUT_FILE:

@@ -67,7 +67,7 @@ def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
 
 
 def _move(cluster: Cluster, survey: Survey, order: Mapping[str, Any], what: str) -> list[str]:
-    assert survey.leader is not None, "a move is asked for only while group 1 has a leader"
+    assert survey.leader is not None, "a move was requested while group 1 has no leader"
     cluster.say(f"moving {what}")
     began = time.monotonic()
     table = command(survey.leader.rest, "POST", MOVES, order, MOVE_S, cluster.credentials)

@@ -408,7 +408,7 @@ def headline(survey: Survey, *figures: str) -> str:
 
 def _groups_told(survey: Survey) -> str:
     stopped, table = survey.stopped_groups, survey.table
-    assert table is not None, "groups come from the table"
+    assert table is not None, "the groups are described without a table of shards"
     if not stopped:
         return f"{len(survey.groups)} groups" + ("" if table.settled else ", not settled")
     which = f"groups {', '.join(map(str, stopped))}" if stopped[1:] else f"group {stopped[0]}"

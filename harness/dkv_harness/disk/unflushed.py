@@ -58,7 +58,7 @@ class Write:
 
     def rest(self, tear: int) -> Write:
         """Return the part of this write from the offset ``tear`` on, as if it had been a separate write."""
-        assert tear in self.tears, "a sector is never torn"
+        assert tear in self.tears, f"a write cannot tear at {tear}, which is not a sector boundary within it"
         old = tuple((max(at, tear), data[max(0, tear - at) :]) for at, data in self.old if at + len(data) > tear)
         return Write(self.inode, max(self.old_size_bytes, tear), old, range(tear, self.written.stop))
 

@@ -155,7 +155,7 @@ def main() -> None:
             if checker is None and lines:
                 checker = HistoryChecker(msgspec.json.decode(lines.pop(0), type=Header).workload, promise)
             for line in lines:
-                assert checker is not None, "the header comes first"
+                assert checker is not None, "an event came before the history's header"
                 checker.feed(events.decode(line))
         now = time.monotonic()
         if checker is not None and checker.behind and now >= due:

@@ -93,7 +93,7 @@ class SubprocessChecker:
                 await self._child.wait()
 
     async def finish(self) -> Sequence[Check]:
-        assert self._child is not None, "a checker is finished after it has begun"
+        assert self._child is not None, "the checker was finished before it was started"
         stdin = self._child.stdin
         assert stdin is not None, "the process has no pipe for stdin"
         await self._flush(stdin)

@@ -334,5 +334,5 @@ def _effects(kernel: KernelNetwork, carried: CarriedLinks, link: Link) -> int:
 
 def _rest(run_dir: RunDir, node: str) -> str:
     roster = run_dir.load()
-    assert roster is not None, "the system was started"
+    assert roster is not None, "the system was never started"
     return roster.node(node).rest

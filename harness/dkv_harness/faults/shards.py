@@ -211,7 +211,7 @@ class KillInMove(Kill):
             order = _slots_order(world, table, rng)
             victim = world.view.group_leaders.get(rng.choice((HOME, *order.groups)))
             if victim is None or victim in world.claims:
-                raise Refused("the leaders of the move are down or belong to other faults")
+                raise Refused("the chosen group has no known leader, or another fault has claimed its leader")
             world.claims[victim] = fault.number
             return table.node, order, victim
 

@@ -81,7 +81,7 @@ class Foreign:
 
     def operator(self) -> SystemOperator:
         """Return the object that applies events, such as kills, to the nodes that were started here."""
-        assert self._own is not None, "events are refused for other nodes"
+        assert self._own is not None, "events were accepted for nodes that this process did not start"
         return SystemOperator(adapted_target(self._own, self._kernel), wait)
 
     def stop(self, **_: Any) -> None:

@@ -42,7 +42,7 @@ class Schedule:
 
     def resume(self, rate_per_s: float, began_s: float) -> None:
         """Continue at a new rate after ``suspend``, with the next request at ``began_s``."""
-        assert rate_per_s > 0, f"a rate of {rate_per_s}"
+        assert rate_per_s > 0, f"the rate must be more than 0, not {rate_per_s}"
         self._stretches.append(_Stretch(rate_per_s, began_s))
 
     def take(self, now_s: float) -> float | None:

@@ -160,7 +160,7 @@ class KvUser(FastHttpUser):
     def ycsb(self) -> None:
         """Run one operation of ``--dkv-workload``."""
         known = self.run_of.records
-        assert known is not None, "it is a task only where there is a workload"
+        assert known is not None, "the YCSB task runs without --dkv-workload"
         match known.workload.operation(self.rng):
             case ycsb.Operation.READ:
                 self._get(known.chosen(self.rng))
@@ -226,7 +226,7 @@ class KvUser(FastHttpUser):
             if run.foreign:
                 code = run.foreign.do(self._store, command, on_empty)
             else:
-                assert run.python_client is not None, "the caller has seen one of the two"
+                assert run.python_client is not None, "the run has neither an adapter nor a Python client"
                 code = run.python_client.do(command, on_empty)
         except GreenletExit:
             self._abandoned("KV", command["cmd"], began_s)

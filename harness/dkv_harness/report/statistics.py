@@ -102,7 +102,7 @@ class Recovery:
 def percentile(ordered: Sequence[float], share: float) -> float:
     """Return the nearest-rank percentile, which is always a measured value. ``ordered`` is ascending and not empty."""
     assert ordered, "a percentile of nothing"
-    assert 0 < share <= 1, f"{share} is no share"
+    assert 0 < share <= 1, f"the share must be above 0 and at most 1, not {share}"
     return ordered[math.ceil(share * len(ordered)) - 1]
 
 

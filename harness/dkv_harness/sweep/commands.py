@@ -120,7 +120,7 @@ def _leadership_transfer(path: Path) -> Callable[[str, str], Any]:
 
     def ask(leader: str, target: str) -> None:
         roster = RunDir(path).load()
-        assert roster is not None, "the system was started"
+        assert roster is not None, "the system was never started"
         with suppress(Unanswered):
             exchange(roster.node(leader).rest, "POST", "/leader", {"target": target}, timeout_s=ASK_S)
 

@@ -39,8 +39,8 @@ LOG_LINES = 20
 PROBE_KEY = "dkv-harness-up"
 """The key of the first write. It has no slash, so that it can be part of a URL or a file's name."""
 UNDER_FAKETIME = (
-    "the nodes ran under libfaketime, which some programs cannot run with: try without the family clock, and name the "
-    "clocks that work in the adapter's `clocks`"
+    "the nodes ran under libfaketime, which some programs cannot run with: try without `clock` in --faults, and name "
+    "the clocks that work in the adapter's `clocks`"
 )
 USUAL_EXIT = "if that is usual for it, give the adapter `usual_exit_codes = (0,)`"
 USUAL_STOP = "if that is usual for it, add the code to the adapter's `stop_exit_codes`"
@@ -298,7 +298,9 @@ class AdaptedSystem(Supervised):
         if isinstance(error.__cause__, Unsupported):
             errors = await asyncio.gather(*(_first_write(self.client_at(node.name, WRITE_S)) for node in self.layout))
             if all(each is not None and isinstance(each.__cause__, Unsupported) for each in errors):
-                raise Refused(f"{self.name} cannot be tested, since every node refuses to write for good: {error.code}")
+                raise Refused(
+                    f"{self.name} cannot be tested, since every node says writes are unsupported: {error.code}"
+                )
         return f"a write at {error.node} ended with {error.code}"
 
 

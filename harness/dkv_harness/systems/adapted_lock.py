@@ -29,7 +29,7 @@ class LockedRegisters:
     """A ``system.Client`` that changes in-memory registers while it holds the system's lock of the same name."""
 
     def __init__(self, registers: FencedRegisters, client: Client) -> None:
-        assert isinstance(client, AdaptedClient), "dkv has a client of its own for this workload"
+        assert isinstance(client, AdaptedClient), "this lock client is only for systems with an adapter"
         self.node: str | None = None
         self._registers, self._client = registers, client
 

@@ -201,7 +201,7 @@ class DkvSystem(Supervised):
     def roster(self) -> Roster:
         """The cluster's nodes and their addresses."""
         roster = self.run_dir.load()
-        assert roster is not None, "the system was started"
+        assert roster is not None, "the system was never started"
         return roster
 
     def client(self, timeout_s: float, make: MakeClient | None = None) -> DkvClient:

@@ -86,5 +86,5 @@ class LockClient(DkvClient):
             if done is None:
                 code = error.code if isinstance(error, LockLost) else as_outcome(error, self.node).code
                 raise NotApplied(code, self.node) from error
-        assert done is not None, "a change that neither was made nor failed"
+        assert done is not None, "a change neither succeeded nor failed"
         return done

@@ -223,7 +223,7 @@ class Supervised:
 
     async def _serving(self, wait: Callable[[subprocess.Popen[bytes]], None]) -> None:
         """Run ``wait``, which blocks until the cluster serves. Stop all processes on a HarnessError or cancellation."""
-        assert self._supervisor is not None, "launched before it is waited for"
+        assert self._supervisor is not None, "the supervisor was awaited before it was launched"
         try:
             await asyncio.to_thread(wait, self._supervisor)
             await self._refresh()

@@ -72,7 +72,7 @@ def test_an_order_that_makes_no_sense_changes_nothing(points, deaths, wanted, co
 
 
 def test_no_shell_passes_an_unknown_point(points):
-    with pytest.raises(AssertionError, match="no point"):
+    with pytest.raises(AssertionError, match="not a crash point"):
         points.hit("lunch")
 
 

@@ -213,6 +213,6 @@ def _members(target: Target) -> Sequence[Node]:
     system = target.system
     if isinstance(system, AdaptedSystem):
         return system.layout
-    assert isinstance(system, DkvSystem), "a system without an adapter is a build of dkv"
+    assert isinstance(system, DkvSystem), "the system is neither dkv nor one with an adapter"
     addresses = {int(node.name.removeprefix("n")): node.rest.rpartition(":") for node in system.roster.nodes}
     return [Node(number, host, int(port)) for number, (host, _, port) in addresses.items()]

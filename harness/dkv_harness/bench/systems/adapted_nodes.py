@@ -116,7 +116,7 @@ class AdaptedNodes(Contender):
     ) -> LoadResult:
         if self.wire is not None:
             return await closed_loop.load(self.wire, addresses, in_flight, connections, traffic, duration_s, once=once)
-        assert in_flight == connections, "an adapter's connection does one operation at a time"
+        assert in_flight == connections, "an adapter needs one connection for each operation in flight"
         targets = [self._node_at(addresses[number % len(addresses)]) for number in range(connections)]
         return await adapted_load.load(self.name, self.system.layout, targets, traffic, duration_s, once=once)
 

@@ -124,7 +124,7 @@ def assess(
 
 def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], steps_max: int) -> PromiseVerdict:
     """Check the promise ``asked``, which is weaker than linearizability, on operations not known to be linearizable."""
-    assert asked is not Promise.LINEARIZABLE, "the checker decides that one"
+    assert asked is not Promise.LINEARIZABLE, "standing_of is only for promises weaker than linearizability"
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     _judge_weaker(found, model, operations, steps_max, sessions=True)
     return found.standing
