@@ -67,10 +67,10 @@ async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None
         for service, each in endpoints.items()
     }
     with ExitStack() as unless_done:
-        raft = raft_socket or listen_again(config.raft.port, before.raft, partial(bind, hosts["raft"]))
+        raft = raft_socket or listen_preferring_last_port(config.raft.port, before.raft, partial(bind, hosts["raft"]))
         unless_done.callback(raft.close)
-        rest_port = await _serve_again(serve, hosts["rest"], config.rest.port, before.rest)
-        gossip = listen_again(
+        rest_port = await _serve_preferring_last_port(serve, hosts["rest"], config.rest.port, before.rest)
+        gossip = listen_preferring_last_port(
             config.gossip.port, before.gossip, lambda port: bind_gossip(GossipAddress(hosts["gossip"], port))
         )
         unless_done.callback(gossip.close)
@@ -81,7 +81,7 @@ async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None
     return Listeners(endpoints["rest"].told(ports.rest), endpoints["raft"].told(ports.raft), advertised, raft, gossip)
 
 
-async def _serve_again(serve: Serve, host: str, wanted: int, before: int) -> int:
+async def _serve_preferring_last_port(serve: Serve, host: str, wanted: int, before: int) -> int:
     if not wanted and before:
         with suppress(StartupError):
             return await serve(host, before)
@@ -166,7 +166,7 @@ def save_ports(path: Path, ports: Ports, files: Files = OS_FILES) -> None:
         log.warning("%s could not be written, which matters little: %s", path, error)
 
 
-def listen_again(wanted: int, before: int, listen: Callable[[int], T]) -> T:
+def listen_preferring_last_port(wanted: int, before: int, listen: Callable[[int], T]) -> T:
     """Call ``listen`` with port ``wanted``. If that is 0, try the previous port ``before`` first.
 
     Raises ``StartupError``.

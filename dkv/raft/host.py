@@ -187,13 +187,13 @@ class Host:
         self._active: list[_HostedGroup] = []
         """The groups that take part in the current turn."""
         self._up: dict[NodeId, None] = {}
-        self._working: dict[GroupId, int] = {}
+        self._background_jobs: dict[GroupId, int] = {}
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Inbound | _Call] = []
         self._inbox_bytes = 0
         self._awaiting_end: list[asyncio.Future[None]] = []
         """The futures that are resolved when a turn ends."""
-        self._again = False
+        self._needs_next_turn = False
         self._lingers = 0
         """The number of passes of the event loop for which the scheduled turn still waits."""
         self._phase = Phase.IDLE
@@ -248,7 +248,7 @@ class Host:
 
     async def remove(self, group: GroupId, error: DkvError) -> None:
         """Remove a group and fail its waiting operations with ``error``. On return nothing touches its files."""
-        while self._phase is not Phase.IDLE or self._working.get(group):
+        while self._phase is not Phase.IDLE or self._background_jobs.get(group):
             await self._end_of_turn()
         hosted = self._groups.pop(group)
         ours = [each for each in self._inbox if each.group == group]
@@ -331,12 +331,12 @@ class Host:
 
         ``remove`` waits for the background work of its ``group``.
         """
-        self._working[group] = self._working.get(group, 0) + 1
+        self._background_jobs[group] = self._background_jobs.get(group, 0) + 1
         future = self._threads.submit(work)
         future.add_done_callback(partial(self._on_work_finished, partial(self._done, group, done)))
 
     def _done(self, group: GroupId, done: Callable[[Any], None], outcome: Any) -> None:
-        self._working[group] -= 1
+        self._background_jobs[group] -= 1
         done(outcome)
 
     def _on_work_finished(self, done: Callable[[Any], None], future: Future[Any]) -> None:
@@ -423,7 +423,7 @@ class Host:
 
     def _schedule(self) -> None:
         if self._phase is not Phase.IDLE:
-            self._again = True
+            self._needs_next_turn = True
             if self._reads_handle is None and self._is_flushing:
                 self._reads_handle = self._loop.call_soon(self._serve_reads)
         elif self._turn_handle is None:
@@ -551,11 +551,11 @@ class Host:
         self._after_turn()
         for hosted in self._active:
             if hosted.has_work or hosted.replica.more_to_do():
-                hosted.has_work = self._again = True
+                hosted.has_work = self._needs_next_turn = True
             else:
                 hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
-        if self._again:
-            self._again = False
+        if self._needs_next_turn:
+            self._needs_next_turn = False
             self._schedule()
         elif self._turn_handle is None:
             self._arm(self._next_timer())

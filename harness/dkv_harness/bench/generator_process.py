@@ -110,13 +110,13 @@ def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None
     gc.collect()
     gc.disable()
     try:
-        report = uvloop.run(_working(work, job))
+        report = uvloop.run(_as_coroutine(work, job))
     except OSError as error:
         report = LoadResult(error=f"no load: {str(error) or 'the servers did not answer in time'}")
     sys.stdout.buffer.write(msgspec.msgpack.encode(report))
 
 
-async def _working(work: Callable[[Job], Awaitable[LoadResult]], job: Job) -> LoadResult:
+async def _as_coroutine(work: Callable[[Job], Awaitable[LoadResult]], job: Job) -> LoadResult:
     return await work(job)
 
 

@@ -75,10 +75,10 @@ class DepthFirst:
         self._bit: dict[int, int] = {}
         self._free: list[int] = []
         self._stages: list[_Stage] = []
-        self._mentioned = [-1] * len(problem.values)
+        self._needed_until = [-1] * len(problem.values)
         for index, need in enumerate(problem.need):
             if need >= 0:
-                self._mentioned[need] = max(self._mentioned[need], problem.deadline[index])
+                self._needed_until[need] = max(self._needed_until[need], problem.deadline[index])
         # Maps each class of equivalent actions to the (index, bit) of its members of unknown outcome, in order.
         self._equivalent: dict[int, list[tuple[int, int]]] = {}
         self._makers: dict[int, list[int]] = {}  # Maps a state to the classes in ``_equivalent`` that produce it.
@@ -171,7 +171,7 @@ class DepthFirst:
             stage = self._stage(done)
             if stage is None:
                 return Place(done, DEAD, 0, 0)
-            if not self._problem.stepped and self._mentioned[state] < stage.end:
+            if not self._problem.stepped and self._needed_until[state] < stage.end:
                 state = DEAD
             for index, bit in stage.observers:
                 if (need[index] == state) is (kind[index] is SEES):

@@ -36,8 +36,8 @@ def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
 
 def move_replica(cluster: Cluster, group: int, source: str, target: str) -> list[str]:
     survey, _ = _require_sharded(cluster, group)
-    order = {"group": group, "from": survey.member(source).name, "to": survey.member(target).name}
-    return _move(cluster, survey, order, f"the replica of group {group} from {source} to {target}")
+    request = {"group": group, "from": survey.member(source).name, "to": survey.member(target).name}
+    return _move(cluster, survey, request, f"the replica of group {group} from {source} to {target}")
 
 
 def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
@@ -66,11 +66,11 @@ def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
     return survey, survey.table
 
 
-def _move(cluster: Cluster, survey: Survey, order: Mapping[str, Any], what: str) -> list[str]:
+def _move(cluster: Cluster, survey: Survey, request: Mapping[str, Any], what: str) -> list[str]:
     assert survey.leader is not None, "a move was requested while group 1 has no leader"
     cluster.say(f"moving {what}")
     began = time.monotonic()
-    table = command(survey.leader.rest, "POST", MOVES, order, MOVE_S, cluster.credentials)
+    table = command(survey.leader.rest, "POST", MOVES, request, MOVE_S, cluster.credentials)
     sentences = [f"moved {what} in {time.monotonic() - began:.2f} s"]
     if table.balance and not table.settled:
         sentences.append("balancing is on, so the cluster now evens out by moving something else")

@@ -60,7 +60,7 @@ async def _sharded_table(world: World) -> Table:
     return table
 
 
-def _slots_order(world: World, table: Table, rng: random.Random) -> MoveRequest:
+def _draw_slot_move(world: World, table: Table, rng: random.Random) -> MoveRequest:
     """Draw a move of slots to another group, including one slot that clients are using.
 
     Clients use only a handful of the 256 slots, so a purely random choice would seldom hit one.
@@ -94,18 +94,18 @@ class Moves(ShardsKind):
     """Base of the faults that make one move after another for their whole duration, and at least one."""
 
     @abstractmethod
-    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         """Draw the next move. Raises Refused if there is nothing to move just now."""
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         async def move() -> str:
             table = await _sharded_table(world)
-            order = self.order(world, table, rng)
+            request = self.draw_move(world, table, rng)
             try:
-                await world.sharding.move(table.node, order.body)
+                await world.sharding.move(table.node, request.body)
             except Undecided:  # Another fault has interfered, which is what a run is meant to test.
-                return f"{order.words} {UNSEEN}"
-            return order.words
+                return f"{request.words} {UNSEEN}"
+            return request.words
 
         end = world.clock() + fault.duration_s
         done = [await retry_refused(world, move)]
@@ -121,8 +121,8 @@ class MoveSlots(Moves):
 
     name = "move-slots"
 
-    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
-        return _slots_order(world, table, rng)
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+        return _draw_slot_move(world, table, rng)
 
 
 class MoveReplica(Moves):
@@ -130,7 +130,7 @@ class MoveReplica(Moves):
 
     name = "move-replica"
 
-    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice([group for group in table.groups if group.id != HOME])
         free = [name for name in world.view.answering if name not in group.replicas]
         if not free or not group.replicas:
@@ -145,7 +145,7 @@ class MoveLeader(Moves):
 
     name, nodes_min = "move-leader", 2
 
-    def order(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice(table.groups)
         able = sorted(set(group.replicas) & set(world.view.answering) - {world.view.group_leaders.get(group.id)})
         if not able:
@@ -208,18 +208,18 @@ class KillInMove(Kill):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         async def choose() -> tuple[str, MoveRequest, str]:
             table = await _sharded_table(world)
-            order = _slots_order(world, table, rng)
-            victim = world.view.group_leaders.get(rng.choice((HOME, *order.groups)))
+            request = _draw_slot_move(world, table, rng)
+            victim = world.view.group_leaders.get(rng.choice((HOME, *request.groups)))
             if victim is None or victim in world.claims:
                 raise Refused("the chosen group has no known leader, or another fault has claimed its leader")
             world.claims[victim] = fault.number
-            return table.node, order, victim
+            return table.node, request, victim
 
         async def move() -> None:
             with suppress(Refused, Undecided):
-                await world.sharding.move(at, order.body)
+                await world.sharding.move(at, request.body)
 
-        at, order, victim = await retry_refused(world, choose)
+        at, request, victim = await retry_refused(world, choose)
         moving = asyncio.create_task(move())
         try:
             await world.sleep(fault.parameters["after_s"])
@@ -227,4 +227,4 @@ class KillInMove(Kill):
             await world.system.kill([victim])
         finally:
             moving.cancel()
-        return Injection((victim,), detail=f"{when} the request to move {order.words}", at_s=world.clock())
+        return Injection((victim,), detail=f"{when} the request to move {request.words}", at_s=world.clock())

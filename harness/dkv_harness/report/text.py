@@ -46,7 +46,7 @@ def render(recording: Recording) -> str:
     sections = [
         ("", head),
         ("run", table(summary.facts(recording))),
-        ("again", _again(recording)),
+        ("again", _rerun_lines(recording)),
         ("counts", table([(figure.label, figure.value, figure.note) for figure in summary.figures(recording)])),
         (
             "assumptions that did not hold",
@@ -75,7 +75,7 @@ def _wrapped(sentence: str) -> list[str]:
     return textwrap.wrap(clean(sentence), COLUMNS - 2)
 
 
-def _again(recording: Recording) -> list[str]:
+def _rerun_lines(recording: Recording) -> list[str]:
     typed = summary.command(recording)
     return [clean(summary.replay(recording))] + ([f"it was: {clean(typed)}"] if typed else [])
 

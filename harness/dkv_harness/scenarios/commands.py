@@ -73,7 +73,7 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
         plan,
         {"from": older.version} if older else {},
         node_command=options["node_command"],
-        again=_again(options),
+        again=_rerun_command(options),
         tls=tls,
         tokens=tokens,
         groups=options["groups"] or 1,
@@ -96,7 +96,7 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
     return present(out, run_to_end(Scenario(experiment, system, say).run(script)), [manifest.again], as_json)
 
 
-def _again(options: dict[str, Any]) -> str:
+def _rerun_command(options: dict[str, Any]) -> str:
     words = ["dkv-harness", "scenario", options["name"]]
     for name in ("older", "nodes", "groups", "replicas", "node_command"):
         if options[name] is not None:

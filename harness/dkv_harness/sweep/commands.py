@@ -67,7 +67,7 @@ def sweep(*, as_json: bool, **options: Any) -> int:
     else:
         shutil.rmtree(out)
     guilty = _exposing_crash(verdict, done)
-    again = _again(guilty, options) if guilty else None
+    again = _rerun_command(guilty, options) if guilty else None
     left_out = [] if options["only"] else findings.left_out(findings.chosen(options["points"]), crashes)
     run = str(out) if kept else None
     with results.writing("the verdict"):
@@ -139,7 +139,7 @@ def _exposing_crash(verdict: Verdict, done: Sequence[Finding]) -> Finding | None
     return findings.culprit(wrong[0], done) if wrong else None
 
 
-def _again(finding: Finding, options: dict[str, Any]) -> str:
+def _rerun_command(finding: Finding, options: dict[str, Any]) -> str:
     """Return the command that repeats just this crash."""
     command = ["dkv-harness", "sweep", "--only", finding.crash.name, "--nodes", str(options["nodes"])]
     if options["node_command"]:
