@@ -1,6 +1,6 @@
 """``GET /v1/watch``: streams changes as Server-Sent Events.
 
-A connection that begins a watch is taken away from the HTTP server for good. It becomes a ``Stream``, which has no task
+A connection that begins a watch never returns to the HTTP server. It becomes a ``Stream``, which has no task
 and no queue, and does not count as a request in flight. ``dkv.watch.watchers`` decides which stream gets which changes,
 and when. A *place* is a position in the history of changes, and a watch's *token* is a place encoded for the client.
 

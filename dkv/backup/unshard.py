@@ -96,7 +96,8 @@ def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
 def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
     """Return whether these groups together hold exactly one whole copy of each slot.
 
-    A slot in the middle of a move counts for its source, if it is frozen and whole there and the target still waits.
+    A moving slot counts for its source group if the source has stopped serving it (``FROZEN``) but has not begun to
+    drop its keys, and the target has not taken it over yet (``ARRIVING``).
     """
     counts = [sum(column) for column in zip(*(ownership.owned for ownership in holdings.values()), strict=True)]
     for source in holdings.values():

@@ -55,8 +55,8 @@ def is_change(command: bytes) -> bool:
 def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeId, ...]:
     """Return the voters that result from applying ``entries`` to ``base_voters``, in the order of their addition.
 
-    Applying a change twice is harmless. That is needed because the log's first two entries (its base) may be
-    configuration entries whose effect ``base_voters`` already includes.
+    Applying a change twice is harmless. That is needed because a log keeps up to two entries that its checkpoint
+    covers (see ``log``), so ``base_voters`` may already include their effect.
     """
     voters = dict.fromkeys(base_voters)
     for entry in entries:
@@ -71,8 +71,9 @@ def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeI
 
 
 def voters_at(base_voters: Sequence[NodeId], entries: Sequence[Entry], upto_index: int) -> tuple[NodeId, ...]:
-    """Return the voters as of ``upto_index``. ``entries`` must be consecutive, and ``base_voters`` are the voters just
-    before the first of them.
+    """Return the voters as of ``upto_index``.
+
+    ``entries`` must be consecutive. ``base_voters`` are the voters at their beginning, as in ``fold``.
     """
     first_index = entries[0].index
     assert upto_index >= first_index - 1, f"the voters at {upto_index} are forgotten, the log begins at {first_index}"

@@ -124,7 +124,7 @@ class _Reader:
 
     def _refuse_newer_format(self) -> None:
         for application, version in self._rows("SELECT * FROM pragma_application_id, pragma_user_version"):
-            # FORMAT_MAX + 1 is the format of ``log_database.marker``.
+            # This dkv writes FORMAT_MAX + 1 too, into the stub that replaces a migrated log (``log_database.marker``).
             if application == APPLICATION_ID and version > FORMAT_MAX + 1:
                 raise StartupError(f"{DATABASE} was written by a newer dkv (format {version}): use that version.")
 

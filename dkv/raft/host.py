@@ -188,6 +188,7 @@ class Host:
         """The groups that take part in the current turn."""
         self._up: dict[NodeId, None] = {}
         self._background_jobs: dict[GroupId, int] = {}
+        """The number of unfinished jobs of ``background``, by group."""
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Inbound | _Call] = []
         self._inbox_bytes = 0
@@ -327,7 +328,7 @@ class Host:
     def background(
         self, work: Callable[[], T], done: Callable[[T | Exception], None], group: GroupId = ALL_GROUPS
     ) -> None:
-        """Run ``work`` in a thread, then ``done`` with its result or exception between two turns.
+        """Run ``work`` in a thread. ``done`` gets its result or exception in step 1 of a later turn.
 
         ``remove`` waits for the background work of its ``group``.
         """
@@ -482,8 +483,8 @@ class Host:
         # The commit runs on the loop's thread, because handing it to another thread costs 6 to 10 % of the sets per
         # second. While the disk is slow it does run in a thread, so that connections and reads need not wait.
         started = self._clock.now()
-        # This measures the free space when that is due. Followers need it too, so that their logs start saving space in
-        # time.
+        # This measures the free disk space when that is due. Followers do so too, so that their replicas learn early
+        # that the disk is nearly full.
         self.space.room()
         if self.flush_times.is_slow(started):
             self._phase = Phase.WRITING

@@ -83,7 +83,9 @@ class Suspicion:
 
 
 class Moves(NamedTuple):
-    """Functions that distinguish a member that has moved from another member with its name, or from a copy of it.
+    """Functions for the case that a known name appears at another address.
+
+    They tell whether the member has moved, another member uses its name, or a copy of the member is running.
 
     ``identity_in(meta)`` returns the identity in a member's metadata, or "". ``ping(address, now, then)`` sends a ping
     for our own name to that address, and later calls ``then(answered, now)``.
@@ -224,11 +226,12 @@ class Claims:
         return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
 
     def _ping_former_address(self, former: NodeState, now: float) -> None:
-        """Handle a claim that places this member at another address: ping that address, and if it is silent, take over.
+        """Handle a claim that places this member at another address, by pinging that address.
 
-        An answer means that a copy of this member runs there, which is reported as a name conflict. Without the ping,
-        two running copies would raise their incarnations against each other forever. One ping at a time is enough,
-        because a claim that still stands arrives again.
+        If nothing answers, this member announces its own address with a higher incarnation. An answer means that a copy
+        of this member runs there, which is reported as a name conflict. Without the ping, two running copies would
+        raise their incarnations against each other forever. One ping at a time is enough, because a claim that still
+        stands arrives again.
         """
 
         def conclude(answered: bool, now: float) -> None:

@@ -6,7 +6,10 @@ open for ever, and each subset of them that may have taken effect is another con
 overwhelm it. This search follows one order at a time. If a valid order exists, it is usually found after little
 backtracking.
 
-It uses these of the numbered rules in ``search``:
+A *known* action is known to have succeeded, and its *deadline* is the position of its return in the history. A *change*
+is an action that does not only read.
+
+This search uses these of the numbered rules in ``search``:
 
 - Rule 1: an observer (an action that only reads) takes effect as soon as it can.
 - Rule 2: dead states, which no remaining action needs, are merged into one.
@@ -60,7 +63,7 @@ class _Stage(NamedTuple):
 class DepthFirst:
     """The depth-first search. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
-    ``problem`` must reach to the end of the history, and so have no ``horizon``.
+    ``problem`` must cover the history up to its end (``Problem.final``).
     """
 
     def __init__(self, problem: Problem, remembered_max: int = REMEMBERED_MAX) -> None:
@@ -75,7 +78,7 @@ class DepthFirst:
         self._bit: dict[int, int] = {}
         self._free: list[int] = []
         self._stages: list[_Stage] = []
-        self._needed_until = [-1] * len(problem.values)
+        self._needed_until = [-1] * len(problem.values)  # By state: the last deadline of an action that needs it.
         for index, need in enumerate(problem.need):
             if need >= 0:
                 self._needed_until[need] = max(self._needed_until[need], problem.deadline[index])

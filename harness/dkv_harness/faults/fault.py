@@ -1,9 +1,10 @@
 """``Fault``, one planned fault as data, and ``Kind``, the interface of every kind of fault.
 
-A kind draws its parameters from a seed, knowing only the number of nodes. Its targets are roles ("leader", "follower",
-"any", "all", or a node's name), which are resolved to nodes only when the fault is injected.
+A kind draws its parameters from a seed, knowing only the number of nodes. Its targets are roles (such as "leader",
+"follower" or "any") or names of nodes. A role is resolved to nodes only when the fault is injected.
 
-Invariant: a plan holds nothing that depends on how the run went. The records in faults.jsonl hold only such facts.
+Invariant: a plan holds nothing that depends on how the run went. What does depend on it, such as which nodes
+were hit and when, goes into faults.jsonl.
 """
 
 from __future__ import annotations
