@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dkv.errors import StartupError
-from dkv.node.listeners import Ports, listen_again, load_ports, save_ports
+from dkv.node.listeners import Ports, listen_preferring_last_port, load_ports, save_ports
 
 
 def test_ports_survive_a_restart(tmp_path: Path) -> None:
@@ -44,6 +44,6 @@ def test_who_was_given_no_port_keeps_the_one_it_had(wanted: int, before: int, ta
 
     if got is None:
         with pytest.raises(StartupError):
-            listen_again(wanted, before, listen)
+            listen_preferring_last_port(wanted, before, listen)
     else:
-        assert listen_again(wanted, before, listen) == got
+        assert listen_preferring_last_port(wanted, before, listen) == got
