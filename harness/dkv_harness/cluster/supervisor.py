@@ -151,6 +151,11 @@ class Supervisor:
             if self._run_dir.has_lock(self._lock):  # Otherwise the path may belong to a new cluster by now.
                 self._run_dir.control.unlink(missing_ok=True)
             server.close()
+            # asyncio closes its wake-up socket before it removes signal handlers, and a signal in between would put a
+            # traceback into the log. That is likely, because the testbed sends SIGTERM right after `down`.
+            loop.remove_signal_handler(signal.SIGCHLD)
+            loop.remove_signal_handler(signal.SIGTERM)
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
     async def _end_when_abandoned(self) -> None:
         """Kill the nodes and end once the run directory or the parent is gone.

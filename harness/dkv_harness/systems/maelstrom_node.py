@@ -250,7 +250,7 @@ class Router:
 async def run(name: str, nodes: Mapping[str, str], clients_address: str, data_dir: str, command: Sequence[str]) -> None:
     """Run the program and route its messages. When it ends, exit with its exit code."""
     # The whole process group gets SIGTERM. Ignore it here, so that the program has time to shut down.
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, lambda: None)
+    signal.signal(signal.SIGTERM, lambda number, frame: None)
     try:
         program = await asyncio.create_subprocess_exec(
             *command,

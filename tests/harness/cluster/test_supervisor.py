@@ -1,13 +1,18 @@
-"""Which command line starts a node of which system, where."""
+"""The command lines with which the supervisor starts nodes, and the supervisor's end."""
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from dataclasses import replace
 from itertools import pairwise
+from pathlib import Path
 
 import pytest
 from dkv_harness.cluster import roster
 from dkv_harness.cluster.roster import Place
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.supervisor import Home, command_line
 
 THREE = roster.new_roster(3, 0, ("dkv", "serve"))
@@ -66,3 +71,25 @@ def test_a_node_starts_where_it_lives() -> None:
     assert command[:4] == ["enter", "it", "dkv", "serve"]
     assert {"10.0.0.2:30002", "10.0.0.2:11002", "10.0.0.2:14002"} <= set(command)
     assert told_of(away, "n2", NEW) == ["10.0.0.1:11001"]
+
+
+SIGNALLED_WHILE_CLOSING = """
+import asyncio.selector_events, signal, sys
+from dkv_harness.cluster import supervisor
+
+loop, name = asyncio.selector_events.BaseSelectorEventLoop, sys.argv.pop()
+close = loop.close
+loop.close = lambda self: (close(self), signal.raise_signal(signal.Signals[name]))
+supervisor.main()
+"""
+"""Runs a supervisor that gets a signal after asyncio has closed its sockets, and before it removes its handlers."""
+
+
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGCHLD"])
+def test_a_signal_while_the_supervisor_ends_leaves_its_log_whole(tmp_path: Path, name: str) -> None:
+    # The only node stops the supervisor.
+    RunDir(tmp_path).save(roster.new_roster(1, 0, ("sh", "-c", "kill $PPID")))
+    command = [sys.executable, "-c", SIGNALLED_WHILE_CLOSING, "--dir", str(tmp_path), name]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stderr
+    assert [json.loads(line)["event"] for line in done.stderr.splitlines()] == ["started", "ended"]
