@@ -55,8 +55,8 @@ def is_change(command: bytes) -> bool:
 def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeId, ...]:
     """Return the voters that result from applying ``entries`` to ``base_voters``, in the order of their addition.
 
-    Applying a change twice is harmless. That is needed because a log keeps up to two entries that its checkpoint
-    covers (see ``log``), so ``base_voters`` may already include their effect.
+    Applying a change twice is harmless. That is needed because a log always begins with two entries that are kept
+    although a checkpoint covers them (its *base*, see ``log``). ``base_voters`` may already include their effect.
     """
     voters = dict.fromkeys(base_voters)
     for entry in entries:
