@@ -1,20 +1,48 @@
-"""The time that a leader writes into its entries: the state's clock, advanced by the leader's monotonic clock.
+"""The three clocks by which keys and locks expire, and how they relate.
 
 Wall clocks can be set, and no two machines agree. Times to live and the age of idempotency ids need only the time that
-has passed. So a leader continues from where the state's clock stood when this node last applied a batch.
+has passed, which is measured in three steps:
 
-Invariant: time in which no client could have renewed a key does not count. While the group has no leader, no node runs,
-or a machine sleeps, the state's clock stands still. So a key may live longer than its time to live, but never shorter.
+- *Monotonic time* is the machine's. Requests and their callers live by it.
+- *Time with a leader* (``LedTime``) is monotonic time, less the time in which this node knew of no leader with a
+  majority. No client could have renewed a key then.
+- *The log's time* is what leaders write into their entries. A leader continues from the newest entry of its log, at
+  the rate of its time with a leader (``LogClock``). The *state's clock* is the greatest time of any applied entry.
+
+Invariant: from one committed entry to any later one, the state's clock advances by no more than the monotonic time
+between their proposals. So a key may live longer than its time to live, but never shorter.
+
+The invariant says nothing of a node's estimate between entries. That estimate stands still while the node is paused or
+cut off, though another leader may go on. So a promise to a caller is counted from an entry, in monotonic time
+(``promise``).
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 MARK_STEP_MS: Final = 100
 """Marks (the times at which clients' calls begin, see ``idempotency``) are rounded down to multiples of this.
 Successive requests then have identical HTTP headers, whose parsed form a node caches (``dkv.api.heads``).
 """
+
+
+class Promise(NamedTuple):
+    """A lock is held for ``waited_s + ttl_s`` from when its request arrived, and ``ttl_s`` of that time is left."""
+
+    ttl_s: float
+    waited_s: float
+
+
+def promise(left_ms: int, *, arrived_at: float, submitted_at: float, now: float) -> Promise:
+    """Return what an answer may promise of a lock that has ``left_ms`` to go on the state's clock.
+
+    The state must include an entry that was proposed at ``submitted_at`` or later. All three times are monotonic. Both
+    results are rounded down to milliseconds, since the caller relies on their sum.
+    """
+    held_ms = int((submitted_at - arrived_at) * 1000) + left_ms - 1  # The entry's own time was rounded down too.
+    waited_ms = min(int((now - arrived_at) * 1000), held_ms)
+    return Promise((held_ms - waited_ms) / 1000, waited_ms / 1000)
 
 
 class LedTime:
@@ -63,12 +91,20 @@ class LogClock:
         if index != self._index:
             self._index = index
             if not leads:
-                self._ahead_ms = state_ms - int(now * 1000)
+                self.set(state_ms, now)
+
+    def set(self, time_ms: int, now: float) -> None:
+        """Continue from ``time_ms``, the time of an entry that was proposed before ``now``."""
+        self._ahead_ms = time_ms - int(now * 1000)
+
+    @property
+    def is_set(self) -> bool:
+        return self._ahead_ms is not None
 
     def time_ms(self, state_ms: int, now: float) -> int:
         """The time for the next entry, if this node leads.
 
-        If the state has no time yet, the caller passes the wall clock as ``state_ms``.
+        If the log has no time yet, the caller passes the wall clock as ``state_ms``.
         """
         now_ms = int(now * 1000)
         # A former leader's last entries may be applied after this leader began, and carry a later time.

@@ -538,6 +538,14 @@ class Replica(Generic[M]):
             return None if stands_still and not self._is_alone else self.me
         return self._library.leader if self.elections.hears_leader(now) else None
 
+    def last_unapplied_payload(self) -> bytes | None:
+        """Return the newest payload in the log, or None if this replica has applied it."""
+        for index in range(self._log.last_index, self.applied_index, -1):
+            command = self._log.entry(index).command
+            if command[0] == m.REGULAR:
+                return command[1:]
+        return None
+
     def led_until(self, now: float) -> float:
         """Return the time until which the group counts as having a leader with a majority, if no further message
         arrives.

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from dkv.errors import DkvError
-from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.commands import Batch, Command, Op, decode_batch, encode_batch
 from dkv.kv.log_clock import LedTime, LogClock
 from dkv.kv.state_machine import KeyValue
 from dkv.runtime.clock import NEVER, Clock
@@ -25,9 +25,12 @@ entries, each of which keeps the node busy for some milliseconds. The pause lets
 CLOCK_RETRY_S: Final = 0.1
 """The pause after a refused ``CLOCK`` entry, which must not be retried in every turn."""
 
-CLOCK_PERIOD_MS: Final = 60_000
-"""While any key has a time to live, the time is written to the log at least this often. Time that is not in the log is
-lost when all nodes restart, and in a quiet store a key would live that much longer with each restart.
+CLOCK_PERIOD_MS: Final = 1000
+"""While any key or lock has a time to live, the time is written to the log at least this often.
+
+A node that restarts knows only the time that is in the log, and continues from there if it comes to lead. So a restart
+can prolong a key by this much. The period is shorter than any series of restarts leaves a leader, or no time would be
+written at all.
 """
 
 CONTACT_CHECK_S: Final = 0.02
@@ -45,6 +48,8 @@ class Timekeeper:
         self._clock, self._wall_ms = clock, wall_ms
         self._log_clock, self._led_time = LogClock(), LedTime(clock.now())
         self._check_contact_at = -NEVER
+        self._led_term = 0
+        """The last term in which this node has led."""
         self._has_asked = False
         self._paused_until = -NEVER
 
@@ -54,11 +59,27 @@ class Timekeeper:
         if now >= self._check_contact_at:
             self._check_contact_at = now + CONTACT_CHECK_S
             self._led_time.run_until(replica.led_until(now), now)
-        self._log_clock.follow(machine.applied_index, machine.clock_ms, self._led_time.at(now), leads=replica.is_leader)
+        led_now, leads = self._led_time.at(now), replica.is_leader
+        if leads and replica.term != self._led_term:
+            self._led_term = replica.term
+            self._take_over(replica, led_now)
+        self._log_clock.follow(machine.applied_index, machine.clock_ms, led_now, leads=leads)
+
+    def _take_over(self, replica: Replica[KeyValue], led_now: float) -> None:
+        """As a new leader, continue from the log's newest entry, even if that entry is not applied yet.
+
+        Its proposer may have been behind this node's estimate, and may have granted a lock by its own time.
+        """
+        machine, payload = replica.machine, replica.last_unapplied_payload()
+        self._log_clock.follow(machine.applied_index, machine.clock_ms, led_now, leads=False)
+        if payload is not None:
+            self._log_clock.set(max(machine.clock_ms, decode_batch(payload).time_ms), led_now)
 
     def time_ms(self, replica: Replica[KeyValue], now: float) -> int:
         """The time for an entry that is proposed now."""
-        return self._log_clock.time_ms(replica.machine.clock_ms or self._wall_ms(), self._led_time.at(now))
+        state_ms = replica.machine.clock_ms
+        is_first = not state_ms and not self._log_clock.is_set
+        return self._log_clock.time_ms(self._wall_ms() if is_first else state_ms, self._led_time.at(now))
 
     def due(self, replica: Replica[KeyValue]) -> float:
         """When the next ``CLOCK`` entry is due, in monotonic seconds."""

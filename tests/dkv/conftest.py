@@ -110,6 +110,9 @@ class MemoryReplica:
 
     def release(self) -> None: ...
 
+    def last_unapplied_payload(self) -> bytes | None:
+        return None
+
     def led_until(self, now: float) -> float:
         return now if self.leader is None else float("inf")
 

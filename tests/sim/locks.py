@@ -16,7 +16,8 @@ from dkv.client.calls import Call
 from dkv.client.locks import GrantReply, Steps, Tenure, Terms
 from dkv.errors import DkvError, Locked, LockLost, UnknownOutcome
 from dkv.kv.commands import Code, Command, Result
-from dkv.kv.locks import lock, renew_lock, revoke_lock, unlock
+from dkv.kv.locks import Lock, lock, renew_lock, revoke_lock, unlock
+from dkv.kv.log_clock import promise
 from dkv.store.locks import PLACE_S
 from tests.sim.clients import Reply, marked
 from tests.sim.node import Node
@@ -196,7 +197,10 @@ class Exchange:
         return lock("jobs", query["id"], ttl_ms, wait_ms=wait_ms, command_id=self.command_id)
 
     def _serve(self, node: Node, attempt: int) -> None:
-        arrived = self.yard.world.clock.time
+        self._write(node, marked(self._command(), self._mark), attempt, self.yard.world.clock.time)
+
+    def _write(self, node: Node, command: Command, attempt: int, arrived: float) -> None:
+        submitted = self.yard.world.clock.time
 
         def done(results: list[Result] | None, error: DkvError | None) -> None:
             if attempt != self._attempt:
@@ -209,26 +213,31 @@ class Exchange:
                 self._end(None, UnknownOutcome("The mark has expired."))
             elif results[-1].code is Code.LOCK_LOST:
                 self._end(None, LockLost("The node says so."))
+            elif (held := self._own_lock(node)) is None:
+                self._wait(node, attempt, arrived)
             else:
-                self._look(node, attempt, arrived)
+                left_ms, now = held.holder.until_ms - node.replica.machine.clock_ms, self.yard.world.clock.time
+                told = GrantReply(held.token, *promise(left_ms, arrived_at=arrived, submitted_at=submitted, now=now))
+                self.yard.later(REPLY_S, lambda: self._end(told, None) if attempt == self._attempt else None)
 
-        node.propose([marked(self._command(), self._mark)], Reply(done))
+        node.propose([command], Reply(done))
 
-    def _look(self, node: Node, attempt: int, arrived: float) -> None:
-        """Whether the lock is whose who asks, until it is."""
+    def _own_lock(self, node: Node) -> Lock | None:
+        machine = node.replica.machine
+        found = machine.locks.get("jobs", machine.clock_ms)
+        return found if found is not None and found.holder.id == self.query["id"] else None
+
+    def _wait(self, node: Node, attempt: int, arrived: float) -> None:
+        """Wait until the lock passes to the worker, and claim it."""
         world = self.yard.world
         if attempt != self._attempt:
             return
         if not node.alive or not node.replica.is_leader:
             self.send()
-            return
-        machine = node.replica.machine
-        found = machine.locks.get("jobs", machine.clock_ms)
-        if found is not None and found.holder.id == self.query["id"] and node.me not in world.paused:
-            left_s = max(0, found.holder.until_ms - node.time_ms()) / 1000
-            told = GrantReply(found.token, left_s, world.clock.time - arrived)
-            self.yard.later(REPLY_S, lambda: self._end(told, None) if attempt == self._attempt else None)
+        elif (held := self._own_lock(node)) is not None and node.me not in world.paused:
+            claim = renew_lock("jobs", held.holder.id, self._command().ttl_ms, held.token)
+            self._write(node, claim, attempt, arrived)
         elif world.clock.time > arrived + ATTEMPT_S - 0.1:
             self._end(None, Locked("Somebody else has it."))
         else:
-            world.clock.after(LOOK_S, lambda: self._look(node, attempt, arrived))
+            world.clock.after(LOOK_S, lambda: self._wait(node, attempt, arrived))

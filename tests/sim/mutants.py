@@ -33,6 +33,7 @@ from dkv.raft.membership_change import Changes
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.read_index import Readers, ReadRounds
 from dkv.raft.replica import Replica
+from dkv.store.timekeeper import Timekeeper
 from tests.sim import node as simulated
 from tests.sim.disk import Disk, MemoryCheckpoint, MemorySink
 from tests.sim.node import Node
@@ -180,6 +181,7 @@ MUTANTS = (
     Mutant("an id is kept with its mark", "tcp", ((IdempotencyTable, "note_mark", lambda s, mark: None),)),
     Mutant("a checkpoint has the floor of marks", "tcp", ((IdempotencyTable, "horizon", HorizonBlock()),)),
     Mutant("a leader goes on from the state's clock", "tcp", ((Node, "time_ms", Node.wall_ms),)),
+    Mutant("a new leader takes the time of its newest entry", "tcp", ((Timekeeper, "_take_over", lambda *_: None),)),
 )
 
 

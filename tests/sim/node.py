@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dkv.kv.commands import Batch, Command, encode_batch
-from dkv.kv.log_clock import LedTime, LogClock, MarkClock
+from dkv.kv.log_clock import MarkClock
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.flush_times import FlushTimes
@@ -15,6 +15,7 @@ from dkv.raft.messages import OF_READS, Message, decode
 from dkv.raft.options import Options
 from dkv.raft.replica import Replica
 from dkv.store.scans import HeldStates
+from dkv.store.timekeeper import Timekeeper
 from tests.sim.disk import Disk
 
 if TYPE_CHECKING:
@@ -47,8 +48,7 @@ class Node:
         self._scheduled = self._needs_turn = False
         self._inbox: list[tuple[NodeId, bytes]] = []
         self._proposals: list[tuple[Sequence[Command], Ticket]] = []
-        self._log_clock, self._mark_clock = LogClock(), MarkClock()
-        self._led_time = LedTime(world.clock.time)
+        self._timekeeper, self._mark_clock = Timekeeper(world.clock, self.wall_ms), MarkClock()
         self.flush_times = FlushTimes()
         self.slow_disk = False
         self._last_index = 0
@@ -109,8 +109,7 @@ class Node:
 
     def time_ms(self) -> int:
         """As the store tells it to an entry."""
-        now = self._led_time.at(self.world.clock.time)
-        return self._log_clock.time_ms(self.replica.machine.clock_ms or self.wall_ms(), now)
+        return self._timekeeper.time_ms(self.replica, self.world.clock.time)
 
     def mark(self) -> int:
         """As the store tells it to a client."""
@@ -125,12 +124,14 @@ class Node:
         inbox, self._inbox = self._inbox, []
         for sender, data in inbox:
             self.replica.receive(sender, decode(data))
-        machine, leads, now = self.replica.machine, self.replica.is_leader, self.world.clock.time
-        self._led_time.run_until(self.replica.led_until(now), now)
-        self._log_clock.follow(machine.applied_index, machine.clock_ms, self._led_time.at(now), leads=leads)
+        now = self.world.clock.time
+        self._timekeeper.follow(self.replica)
         proposals, self._proposals = self._proposals, []
         for commands, ticket in proposals:
-            self.replica.propose(encode_batch(Batch(self.time_ms(), list(commands))), ticket)
+            payload = encode_batch(Batch(self.time_ms(), list(commands)))
+            if self.replica.is_leader:
+                self.world.truth.times.proposed(payload, now)
+            self.replica.propose(payload, ticket)
         self.replica.tick()
         self._leave_early()
         self._busy = True

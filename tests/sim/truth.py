@@ -29,6 +29,30 @@ class Write:
     acknowledged_at: float
 
 
+class Times:
+    """Checks the invariant of ``dkv.kv.log_clock``: between two entries, the log's time never outruns real time."""
+
+    ROUNDING_MS = 2
+
+    def __init__(self) -> None:
+        self._proposed_ms: dict[bytes, list[float]] = {}
+        self._clock_ms = 0
+        self._least_lead = (float("inf"), 0)
+        """The least by which the state's clock was ahead of real time at any entry, and that entry's index."""
+
+    def proposed(self, payload: bytes, now: float) -> None:
+        self._proposed_ms.setdefault(payload, []).append(now * 1000)
+
+    def committed(self, index: int, payload: bytes) -> None:
+        """Call in the log's order. A payload that was proposed twice gets the benefit of the doubt."""
+        self._clock_ms = max(self._clock_ms, decode_batch(payload).time_ms)
+        if times_ms := self._proposed_ms.get(payload):
+            lead_ms, since = self._least_lead
+            if (gain_ms := self._clock_ms - times_ms[-1] - lead_ms) > self.ROUNDING_MS:
+                raise Violation(f"from entry {since} to {index} the log's time gained {gain_ms:.0f} ms on real time")
+            self._least_lead = min(self._least_lead, (self._clock_ms - times_ms[0], index))
+
+
 @dataclass
 class Truth:
     """Everything that the world has seen."""
@@ -46,6 +70,7 @@ class Truth:
     newest_acknowledged: dict[str, int] = field(default_factory=dict)
     newest_read: dict[str, int] = field(default_factory=dict)
     reads: int = 0
+    times: Times = field(default_factory=Times)
 
     def applied(self, node: NodeId, index: int, payload: bytes, results: list[Result]) -> None:
         """State Machine Safety: one command an index, everywhere (Raft Figure 3)."""
@@ -55,6 +80,7 @@ class Truth:
                 raise Violation(f"{node} applied something else at {index} than was applied there before")
             return
         self.payloads[index] = payload
+        self.times.committed(index, payload)
         for command, result in zip(decode_batch(payload).commands, results, strict=True):
             if result.code is Code.MARK_EXPIRED:
                 continue

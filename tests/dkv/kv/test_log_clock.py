@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dkv.kv.log_clock import LedTime, LogClock
+from dkv.kv.log_clock import LedTime, LogClock, promise
 
 WALL_MS = 1_790_000_000_000
 HOUR_MS = 3_600_000
@@ -102,3 +102,12 @@ def test_led_time_never_runs_backwards_or_faster_than_time() -> None:
         assert -1e-9 <= led.at(now) - before <= step_s + 1e-9
         before = led.at(now)
     assert 0 < before < now / 2
+
+
+@pytest.mark.parametrize(
+    ("submitted_at", "now", "ttl_s", "waited_s"),
+    [(10.0, 10.25, 2.749, 0.25), (30.0, 30.5, 2.499, 20.5), (10.0, 16.0, 0.0, 2.999)],
+    ids=["at once", "after a wait", "after a pause that outlasts the lock"],
+)
+def test_a_promise_counts_from_the_entry_however_late_the_answer_is(submitted_at, now, ttl_s, waited_s) -> None:
+    assert promise(3000, arrived_at=10.0, submitted_at=submitted_at, now=now) == (ttl_s, waited_s)
