@@ -2,8 +2,11 @@
 
 from importlib.machinery import PathFinder
 
-__version__ = "0.8.0.dev0"
+__version__ = "0.9.0.dev0"
 """The only definition of the version. Package metadata, gossip, ``/status``, metrics and run manifests use it."""
+
+FEATURE_LEVEL = 7
+"""The highest feature level (``dkv.kv.features``) that this version supports, and so its newest format of the log."""
 
 FORM = "plain" if PathFinder.find_spec("hot__mypyc", __path__) is None else "compiled"
 """"compiled" if the library that ``dkv/build.py`` compiles from the hot modules is installed, and otherwise "plain"."""

@@ -188,6 +188,13 @@ class MarkExpired(DkvError):
     default_outcome = Outcome.UNKNOWN
 
 
+class AnswerLost(DkvError):
+    """A get of a repeated batch read a value that has changed since, so its first answer cannot be given again. The
+    batch's writes took effect once."""
+
+    code, status = "ANSWER_LOST", 410
+
+
 class PreconditionFailed(DkvError):
     """The key is not as an ``If-Match`` or ``If-None-Match`` header asks."""
 

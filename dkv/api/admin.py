@@ -153,7 +153,7 @@ class AdminRoutes:
         body = await exchange.body()
         request = decoded(_transfer, body, '{"target": "n2"}') if body else TransferRequest()
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.mutates = True
+        exchange.progress.is_submitted = True
         return self._envelope.json(exchange, _shown(await self._operations.transfer(request.target, deadline)))
 
     async def join(self, exchange: Exchange) -> Response:
@@ -161,13 +161,13 @@ class AdminRoutes:
         example = '{"identity", "name", "rest", "raft", "version"}'
         request = decoded(_join, await exchange.body(), example)
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.mutates = True
+        exchange.progress.is_submitted = True
         return self._envelope.json(exchange, await self._operations.join(request, deadline))
 
     async def leave(self, exchange: Exchange) -> Response:
         """``POST /leave``: answers once the cluster has removed this node."""
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.mutates = True
+        exchange.progress.is_submitted = True
         try:
             await self._operations.leave(deadline)
         except NotLeader:  # If it were redirected or forwarded, this request would make the leader leave.
@@ -180,7 +180,7 @@ class AdminRoutes:
         if not name:
             raise BadRequest("DELETE /nodes/NAME needs the name of a node; GET /nodes lists them.")
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.mutates = True
+        exchange.progress.is_submitted = True
         await self._operations.remove(name, deadline)
         return self._envelope.json(exchange, {"node": name, "removed": True})
 

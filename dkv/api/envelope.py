@@ -4,7 +4,7 @@ Invariants:
 
 - Every status except 2xx and 304 has a JSON body with ``error``, ``code``, ``outcome``, ``retryable``, ``request_id``,
   and ``leader`` if it is known. No 2xx contains an error, except in the last event of a watch.
-- A request that has not tried to change anything never has the outcome ``unknown``.
+- The ``outcome`` follows from how far the request got (``dkv.protocol.progress``).
 - No reply may be cached, since a cache would answer linearizable reads with stale values.
 """
 
@@ -21,7 +21,7 @@ from dkv import slots
 from dkv.api.events import is_event_source, put_off
 from dkv.api.exchange import Exchange
 from dkv.api.response import EVENTS, JSON, Response
-from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Outcome, Unauthorized, WrongCluster
+from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Unauthorized, WrongCluster
 from dkv.kv.log_clock import MARK_STEP_MS
 from dkv.protocol import marks
 from dkv.protocol.levels import Level
@@ -94,6 +94,7 @@ class Envelope:
 
     def error(self, exchange: Exchange, error: DkvError, extra: str = "") -> Response:
         """Make the response for an error, with the ``extra`` header lines."""
+        error = exchange.progress.judge(error)
         if isinstance(error, NotLeader) and not self._leads_elsewhere(error.leader):
             error = NoLeader("This node is not the leader, and does not know yet which one is. Nothing was done.")
         if error.retryable and is_event_source(exchange) and not isinstance(error, WrongCluster):
@@ -101,7 +102,7 @@ class Envelope:
         document: dict[str, Any] = {
             "error": error.message,
             "code": error.code,
-            "outcome": error.outcome if exchange.mutates else Outcome.NOT_APPLIED,
+            "outcome": exchange.progress.outcome_of(error),
             "retryable": error.retryable,
             "request_id": exchange.request_id,
         }

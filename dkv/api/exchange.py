@@ -15,6 +15,7 @@ from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_quer
 from dkv.errors import BadRequest, SlowRequest
 from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, marks, pipelining
+from dkv.protocol.progress import Progress
 from dkv.runtime.counters import RouteMeter
 
 # With istr, header lookups need not fold the name's case again.
@@ -65,7 +66,7 @@ class Exchange:
     - ``argument``: the rest of the path after a route's prefix, still percent-encoded.
     - ``meter``: the metrics of the request's route, once that is known.
     - ``content``: the body, once it has arrived.
-    - ``mutates``: set before anything is done that may take effect. Until then every failure is ``not_applied``.
+    - ``progress``: how far the request has got, which decides the outcome of a failure.
     - ``scheme``: "http" or "https", as the client connected. A redirect uses the same scheme.
     - ``waited_s``: the time spent waiting for another client's lock, which does not count as this node's latency.
     - ``may_wait_s``: the limit for that wait.
@@ -80,8 +81,8 @@ class Exchange:
         "may_wait_s",
         "meter",
         "method",
-        "mutates",
         "parameters",
+        "progress",
         "query",
         "request_id",
         "reserved_bytes",
@@ -103,7 +104,7 @@ class Exchange:
         self.query = ""
         self.argument = ""
         self.parameters = _NO_PARAMETERS
-        self.mutates = False
+        self.progress = Progress()
         self.content: bytes | None = None
         self.reserved_bytes = 0
         self.waited_s = 0.0

@@ -102,11 +102,14 @@ class Forwarder:
                 outcome=Outcome.NOT_APPLIED,
                 leader=leader,
             )
+        # A request with ``Expect`` is forwarded before its body was looked at, so only its method can show a read.
+        is_unseen = exchange.content is None and exchange.method not in ("GET", "HEAD")
         body, waits = await exchange.body(), exchange.may_wait_s > 0
         if waits and self._waiting >= WAITING_MAX:
             text = f"{WAITING_MAX} requests wait for locks by way of this node. Nothing was sent; ask the leader."
             raise Busy(text, leader=leader)
         self._waiting += waits
+        exchange.progress.is_submitted |= is_unseen
         try:
             async with asyncio.timeout(remaining_s):
                 proxied = self._proxy(exchange, leader, node, body, remaining_s)

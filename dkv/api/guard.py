@@ -179,7 +179,10 @@ class Guard:
 
         The name keeps the ids of different tokens apart. All root tokens share one name. The mark is the request's
         ``X-DKV-Mark``. Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+
+        Every write passes through here, so from here on the request counts as submitted.
         """
+        exchange.progress.is_submitted = True
         name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
         header = exchange.headers.get(MARK)
         if header is not None and any([each.id for each in commands]):  # noqa: C419 - faster for a single command

@@ -27,6 +27,7 @@ from dkv.errors import (
     Forbidden,
     InternalError,
     NotLeader,
+    Outcome,
     Timeout,
     TlsRequired,
     Unauthorized,
@@ -133,7 +134,7 @@ class Handling:
         """
         if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
             return False
-        if exchange.header(FORWARDED_BY) is not None:
+        if exchange.header(FORWARDED_BY) is not None or exchange.progress.outcome_of(error) is Outcome.UNKNOWN:
             return False
         if "forward" in exchange.parameters:
             return exchange.flag("forward")
@@ -151,8 +152,8 @@ class Handling:
             _logger.critical("broken invariant", exc_info=error, extra={"request_id": exchange.request_id})
             self._on_fatal(error)
             return self._envelope.error(exchange, InternalError("This node found itself broken, and stops."))
-        if isinstance(error, ConnectionError):  # The client disconnected while sending, and will not see this reply.
-            return self._envelope.error(exchange, BadRequest("The connection was closed."))
+        if isinstance(error, ConnectionError):  # A client that has closed only its own side still reads this reply.
+            return self._envelope.error(exchange, BadRequest("The connection was closed.", outcome=Outcome.UNKNOWN))
         if isinstance(error, TimeoutError):
             return self._envelope.error(exchange, Timeout("The request took too long."))
         return self._bug(exchange, error)

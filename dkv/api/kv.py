@@ -31,6 +31,7 @@ from dkv.api.replies import (
 )
 from dkv.api.response import BYTES, TEXT, Response
 from dkv.api.routes import Handler, Need, Resource
+from dkv.kv import batch_reads, features
 from dkv.kv.commands import Command, Op, Result
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
@@ -121,8 +122,7 @@ class KeyValueRoutes:
         """
         keys = self._store.keys
         if isinstance(plan, WritePlan):  # A batch with gets is not pipelined: its reply could be of any size.
-            has_gets = plan.is_batch and any(command.op is _GET for command in plan.commands)
-            return None if has_gets else keys.write_queue(plan.commands, group)
+            return None if plan.has_gets else keys.write_queue(plan.commands, group)
         if plan.forms is not None and any(form.meta for form in plan.forms):
             return None
         level, is_sharded = plan.level, (plan.min_index > 0 or plan.level is _WEAK) and keys.view().shards > 0
@@ -150,7 +150,8 @@ class KeyValueRoutes:
         """Check the token's rights, and return the commands as they go into the log. Raises ``Forbidden``."""
         if not exchange.grant.is_admin:
             check_commands(exchange.grant, plan.commands)
-        exchange.mutates = True
+        if plan.has_gets and features.level_in(self._store.keys.system()) >= features.REMEMBERED_READS:
+            return self._guard.scoped(exchange, batch_reads.identified(plan.commands))
         return self._guard.scoped(exchange, plan.commands)
 
     def respond(self, exchange: Exchange, plan: Plan, outcome: Any) -> Response:
@@ -161,7 +162,8 @@ class KeyValueRoutes:
 
     def _written(self, exchange: Exchange, plan: WritePlan, results: Sequence[Result]) -> Response:
         if plan.is_batch:
-            rows = batch_replies(plan.commands, results, plan.forms)
+            ends = batch_reads.with_own_writes(plan.commands, results) if plan.has_gets else results
+            rows = batch_replies(plan.commands, ends, plan.forms)
             check_reply_size(rows, applied=True)
             return self._envelope.reply(exchange, encode(rows))
         (command,), (result,) = plan.commands, results

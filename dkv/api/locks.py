@@ -5,14 +5,21 @@ up to ``wait`` seconds for it. It returns a fencing ``token``, or 409 ``LOCKED``
 that ``token`` only renews the lock. ``DELETE`` releases the lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets
 an admin revoke another client's lock.
 
-Invariant: a reply says how much longer the client holds the lock (``ttl``), and how long the request spent at this node
-(``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds the
-lock.
+Invariants:
+
+- A reply says how much longer the client holds the lock (``ttl``), and how long the request spent at this node
+  (``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds
+  the lock. Both count from the request's own last entry (``dkv.kv.log_clock.promise``).
+- What this node writes on behalf of a request, a claim or a release, takes nothing away from another request of the
+  same client (``_Overlap``).
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
@@ -29,6 +36,7 @@ from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost
 from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
+from dkv.kv.log_clock import promise
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import Clock
 from dkv.store.locks import PLACE_S
@@ -103,6 +111,20 @@ class HeldReply(msgspec.Struct, gc=False):
     waited: float
 
 
+@dataclass(slots=True)
+class _Overlap:
+    """One client's requests for one lock that overlap in time at this node, as when the client gives up and asks again.
+
+    Only these can be promised something before an entry that one of them proposes. A request that comes later has a
+    later entry, and is answered by the state after it.
+    """
+
+    open: int = 0
+    begun: int = 0
+    ttl_ms: int = 0
+    """The longest time to live that any of them has asked for."""
+
+
 class LockRoutes:
     """The handlers of the routes for locks."""
 
@@ -111,6 +133,7 @@ class LockRoutes:
     ) -> None:
         self._store, self._envelope, self._admission, self._clock = store, envelope, admission, clock
         self._guard, self._timeout_s = guard, limits.request_timeout_s
+        self._overlaps: dict[tuple[str, str], _Overlap] = {}
 
     def resources(self) -> list[Resource]:
         by_name = {"GET": self._get, "PUT": self._put, "DELETE": self._delete}
@@ -183,7 +206,25 @@ class LockRoutes:
         exchange.parse_parameters(PUT_PARAMETERS)
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
-        ttl_ms, token = _ttl_ms(exchange), exchange.integer("token")
+        ttl_ms = _ttl_ms(exchange)
+        with self._overlapping(name, id, ttl_ms) as overlap:
+            return await self._ask_or_renew(exchange, name, id, ttl_ms, overlap)
+
+    @contextmanager
+    def _overlapping(self, name: str, id: str, ttl_ms: int) -> Iterator[_Overlap]:
+        overlap = self._overlaps.setdefault((name, id), _Overlap())
+        overlap.open += 1
+        overlap.begun += 1
+        overlap.ttl_ms = max(overlap.ttl_ms, ttl_ms)
+        try:
+            yield overlap
+        finally:
+            overlap.open -= 1
+            if not overlap.open:
+                del self._overlaps[name, id]
+
+    async def _ask_or_renew(self, exchange: Exchange, name: str, id: str, ttl_ms: int, overlap: _Overlap) -> Response:
+        token = exchange.integer("token")
         wait_s = exchange.may_wait_s = _wait_s(exchange)
         deadline = exchange.deadline(self._timeout_s)
         command_id = exchange.header(IDEMPOTENCY_KEY) or ""
@@ -199,21 +240,27 @@ class LockRoutes:
         command = locks.lock(name, id, ttl_ms, label=label, wait_ms=queue_ms, command_id=command_id)
         if wait_s:
             self._store.keys.locks().check_room()
-        exchange.mutates = True
+        submitted_at = self._clock.now()
         await self._write(exchange, command, deadline)
+        exchange.progress.took_effect("The lock, or a place in its queue, may be yours; ask again under the same id.")
         lock = await self._awaited(exchange, name, id, until)
-        if exchange.waited_s and exchange.is_abandoned:
-            if not self._store.keys.locks().is_awaited(name, id):  # The client is gone, so pass the lock on now.
-                await self._write(exchange, locks.unlock(name, id), self._clock.now() + self._timeout_s)
-                raise Locked(
-                    f"Lock {shown(name)} was passed on, because this client had closed its side of the connection "
-                    "while it waited. Keep the connection open until the answer."
-                )
-        elif lock.holder.until_ms - self._store.keys.time_ms() <= locks.UNCLAIMED_MS < ttl_ms:
-            # A lock that passes to a waiter lasts only ``UNCLAIMED_MS``. Renew it, to give the client its full ttl.
-            claim = locks.renew_lock(name, id, ttl_ms, lock.token)
-            return await self._renew(exchange, claim, self._clock.now() + self._timeout_s)
-        return self._held(exchange, name, lock)
+        if not exchange.waited_s and not self._store.keys.locks().left_ms(lock) <= locks.UNCLAIMED_MS < ttl_ms:
+            return self._held(exchange, name, lock, submitted_at)
+        return await self._claim(exchange, name, lock, overlap)
+
+    async def _claim(self, exchange: Exchange, name: str, lock: Lock, overlap: _Overlap) -> Response:
+        """Renew a lock that has passed to a waiter, which gives it its full time. If the waiter is gone, pass it on."""
+        # Only a leader's write enters the log at once. One that waited for an election could follow a later grant.
+        self._store.keys.locks().check_leader()
+        id, deadline = lock.holder.id, self._clock.now() + self._timeout_s
+        if not (exchange.waited_s and exchange.is_abandoned):
+            return await self._renew(exchange, locks.renew_lock(name, id, overlap.ttl_ms, lock.token), deadline)
+        if overlap.begun == 1:
+            await self._write(exchange, locks.unlock(name, id), deadline)
+        raise Locked(
+            f"Lock {shown(name)} was passed on, because this client had closed its side of the connection while it "
+            "waited. Keep the connection open until the answer."
+        )
 
     async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
         """Wait until ``id`` holds the lock, at most until the time ``until``, and return the lock.
@@ -236,12 +283,12 @@ class LockRoutes:
         return lock
 
     async def _renew(self, exchange: Exchange, command: Command, deadline: float) -> Response:
-        exchange.mutates = True
+        submitted_at = self._clock.now()
         result = await self._write(exchange, command, deadline)
         lock = self._store.keys.locks().get(command.key)
         if result.code is Code.LOCK_LOST or lock is None or lock.token != command.cas:
             raise _lost(command.key, command.cas)
-        return self._held(exchange, command.key, lock)
+        return self._held(exchange, command.key, lock, submitted_at)
 
     async def _delete(self, exchange: Exchange) -> Response:
         """``DELETE /v1/locks/{lock}?id=``. Releasing a lock that is not held is no error, so retries are safe."""
@@ -249,7 +296,6 @@ class LockRoutes:
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
         command = locks.unlock(name, id, exchange.header(IDEMPOTENCY_KEY) or "")
-        exchange.mutates = True
         result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
         return self._envelope.reply(exchange, encode(FreedReply(name, result.found)))
 
@@ -258,7 +304,6 @@ class LockRoutes:
         exchange.parse_parameters(UNLOCK_PARAMETERS)
         name, token, at_once = parse_key(exchange.argument), exchange.integer("token"), exchange.flag("now")
         command = locks.revoke_lock(name, token, at_once=at_once, command_id=exchange.header(IDEMPOTENCY_KEY) or "")
-        exchange.mutates = True
         result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
         if result.code is Code.CAS_MISMATCH:
             raise CasMismatch(
@@ -282,9 +327,11 @@ class LockRoutes:
             )
         return result
 
-    def _held(self, exchange: Exchange, name: str, lock: Lock) -> Response:
-        waited_s = int((self._clock.now() - exchange.started) * 1000) / 1000  # Rounded down, since the client adds it.
-        return self._envelope.reply(exchange, encode(HeldReply(name, lock.token, self._left_s(lock), waited_s)))
+    def _held(self, exchange: Exchange, name: str, lock: Lock, submitted_at: float) -> Response:
+        """Reply that the client holds the lock. The request's last entry was submitted at ``submitted_at``."""
+        left_ms, now = self._store.keys.locks().left_ms(lock), self._clock.now()
+        ttl_s, waited_s = promise(left_ms, arrived_at=exchange.started, submitted_at=submitted_at, now=now)
+        return self._envelope.reply(exchange, encode(HeldReply(name, lock.token, ttl_s, waited_s)))
 
     def _locked(self, name: str, lock: Lock | None, id: str) -> Locked:
         """Make the error that says why ``id`` does not hold the lock."""

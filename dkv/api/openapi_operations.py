@@ -15,6 +15,7 @@ from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import (
+    AnswerLost,
     BadRequest,
     Busy,
     CasMismatch,
@@ -96,7 +97,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         sent={"set": _SET, "get": _GET, "delete": {"cmd": "delete", "key": "greeting"}, "batch": [_SET, _GET]},
         answer=DetailedReply | list[DetailedReply],
         answered={"set": _DONE, "get": _FOUND, "delete": _DELETED, "batch": [_DONE, _FOUND]},
-        errors=(*WRITE, KeyNotFound, CasMismatch, UpgradePending),
+        errors=(*WRITE, KeyNotFound, CasMismatch, AnswerLost, UpgradePending),
     ),
     "GET /v1/kv": OperationDoc(
         id="scanKeys",

@@ -348,9 +348,10 @@ class WritePlan:
     - ``condition``: the text of a single command's conditional header, for the message of a 412, or "".
     - ``forms``: how each command's reply shows its value, or None if all are plain.
     - ``is_atomic``: if False, the commands for each Raft group may go into a separate entry.
+    - ``has_gets``: the batch also reads.
     """
 
-    __slots__ = ("commands", "condition", "forms", "is_atomic", "is_batch")
+    __slots__ = ("commands", "condition", "forms", "has_gets", "is_atomic", "is_batch")
 
     def __init__(
         self,
@@ -359,7 +360,9 @@ class WritePlan:
         condition: str = "",
         forms: Sequence[Form] | None = None,
         is_atomic: bool = True,
+        has_gets: bool = False,
     ) -> None:
+        self.has_gets = has_gets
         self.is_atomic = is_atomic
         self.commands = commands
         self.is_batch = is_batch
@@ -455,7 +458,7 @@ def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_at
         raise BadRequest("meta goes with a get, alone or in a batch of gets; this batch also changes keys.")
     if body_bytes > BATCH_BYTES_MAX // 2:  # A smaller body always fits an entry, even with overhead and ids.
         validate_request(commands)
-    return WritePlan(commands, True, "", forms, is_atomic)
+    return WritePlan(commands, True, "", forms, is_atomic, any(command.op is _GET for command in commands))
 
 
 def _get(exchange: Exchange, body: bytes) -> Plan:

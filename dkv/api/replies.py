@@ -9,7 +9,7 @@
 A batch gets an array of these, in order. In a batch, a get or renewal of a missing key is ``{"val": null, "revision":
 0, "found": false}``, because one missing key of fifty is not a failed request.
 
-Status 200 means that *all* commands succeeded. Otherwise the status is that of the first failure (400, 409, 422), and
+Status 200 means that *all* commands succeeded. Otherwise the status is that of the first failure, and
 ``failed`` is its position. ``replies`` then has an element for each command, with ``error``, ``code`` and ``outcome``
 for the failed ones. The top-level ``outcome`` is ``not_applied`` only if no write of the batch took effect. With
 ``atomic=false`` a command may also fail with an error of its Raft group, whose ``outcome`` may be ``unknown``.
@@ -34,6 +34,7 @@ import msgspec
 from dkv.api.bodies import CommandReply, DetailedReply, FailedReply
 from dkv.api.limits import REPLY_VALUE_BYTES_MAX
 from dkv.errors import (
+    AnswerLost,
     BadRequest,
     CasMismatch,
     DkvError,
@@ -130,9 +131,10 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
         )
     assert result.code is Code.MARK_EXPIRED, f"a {command.op.name} has ended as {result.code.name}"
     reason = "has forgotten ids since this call's mark" if result.revision else "takes no new id with the mark 0"
+    unknown = f"the id {text_of(command.id)!r}" if command.id else "this batch"
     expired = MarkExpired(
-        f"The cluster does not know the id {text_of(command.id)!r}, and {reason}. This attempt was not applied, and an "
-        "earlier one may have been."
+        f"The cluster does not know {unknown}, and {reason}. This attempt was not applied, and an earlier one may "
+        "have been."
     )
     expired.details.update(floor=result.revision, reach_s=result.value / 1000)
     return expired
@@ -231,7 +233,7 @@ def _revision_in(result: Result | DkvError) -> int:
 
 
 def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[CommandReply] | None:
-    """The fast path of ``batch_replies``. Returns None if a command failed or has read bytes.
+    """The fast path of ``batch_replies``. Returns None if a command failed or has read no text.
 
     The sets of an entry share one result object, whose fields are read only once.
     """
@@ -242,7 +244,7 @@ def _plain_replies(commands: list[Command], results: list[Result | DkvError]) ->
     for place, command in enumerate(commands):
         result = results[place]
         if result is not last:
-            if isinstance(result, DkvError) or result.code is not _OK or isinstance(result.value, bytes):
+            if isinstance(result, DkvError) or result.code is not _OK or not isinstance(result.value, str):
                 return None
             last, revision, found = result, result.revision, result.found
         value = command.value
@@ -275,6 +277,11 @@ def _reply_or_error(command: Command, result: Result | DkvError, form: Form) -> 
         error = error_of(command, result)
         if error is not None:
             return error
+    if result.value is None:  # An error, since a ``val`` of null means a missing key to most clients of a batch.
+        return AnswerLost(
+            f"This batch was carried out before, and read key {shown(command.key)} at revision {result.revision}. "
+            "That value cannot be returned again. No write was applied twice; read the key for its present value."
+        )
     try:
         return reply_of(command, result, form)
     except BadRequest as error:

@@ -93,7 +93,6 @@ class ScanRoutes:
         command = plan_deletion(exchange)
         exchange.grant.check_write(command.key)
         await exchange.body(self._store.keys.check_leader)  # The body is read and ignored.
-        exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         check_id(command, result)
         if result.code is Code.BUSY:

@@ -124,7 +124,6 @@ class TokenRoutes:
         as_users = msgspec.structs.replace(command, key=command.key.removeprefix(ROW_PREFIX))
         validate(as_users)
         deadline = exchange.deadline(self._timeout_s)
-        exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         check_id(as_users, result)
         if result.code is Code.OK:

@@ -175,6 +175,5 @@ class TxnRoutes:
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         exchange.grant.check_read(each.key for each in transaction.compares)
         check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
-        exchange.mutates = True
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result, has_replies)))

@@ -21,6 +21,7 @@ from dkv.client.txn import Delete, Get, Set, Txn, TxnResult
 from dkv.client.watch_sync import Watch
 from dkv.client.watching import WatchEvent
 from dkv.errors import (
+    AnswerLost,
     BadArgument,
     BadRequest,
     Busy,
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Answer",
+    "AnswerLost",
     "AsyncClient",
     "AsyncEphemeral",
     "AsyncLock",

@@ -1,6 +1,6 @@
 """Tracks the outcome of each command of a non-atomic batch, over all attempts to send the batch. Does no I/O.
 
-Invariant: a result from the cluster's state machine (an answer, ``CasMismatch`` or ``IdReused``) is final. A write
+Invariant: a result from the cluster's state machine (an answer, ``CasMismatch`` or the like) is final. A write
 without such a result ends as ``not_applied`` only if every attempt said so, and otherwise as ``UnknownOutcome``.
 """
 
@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
-from dkv.errors import CasMismatch, DkvError, IdReused, MarkExpired, Outcome, Timeout, UnknownOutcome
+from dkv.errors import AnswerLost, CasMismatch, DkvError, IdReused, MarkExpired, Outcome, Timeout, UnknownOutcome
 
-_FINAL = Answer | CasMismatch | IdReused
+_FINAL = Answer | AnswerLost | CasMismatch | IdReused
 _NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one was answered in time."
 
 

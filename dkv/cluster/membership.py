@@ -21,11 +21,21 @@ from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import replaces
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
-from dkv.errors import DkvError, MembershipRefused, NotReady, RouteNotFound, Timeout, UnknownOutcome, UpgradePending
+from dkv.errors import (
+    DkvError,
+    MembershipRefused,
+    NotReady,
+    Outcome,
+    RouteNotFound,
+    Timeout,
+    UnknownOutcome,
+    UpgradePending,
+)
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features, settings
 from dkv.kv.commands import Command, Op, Row
 from dkv.kv.state_machine import KeyValue
+from dkv.protocol.progress import Progress, steps
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.runtime.clock import Clock
@@ -194,7 +204,7 @@ class Membership:
         """As the leader, write a joiner's row into the directory. The autopilot promotes it later. Idempotent."""
         self._require_leader()
         joiner = checked(MemberInfo(request.identity, request.name, request.rest, request.raft))
-        async with self._one_change(deadline):
+        async with self._one_change(deadline) as progress:
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
             self._refuse_copy(joiner)
             self._mark_multi_node()
@@ -202,7 +212,7 @@ class Membership:
             await self.write_me(deadline)
             for former in self._directory.named(joiner.name):
                 if former.identity != joiner.identity:
-                    await self._replace(former, deadline)
+                    await self._replace(former, deadline, progress)
             if self._directory.row(joiner.identity) != joiner:
                 await self._write_row(joiner, deadline)
                 log.info("%s joins as %s", joiner.name, joiner.identity)
@@ -244,14 +254,14 @@ class Membership:
         if self._directory.row(self._directory.me.identity) != self._directory.me:
             await self._write_row(self._directory.me, deadline)
 
-    async def _replace(self, former: MemberInfo, deadline: float) -> None:
+    async def _replace(self, former: MemberInfo, deadline: float, progress: Progress) -> None:
         if former.identity == self._directory.me.identity or self._links.is_up(former.identity):
             raise MembershipRefused(
                 f"A node named {former.name} is alive in this cluster, at {former.rest}. Nothing was changed; "
                 "choose another name, or stop that node first."
             )
         log.warning("%s comes back without its data: its former identity %s goes", former.name, former.identity)
-        await self._drop(former.identity, deadline)
+        await self._drop(former.identity, deadline, progress)
 
     async def promote(self, identity: NodeId, deadline: float) -> None:
         """Give a member a vote, once it has caught up."""
@@ -309,19 +319,19 @@ class Membership:
     async def remove(self, name: str, deadline: float) -> None:
         """As the leader, remove every incarnation of ``name`` from the voters and from the directory."""
         self._require_leader()
-        async with self._one_change(deadline):
+        async with self._one_change(deadline) as progress:
             identities = {member.identity for member in self._directory.named(name)}
             identities |= {voter for voter in self._replica.status().voters if name_in(voter) == name}
             if not identities:
                 raise RouteNotFound(f"No member is named {name}; GET /nodes lists them. Nothing was changed.")
             for identity in sorted(identities):
-                await self._drop(identity, deadline)
+                await self._drop(identity, deadline, progress)
             self._force_leave(identities)
 
     async def expel(self, identity: NodeId, deadline: float) -> None:
         """Remove one incarnation from the voters and from the directory."""
-        async with self._one_change(deadline):
-            await self._drop(identity, deadline)
+        async with self._one_change(deadline) as progress:
+            await self._drop(identity, deadline, progress)
             self._force_leave({identity})
 
     async def leave(self, deadline: float) -> None:
@@ -330,6 +340,7 @@ class Membership:
         refusal = refusal_to_remove(me.identity, self._replica.status().voters, self._live())
         if refusal is not None and self._replica.is_leader:
             raise MembershipRefused(refusal)
+        progress = Progress()
         while True:
             try:
                 if self._replica.is_leader:
@@ -342,13 +353,16 @@ class Membership:
                 return  # An earlier attempt succeeded, though its answer did not arrive.
             except DkvError as error:
                 if not error.retryable and not isinstance(error, UnknownOutcome):
-                    raise
+                    raise progress.judge(error) from None
+                if error.outcome is Outcome.UNKNOWN:
+                    progress.took_effect("An earlier attempt may yet remove this node; GET /nodes lists the members.")
                 log.info("leaving takes another attempt: %s", error)
             if self._clock.now() + RETRY_S > deadline:
                 raise Timeout("This node found no leader to let it go within its deadline; ask again.")
             await asyncio.sleep(RETRY_S)
 
-    async def _drop(self, identity: NodeId, deadline: float) -> None:
+    async def _drop(self, identity: NodeId, deadline: float, progress: Progress) -> None:
+        effect = f"The removal of {identity} has begun; ask again to finish."
         voters = self._replica.status().voters
         if identity in voters:
             if identity == self._replica.me and len(voters) > 1:
@@ -360,8 +374,10 @@ class Membership:
             if self.evacuate is not None:
                 await self.evacuate(identity, deadline)
             await self._host.remove_voter(self._group, identity, deadline)
+            progress.took_effect(effect)
         if self._directory.row(identity) is not None:
             await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
+            progress.took_effect(effect)
         log.info("%s is no member any more", identity)
 
     def _force_leave(self, identities: set[NodeId]) -> None:
@@ -404,7 +420,7 @@ class Membership:
             raise self._store.not_leader()
 
     @asynccontextmanager
-    async def _one_change(self, deadline: float) -> AsyncIterator[None]:
+    async def _one_change(self, deadline: float) -> AsyncIterator[Progress]:
         try:
             async with asyncio.timeout(max(0.0, deadline - self._clock.now())):
                 await self._change.acquire()
@@ -412,6 +428,7 @@ class Membership:
             text = "Another change of the cluster's members is under way. Nothing was changed; try again."
             raise MembershipRefused(text) from None
         try:
-            yield
+            with steps() as progress:
+                yield progress
         finally:
             self._change.release()

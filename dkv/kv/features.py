@@ -18,16 +18,24 @@ has read the row before it.
 - Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
   (``id_runs``); segments of the log have a new layout. Nodes that support it tell each other their delays
   (``dkv.raft.slowness``), also while the cluster is at a lower level.
+- Level 7: a get may have an idempotency id, so that a repeated batch does not read again; asking again for a lock
+  never shortens it (``locks``).
+
+Only the home group (group 1) stores the level. A request for another group is checked against home's level, by the node
+that takes it from the client.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dkv.kv.commands import SYSTEM_PREFIX, Command, Row
+from dkv import FEATURE_LEVEL
+from dkv.errors import UpgradePending
+from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Row
 from dkv.kv.properties import PROPERTIES, Subject
+from dkv.kv.transactions import commands_in
 
 KEY: Final = SYSTEM_PREFIX + "feature-level"
 """The system row; its value is the level in decimal digits."""
@@ -42,13 +50,15 @@ GROUPS_PER_NODE: Final = 5
 MARKED_CALLS: Final = 6
 SEGMENT_INDEX: Final = 6
 SLOWNESS_NOTICES: Final = 6
-LATEST: Final = 6
+REMEMBERED_READS: Final = 7
+LASTING_GRANTS: Final = 7
+LATEST: Final = FEATURE_LEVEL
 """This version supports this level and all below it."""
 
-AUTOMATIC: Final = (LATEST, SCOPED_IDS, JOURNAL, TRANSACTIONS)
+AUTOMATIC: Final = (LATEST, MARKED_CALLS, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """The levels to which a cluster upgrades by itself, highest first."""
 
-_SPOKEN_SINCE: Final = (((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
+_SPOKEN_SINCE: Final = (((0, 9), 7), ((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
 """Pairs of a dkv version and the level that it introduced, newest first. Nodes announce their version in gossip and on
 joining.
 """
@@ -83,5 +93,20 @@ def unsharded(level: int) -> int:
 def needed_by(command: Command) -> int:
     """The lowest level at which the command may be proposed."""
     row = PROPERTIES[command.op]
+    if row.subject is Subject.TRANSACTION:
+        return max([row.level, *map(needed_by, commands_in(command))])
+    if command.op is Op.GET and command.id:
+        return REMEMBERED_READS
     stores_bytes = row.subject is Subject.KEY and isinstance(command.value, bytes)
     return max(row.level, TRANSACTIONS) if stores_bytes else row.level
+
+
+def require(commands: Sequence[Command], level: int) -> None:
+    """Raise ``UpgradePending`` unless a cluster at ``level`` may propose all the commands."""
+    needed = max(map(needed_by, commands), default=FIRST)
+    if needed > level:
+        major, minor = next(since for since, spoken in _SPOKEN_SINCE if spoken == needed)
+        raise UpgradePending(
+            f"This request needs dkv {major}.{minor} at every member, and some member runs an older version. Nothing "
+            "was changed; GET /status says who holds it back."
+        )

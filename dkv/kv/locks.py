@@ -208,6 +208,7 @@ class Locks:
         "_locks",
         "count",
         "grants",
+        "keeps_grants",
         "must_be_claimed",
         "token",
     )
@@ -219,6 +220,10 @@ class Locks:
         self.must_be_claimed = False
         """Whether a lock that is passed on lasts at most ``UNCLAIMED_MS`` until it is renewed. True from feature level
         5 on.
+        """
+        self.keeps_grants = False
+        """Whether a holder that asks again keeps at least the time that it has. The request may be an old one, which
+        was delayed until a later one had been promised more. True from feature level 7 on.
         """
         self._kept_since = 0
         """The newest token that is no longer in ``grants``."""
@@ -260,7 +265,8 @@ class Locks:
         elif lock.holder.id == claim.id:
             if lock.holder.is_revoked:
                 return Result(Code.LOCK_LOST, lock.token, False)
-            held = msgspec.structs.replace(claim, until_ms=clock_ms + claim.ttl_ms)
+            until_ms = max(clock_ms + claim.ttl_ms, lock.holder.until_ms if self.keeps_grants else 0)
+            held = msgspec.structs.replace(claim, until_ms=until_ms)
             self._put(name, Lock(lock.token, held, _waiting(lock, clock_ms)))
         else:
             waiting = _queue_with(_waiting(lock, clock_ms), claim, wants_to_wait=request.wait_ms > 0)

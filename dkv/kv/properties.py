@@ -67,8 +67,7 @@ PROPERTIES: Final = {
     Op.LOCK:          Properties(Subject.LOCK,        2,     Space.TAKES,   False,       True),
     Op.RENEW_LOCK:    Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
     Op.UNLOCK:        Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
-    # Level 1, because a new group has no level until its first step is applied. Sharding checks the level before it
-    # makes a group.
+    # Level 1, because sharding checks the level itself before it begins.
     Op.SHARD:         Properties(Subject.STEP,        1,     Space.TAKES,   False,       True),
     Op.REVOKE_LOCK:   Properties(Subject.LOCK,        5,     Space.FREES,   False,       True),
 }
@@ -88,9 +87,3 @@ REVISING: Final = _ops(lambda row: row.revises_key)
 URGENT: Final = _ops(lambda row: row.is_urgent)
 GROWING: Final = _ops(lambda row: row.space is Space.TAKES)
 FREEING: Final = _ops(lambda row: row.space is Space.FREES)
-LEVEL_OF_ALL: Final = max(row.level for row in PROPERTIES.values())
-"""From this feature level on every op may be proposed."""
-LEVEL_OF_BATCHES: Final = max(PROPERTIES[op].level for op in KEYED)
-"""From this feature level on, every op that a client's batch may contain may be proposed. A command with any other op
-is a request of its own.
-"""

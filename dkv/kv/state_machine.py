@@ -220,6 +220,7 @@ class KeyValue:
         self.feature_level = max(features.level_in(self._system), 0 if self.shard is None else features.SHARDED)
         self._rows.keeps_created = self.feature_level >= features.TRANSACTIONS
         self.locks.must_be_claimed = self.feature_level >= features.REVOCABLE_LOCKS
+        self.locks.keeps_grants = self.feature_level >= features.LASTING_GRANTS
         # Only the home group (group 1) stores the settings. Values for other groups are checked against its limit
         # before they are sent there.
         is_home = self.shard is None or bool(self._system)
@@ -228,7 +229,7 @@ class KeyValue:
     def execute(self, command: Command) -> Result:
         """Execute one command of the entry that is being applied."""
         if command.op is _GET:
-            return self._get(command)
+            return self._execute_once(command) if command.id else self._get(command)
         if command.op is _CLOCK:
             return Result(_OK, 0, False)
         return self._execute_once(command) if command.id else self._change(command)
@@ -254,7 +255,7 @@ class KeyValue:
             self._answered.record(Answer(command_id, what, result))
             return result
         if answer is None:
-            result = self._change(command)
+            result = self._get(command) if op is _GET else self._change(command)
             if result.code is not _BUSY:
                 self._answered.record(Answer(command_id, what, transactions.remembered(result)))
             return result

@@ -7,7 +7,7 @@ A branch may not write a key twice, because both values would have the same revi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
@@ -137,38 +137,27 @@ def _bytes(value: Value) -> bytes:
 
 def remembered(result: Result) -> Result:
     """Return the result as the idempotency table stores it: without the values that were read."""
-    if not isinstance(result.value, list):
-        return result
-    return msgspec.structs.replace(
-        result,
-        value=[each if each.value == "" else Result(each.code, each.revision, each.found) for each in result.value],
-    )
+    if isinstance(result.value, list):
+        return msgspec.structs.replace(result, value=[remembered(each) for each in result.value])
+    is_read = result.value != "" and not isinstance(result.value, int)
+    return Result(result.code, result.revision, result.found) if is_read else result
 
 
 def repeated(result: Result, command: Command, get: Callable[[str], Row | None]) -> Result:
     """Rebuild the full result for a repeated command from the stored one, which lacks the values that were read.
 
-    A value is returned again if its key still has the same revision. Otherwise the value is None: the transaction took
+    A value is returned again if its key still has the same revision. Otherwise the value is None: the request took
     effect, but what it read is gone.
     """
+    if command.op is Op.GET and result.found:
+        row = get(command.key)
+        return msgspec.structs.replace(result, value=row.value if row and row.revision == result.revision else None)
     if not isinstance(result.value, list):
         return result
     transaction = transaction_of(command)
     branch = transaction.then if result.found else transaction.otherwise or []
-    kept = [msgspec.convert(each, Result) for each in result.value]  # From a snapshot they come as plain lists.
-    return msgspec.structs.replace(result, value=list(_with_values(branch, kept, get)))
-
-
-def _with_values(
-    branch: Sequence[Command], kept: Sequence[Result], get: Callable[[str], Row | None]
-) -> Iterator[Result]:
-    for command, result in zip(branch, kept, strict=True):
-        if command.op is not Op.GET or not result.found:
-            yield result
-            continue
-        row = get(command.key)
-        same = row is not None and row.revision == result.revision
-        yield msgspec.structs.replace(result, value=row.value if row is not None and same else None)
+    kept = msgspec.convert(result.value, list[Result])  # From a snapshot they come as plain lists.
+    return msgspec.structs.replace(result, value=[repeated(*each, get) for each in zip(kept, branch, strict=True)])
 
 
 def _validate(transaction: Transaction, commands_max: int) -> None:

@@ -24,6 +24,7 @@ from typing import Final, TypeVar
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
 
+from dkv import FEATURE_LEVEL
 from dkv.errors import StartupError
 from dkv.raft.contracts import Change, Entry, GroupId, GroupState
 
@@ -32,9 +33,9 @@ T = TypeVar("T")
 MAGIC: Final = b"dkv-segm"
 FIRST_FORMAT: Final = 4
 INDEXED_FORMAT: Final = 6
-FORMAT: Final = 6
-"""The newest format. A log's format number equals its cluster's feature level: format 5 allows more kinds of entries,
-and format 6 (``INDEXED_FORMAT``) adds the trailer.
+FORMAT: Final = FEATURE_LEVEL
+"""The newest format. A log's format number equals its cluster's feature level: format 6 (``INDEXED_FORMAT``) adds the
+trailer, and the others only allow more kinds of entries.
 """
 _BODY_AT: Final = len(MAGIC) + 16
 _SEAL: Final = struct.Struct("<QQ")

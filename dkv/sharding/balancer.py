@@ -26,6 +26,7 @@ from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.placement.replicas import Shift
 from dkv.placement.reports import ClusterReport, NodeReport, ReportTracker
 from dkv.placement.table import Table
+from dkv.protocol.progress import Progress, steps
 from dkv.raft.contracts import NodeId
 from dkv.sharding.reconciler import STEP_S, HandOver, Report
 from dkv.sharding.routing import Routing
@@ -175,7 +176,8 @@ class Balancer:
         await routing.confirm(deadline)
         orders.check(routing.table, order)
         if order.slots:
-            await self._move_slots(sorted(set(order.slots)), group, deadline)
+            with steps() as progress:
+                await self._move_slots(sorted(set(order.slots)), group, deadline, progress)
             return
         report = await self._cluster_report()
         async with self._editing:
@@ -193,7 +195,7 @@ class Balancer:
         ):
             raise MembershipRefused(f"The replica has not stayed at {order.target}; dkv shards says why.")
 
-    async def _move_slots(self, slots: list[int], group: int, deadline: float) -> None:
+    async def _move_slots(self, slots: list[int], group: int, deadline: float, progress: Progress) -> None:
         routing = self._routing
         self._slot_orders += 1
         try:
@@ -206,6 +208,7 @@ class Balancer:
                     if routing.table.move is None and routing.table.slots[slots[0]] != group:
                         move = shares.move_of(routing.table, report, slots, group, orders.BY_HAND)
                         await self._write(planner.with_move(routing.table, move, report), deadline)
+                        progress.took_effect("Some of the slots have moved or are moving; ask again to finish.")
         finally:
             self._slot_orders -= 1
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from dkv.errors import DkvError, LeadershipLost, NoLeader, NoSpace, NotLeader, Outcome, SlotMoved
-from dkv.kv import transactions
+from dkv.kv import features, transactions
 from dkv.kv.batches import check_values, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
 from dkv.kv.properties import UNROUTED
@@ -181,11 +181,14 @@ class ShardedStore:
         return None
 
     def _check(self, commands: Sequence[Command]) -> None:
-        """Make the checks that need home's state: that this node has missed no revocation of an access token, and that
-        no value exceeds the cluster's limit.
+        """Make the checks that need home's state: that this node has missed no revocation of an access token, that all
+        members can apply the commands, and that no value exceeds the cluster's limit.
         """
         self._revocation.check()
-        limit = self._home.replica.machine.value_bytes_max
+        home = self._home.replica.machine
+        if home.feature_level < features.LATEST:
+            features.require(commands, home.feature_level)
+        limit = home.value_bytes_max
         if (len(commands) > 1 or 4 * len(commands[0].value) > limit) and validate_request(commands) > limit:
             check_values(commands, limit)
 

@@ -14,12 +14,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dkv.directory import Directory
-from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout, UpgradePending
+from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, Row, encode_batch
 from dkv.kv.log_clock import MarkClock
-from dkv.kv.properties import FREEING, LEVEL_OF_ALL, LEVEL_OF_BATCHES, PROPERTIES, URGENT
+from dkv.kv.properties import FREEING, URGENT
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol import marks
 from dkv.protocol.levels import Level
@@ -29,6 +29,7 @@ from dkv.raft.read_index import NO_LEADER_RETRY_S
 from dkv.raft.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import Clock
+from dkv.slots import HOME
 from dkv.store.batch_delay import BatchDelay
 from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
 from dkv.store.locks import LockWaiters
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from dkv.runtime.counters import Distribution
 
 
+_LATEST: Final = features.LATEST
 _GET: Final = Op.GET
 _NONE: Final = Level.NONE
 
@@ -284,8 +286,8 @@ class GroupStore:
             raise self.not_leader()
         size_bytes = validate_request(commands)
         machine = self._replica.machine
-        if machine.feature_level < LEVEL_OF_ALL and _may_need_higher_level(commands, machine.feature_level):
-            self._require_features(commands)
+        if machine.feature_level < _LATEST and self._group == HOME:
+            features.require(commands, machine.feature_level)
         if size_bytes > machine.value_bytes_max:
             check_values(commands, machine.value_bytes_max)
         if self._host.space.room(size_bytes) is not Room.ALL:
@@ -338,14 +340,6 @@ class GroupStore:
         if not any(command.id or command.op is Op.LOCK for command in commands):
             raise self.quota.refusal()
         return [Command(Op.CLOCK)], RecheckedWrite(self, commands, deadline, ticket)
-
-    def _require_features(self, commands: Sequence[Command]) -> None:
-        if max(map(features.needed_by, commands), default=features.FIRST) > self._replica.machine.feature_level:
-            raise UpgradePending(
-                "Some member of the cluster runs an older version, which could not read this (a transaction, a lock or "
-                "its revocation, a renewal, bytes as a value, or the deletion of a prefix). Nothing was changed; GET "
-                "/status says who holds it back."
-            )
 
     def _knows_leader(self) -> bool:
         """Whether this node leads, or can redirect to the leader."""
@@ -535,13 +529,6 @@ class GroupStore:
         """The monotonic time at which a turn is due even if nothing arrives: for held writes, or expiring keys."""
         due = self._timekeeper.due(replica)
         return min(due, self._held_until(self._clock.now())) if self._writes else due
-
-
-def _may_need_higher_level(commands: Sequence[Command], level: int) -> bool:
-    """Whether the request needs the full check of ``features.needed_by``. This is a cheap filter, because every write
-    to a group other than the home group passes through it.
-    """
-    return level < LEVEL_OF_BATCHES or PROPERTIES[commands[0].op].level > level
 
 
 def _room_needed(commands: Sequence[Command]) -> Room:

@@ -62,9 +62,14 @@ class LockWaiters:
                 retry_after_s=1.0,
             )
 
-    def is_awaited(self, name: str, id: str) -> bool:
-        """Whether a request waits here for the lock ``name`` to be granted to ``id``."""
-        return (name, id) in self._waiting
+    def left_ms(self, lock: Lock) -> int:
+        """The time that the lock has left on the state's clock."""
+        return lock.holder.until_ms - self._machine().clock_ms
+
+    def check_leader(self) -> None:
+        """Raise ``LeadershipLost`` unless this node still leads."""
+        if not self._leads():
+            raise _deposed()
 
     async def wait(self, name: str, id: str, until: float) -> None:
         """Wait until the lock is granted to ``id``, which does not hold it yet, or until the monotonic time ``until``.

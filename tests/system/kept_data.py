@@ -92,6 +92,7 @@ def post(rest: str, body: Any, headers: dict[str, str]) -> tuple[Any, str]:
 def marked_batch(rest: str, id: str) -> dict[str, Any]:
     """Write a batch whose ids are packed → its ``body`` and ``headers``, and the ``answer`` that a repetition gets."""
     body = [{"cmd": "set", "key": f"{id}/{place}", "val": id} for place in range(24)]
+    body = [{"cmd": "get", "key": f"{id}/0"}, *body, {"cmd": "get", "key": f"{id}/0"}]
     headers = {"Idempotency-Key": id, "X-DKV-Mark": post(rest, {"cmd": "get", "key": "any"}, {})[1]}
     answer, _ = post(rest, body, headers)
     assert isinstance(answer, list), answer

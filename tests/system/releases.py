@@ -17,6 +17,7 @@ COMMITS = {
     "0.1.0": "d1bcc129bbc41b0a34daefa689c3e612f47f6dbc",
     "0.5.0.dev0": "dddc0b23be1ea70b1ddd573919584272ab4a7bc2",
     "0.7.0.dev0": "1f781ab0a839e8c46788fbc544dfda754147dae8",
+    "0.8.0.dev0": "13e3b57822c4c838b4dce2d7f53491ee42295c94",
 }
 
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from dkv.client import Client, DkvError, Set
+from dkv.client import AnswerLost, Client, DkvError, Get, Set
 from dkv.client.calls import batch, put
-from dkv.kv.features import LATEST, SCOPED_IDS
+from dkv.kv.features import LATEST, MARKED_CALLS, SCOPED_IDS
 from dkv.slots import slot_of
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
@@ -207,3 +207,57 @@ def test_marks_and_packed_ids_wait_for_the_last_old_node(start: Start, tmp_path:
             [sys.executable, "-c", OLD_CLIENT, addresses[0]], env=environment, check=True, timeout=PATIENCE_S
         )
         assert (client.get("old"), client.get("old/7")) == ("0.7.0.dev0", "v")
+
+
+OLD_REPEATER = """
+import sys
+from dkv.client import Client, DkvError, Get, Set
+from dkv.client.calls import batch
+with Client(sys.argv[1], timeout=60) as client:
+    swap = batch([Get("{0}swapped"), Set("{0}swapped", "by an old client")], "none", "old client")
+    first, again = client._run(swap), client._run(swap)
+    assert first[0].val and isinstance(again[0], DkvError) and again[1] == first[1], (first, again)
+"""
+
+
+@pytest.mark.parametrize("groups", [1, 2])
+def test_gets_have_ids_only_after_the_last_old_node(start: Start, tmp_path: Path, groups: int) -> None:
+    nodes = cluster(released("0.8.0.dev0", start, tmp_path), 2)
+    addresses = [node.ready["rest"] for node in nodes]
+
+    def swap(id: str, atomic: bool = True) -> list[Any]:
+        commands = [Get("{0}swapped"), Set("{0}swapped", id), Get("{1}kept"), Get("{0}swapped")]
+        answers = client._run(batch(commands, "none", id, atomic=atomic))
+        eventually(lambda: len({node.ask("GET", "/hashkv").json["digest"] for node in nodes}), 1)
+        return answers
+
+    def upgrade(place: int) -> None:
+        assert nodes[place].end() == 0
+        nodes[place] = start(nodes[place].name, rest=addresses[place])
+        assert nodes[place].settled("GET", "/readyz").status == 200
+
+    def move(*owners: int) -> None:
+        for tag, group in enumerate(owners if groups > 1 else ()):
+            client.move_slots([slot_of(f"{{{tag}}}")], group)
+
+    with Client(addresses, timeout=PATIENCE_S) as client:
+        if groups > 1:
+            client.set_shards(groups=groups)
+            settle(client)
+            client.set_shards(balance=False)
+        move(2, 1)
+        client.set("{1}kept", "kept")
+        upgrade(0)
+        client.transfer(nodes[0].name)
+        assert swap("mixed")[1:] == swap("mixed")[1:]
+        assert [level(node) for node in nodes] == [MARKED_CALLS] * 2
+        upgrade(1)
+        eventually(lambda: [level(node) for node in nodes], [LATEST] * 2)
+        firsts = {atomic: swap(f"new {atomic}", atomic) for atomic in (True, False)}
+        move(1, 2)
+        for atomic, first in firsts.items():
+            lost, *others = swap(f"new {atomic}", atomic)
+            assert (type(lost), others) == (AnswerLost, first[1:])
+
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path / "0.8.0.dev0"), "PYTHONSAFEPATH": "1"}
+    subprocess.run([sys.executable, "-c", OLD_REPEATER, addresses[0]], env=environment, check=True, timeout=PATIENCE_S)

@@ -51,7 +51,7 @@ class Prepared:
         return record.vote
 
     def finish(self, record: Record, verdict: Verdict, results: Placed) -> None:
-        size_bytes = sum([len(result.value) for _, result in results if not isinstance(result.value, int)])
+        size_bytes = sum([len(result.value) for _, result in results if isinstance(result.value, str | bytes)])
         if size_bytes > KEPT_VALUE_BYTES_MAX:
             results = [(place, replace(result, value=None) if result.value else result) for place, result in results]
         self.records[record.txn] = replace(record, part=None, results=results, verdict=verdict)

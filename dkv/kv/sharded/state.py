@@ -202,6 +202,12 @@ class Shard:
         """
         return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
 
+    def _result_of(self, command: Command, earlier: Result | None, machine: Machine) -> Result:
+        """Execute a command that the group has voted for, unless an earlier attempt got the result ``earlier``."""
+        if earlier is None:
+            return machine.execute(self._without_mark(command))
+        return transactions.repeated(earlier, command, machine.get)
+
     def _finish(self, step: Finish, machine: Machine) -> Placed | None:
         record, branch = self.prepared.records.get(step.txn), step.verdict.branch
         if record is None:
@@ -211,9 +217,7 @@ class Shard:
             return record.results
         commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
         answered = dict(record.results)
-        results = [
-            (place, answered.get(place) or machine.execute(self._without_mark(each))) for place, each in commands
-        ]
+        results = [(place, self._result_of(each, answered.get(place), machine)) for place, each in commands]
         history, number = self._rows.history, step.verdict.cleared
         history.add_bytes(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
         if number:

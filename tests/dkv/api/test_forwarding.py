@@ -158,3 +158,41 @@ async def test_a_leader_that_is_silent_means_unknown_at_the_deadline(start_edge:
         assert (answer.status, answer.body["code"], answer.body["outcome"]) == (504, "TIMEOUT", "unknown")
         timeout = next(line for line in seen[0].split(b"\r\n") if line.lower().startswith(b"x-dkv-timeout"))
         assert 0.0 < float(timeout.split(b": ")[1]) < 0.3
+
+
+@pytest.mark.parametrize(
+    ("request_line", "body"),
+    [
+        ("PUT /v1/kv/a?forward", b'"1"'),
+        ("POST /?forward", b'{"cmd": "set", "key": "a", "val": "1"}'),
+        ("POST /v1/txn?forward", b'{"then": [{"cmd": "delete", "key": "a"}]}'),
+        ("DELETE /v1/kv?prefix=a&forward", b"{}"),
+    ],
+)
+async def test_a_write_with_expect_is_unknown_once_it_was_forwarded(start_edge: Any, request_line, body) -> None:
+    async def hang_up(writer: asyncio.StreamWriter, count: int) -> bool:
+        return False
+
+    async with stranger(hang_up) as (rest, seen), start_edge() as follower:
+        follow(follower, rest)
+        reader, writer = await asyncio.open_connection("127.0.0.1", follower.port)
+        headers = "Host: h\r\nConnection: close\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked"
+        writer.write(f"{request_line} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+        assert b"100 Continue" in await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body))
+        answer = await reader.read()
+        writer.close()
+    assert len(seen) == 1
+    assert b'"outcome":"unknown"' in answer
+
+
+async def test_a_forwarded_wait_whose_client_closes_its_side_is_unknown(start_edge: Any) -> None:
+    async with start_edge() as leader, start_edge() as follower:
+        follow(follower, leader.rest)
+        await leader.ask("PUT", "/v1/locks/l?id=a&ttl=30")
+        reader, writer = await asyncio.open_connection("127.0.0.1", follower.port)
+        writer.write(b"PUT /v1/locks/l?id=b&ttl=30&wait=20&forward HTTP/1.1\r\nHost: h\r\n\r\n")
+        writer.write_eof()
+        answer = await reader.read()
+        writer.close()
+    assert b'"outcome":"unknown"' in answer

@@ -8,8 +8,11 @@ from typing import Any
 import pytest
 
 from dkv.api.limits import Limits
+from dkv.errors import Busy, LeaderHint, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
+from dkv.kv.locks import unlock
+from dkv.runtime.clock import MonotonicClock
 from dkv.store import locks as desk_module
 
 pytestmark = pytest.mark.asyncio
@@ -19,12 +22,21 @@ def path(id: str, **more: object) -> str:
     return "/v1/locks/jobs?" + "&".join(f"{name}={value}" for name, value in {"id": id, **more}.items())
 
 
+def promised_s(answer: Any) -> Any:
+    """The time to live that was granted: the answer's ``ttl``, and at most the time that the request has taken."""
+    return pytest.approx(answer.body["ttl"], abs=answer.body["waited"] + 0.002)
+
+
+async def until(holds: Any) -> None:
+    async with asyncio.timeout(10):
+        while not holds():  # noqa: ASYNC110 - bounded
+            await asyncio.sleep(0.001)
+
+
 async def begin(edge: Any, count: int, target: str, **headers: str) -> asyncio.Task[Any]:
     """A request that waits: begun, and ``count`` are waiting now."""
     task = asyncio.create_task(edge.ask("PUT", target, **headers))
-    async with asyncio.timeout(10):
-        while len(edge.store.locks()) < count:  # noqa: ASYNC110 - bounded
-            await asyncio.sleep(0.001)
+    await until(lambda: len(edge.store.locks()) >= count)
     return task
 
 
@@ -32,13 +44,13 @@ async def test_taken_renewed_seen_and_given_back(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/v1/locks/jobs")).body == {"name": "jobs", "holder": None, "waiting": 0}
         taken = await edge.ask("PUT", path("a", ttl=10, label="host%201"))
-        assert (taken.status, taken.body["token"], taken.body["ttl"]) == (200, 11, 10)
+        assert (taken.status, taken.body["token"], promised_s(taken)) == (200, 11, 10)
         assert 0 <= taken.body["waited"] < 10
         seen = {"name": "jobs", "holder": {"label": "host 1", "token": 11, "ttl": 10}, "waiting": 0}
         assert (await edge.ask("GET", "/v1/locks/jobs")).body == seen
         assert (await edge.ask("GET", "/v1/locks?prefix=j")).body == {"locks": [seen]}
         renewed = await edge.ask("PUT", path("a", ttl=30, token=11))
-        assert (renewed.status, renewed.body["token"], renewed.body["ttl"]) == (200, 11, 30)
+        assert (renewed.status, renewed.body["token"], promised_s(renewed)) == (200, 11, 30)
         assert (await edge.ask("DELETE", path("b"))).body == {"name": "jobs", "found": False}
         assert (await edge.ask("DELETE", path("a"))).body == {"name": "jobs", "found": True}
         lost = await edge.ask("PUT", path("a", ttl=30, token=11))
@@ -95,10 +107,69 @@ async def test_a_waiter_that_is_still_there_gets_its_whole_time_and_one_that_is_
         waiting = await begin(edge, 1, path("b", ttl=3600, wait=20))
         assert (await edge.ask("PUT", path("gone", ttl=3600, wait="1ms"))).body["place"] == 2
         await edge.ask("DELETE", path("a"))
-        assert (await waiting).body["ttl"] == 3600
+        assert promised_s(await waiting) == 3600
         await edge.ask("DELETE", path("b"))
         assert (await edge.ask("GET", "/v1/locks/jobs")).body["holder"]["ttl"] == 5
-        assert (await edge.ask("PUT", path("gone", ttl=3600))).body["ttl"] == 3600, "it came back in time"
+        assert promised_s(await edge.ask("PUT", path("gone", ttl=3600))) == 3600, "it came back in time"
+
+
+async def test_an_abandoned_wait_leaves_the_lock_to_a_later_request_that_is_still_committing(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        await edge.ask("PUT", path("ann", ttl=30))
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(f"PUT {path('bob', ttl=30, wait=20)} HTTP/1.1\r\nHost: h\r\n\r\n".encode())
+        writer.write_eof()
+        await until(lambda: len(edge.store.locks()) == 1)
+        edge.store.gate = asyncio.Event()
+        release = asyncio.create_task(edge.ask("DELETE", path("ann")))
+        await until(lambda: len(edge.store.deadlines) == 3)
+        again = asyncio.create_task(edge.ask("PUT", path("bob", ttl=30, wait=20)))
+        await until(lambda: len(edge.store.deadlines) == 4)
+        edge.store.gate.set()
+        assert [(await release).status, (await again).status] == [200, 200]
+        assert b" 409 " in await reader.read()
+        writer.close()
+        assert (await edge.ask("PUT", path("cat", ttl=30))).status == 409
+
+
+async def test_no_request_of_a_holder_shortens_what_another_was_promised(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        await edge.store.write([Command(Op.SET, features.KEY, str(features.LATEST))], deadline=0)
+        await edge.ask("PUT", path("a", ttl=10))
+        waits = [await begin(edge, count, path("b", ttl=ttl, wait=20)) for count, ttl in ((1, 600), (2, 8))]
+        await edge.ask("DELETE", path("a"))
+        assert promised_s((await asyncio.gather(*waits))[0]) == 600
+        await edge.ask("PUT", path("b", ttl=8))
+        assert (await edge.ask("GET", "/v1/locks/jobs")).body["holder"]["ttl"] == 600
+
+
+@pytest.mark.parametrize("more", [{}, {"token": 11}], ids=["asked for", "renewed"])
+async def test_a_pause_between_the_entry_and_the_answer_is_not_promised(start_edge: Any, more: Any) -> None:
+    clock = MonotonicClock()
+    clock.now = lambda: 100.0
+    async with start_edge(clock=clock) as edge:
+        await edge.ask("PUT", path("a", ttl=3))
+        edge.store.gate = asyncio.Event()
+        asking = asyncio.create_task(edge.ask("PUT", path("a", ttl=3, **more)))
+        await until(lambda: len(edge.store.deadlines) == 2)
+        clock.now = lambda: 106.0
+        edge.store.gate.set()
+        assert (await asking).body == {"name": "jobs", "token": 11, "ttl": 0, "waited": 2.999}
+
+
+@pytest.mark.parametrize("kind", [Busy, NotLeader])
+async def test_a_grant_whose_claim_fails_has_an_unknown_outcome(start_edge: Any, kind: Any) -> None:
+    async with start_edge() as edge:
+        await edge.ask("PUT", path("a", ttl=10))
+        waiting = await begin(edge, 1, path("b", ttl=10, wait=20, forward=1))
+        await edge.store.write([unlock("jobs", "a")], deadline=0)
+        edge.store.gate = asyncio.Event()
+        await until(lambda: len(edge.store.deadlines) == 4)
+        edge.store.fail = kind("It cannot be done. Nothing was changed.", leader=LeaderHint("n2", edge.rest))
+        edge.store.gate.set()
+        answer = await waiting
+    assert (answer.body["outcome"], answer.body["retryable"], answer.status != 307) == ("unknown", True, True)
+    assert answer.body["error"].startswith("It cannot be done. The lock, or a place in its queue, may be yours")
 
 
 async def test_an_admin_revokes_a_lock(start_edge: Any) -> None:
@@ -131,6 +202,7 @@ async def test_a_deposed_leader_and_one_that_stops_send_them_on(start_edge: Any)
         edge.server.drain()
         answer = await waiting
         assert (answer.status, answer.body["code"], answer.body["retryable"]) == (503, "SHUTTING_DOWN", True)
+        assert answer.body["outcome"] == "unknown", "it is in the queue, and may get the lock yet"
 
 
 @pytest.mark.plain

@@ -10,7 +10,7 @@ import pytest
 from dkv.cluster import autopilot
 from dkv.cluster import membership as membership_module
 from dkv.directory import MemberInfo
-from dkv.errors import MembershipRefused, NoLeader, NotLeader, NotReady, RouteNotFound, Timeout, UnknownOutcome
+from dkv.errors import Busy, MembershipRefused, NoLeader, NotLeader, NotReady, RouteNotFound, Timeout, UnknownOutcome
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features
 from tests.dkv.membership_stage import N1, N2, N3, N4, Cluster, member
@@ -84,6 +84,14 @@ async def test_removal_takes_the_vote_then_the_row(cluster: Cluster) -> None:
     assert N3.identity in cluster.links.addresses
     with pytest.raises(RouteNotFound, match="n3"):
         await cluster.membership.remove("n3", cluster.inside.soon())
+
+
+@pytest.mark.asyncio
+async def test_a_removal_that_fails_after_the_vote_was_taken_has_an_unknown_outcome(cluster: Cluster) -> None:
+    cluster.replica.refusal = Busy("The queue is full. Nothing was changed.")
+    with pytest.raises(Busy, match=r"The queue is full\. The removal of n3") as failure:
+        await cluster.membership.remove("n3", cluster.inside.soon())
+    assert (cluster.replica.changes, failure.value.outcome) == ([f"remove {N3.identity}"], "unknown")
 
 
 @pytest.mark.asyncio

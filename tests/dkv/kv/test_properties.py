@@ -9,6 +9,7 @@ import dkv
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.properties import PROPERTIES
+from dkv.kv.transactions import Transaction, command_of
 
 
 def test_each_op_has_a_row_with_a_level_that_exists():
@@ -33,6 +34,8 @@ def test_an_op_that_no_release_knows_waits_for_a_level_that_none_speaks():
         (Command(Op.RENEW, "k"), features.TRANSACTIONS),
         (Command(Op.SHARD, "", b"step"), features.FIRST),
         (Command(Op.REVOKE_LOCK, "lock"), features.REVOCABLE_LOCKS),
+        (Command(Op.GET, "k", id="a"), features.REMEMBERED_READS),
+        (command_of(Transaction([], [], [Command(Op.REVOKE_LOCK, "lock")])), features.REVOCABLE_LOCKS),
     ],
 )
 def test_the_level_that_a_command_needs(command, level):

@@ -187,14 +187,21 @@ def test_another_command_under_a_known_id_is_refused() -> None:
     assert apply(machine, set_("k", "1", id="a")) == [Result(OK, 1, False)]
 
 
-def test_reads_need_no_id() -> None:
+def test_a_get_with_an_id_is_answered_by_the_revision_that_it_first_read() -> None:
     machine = KeyValue()
-    apply(machine, get("k", id="a"), Command(Op.CLOCK, id="a"))
-    assert machine.ids_count == 0
-    assert apply(machine, set_("k", id="a"), get("k", id="a")) == [
-        Result(OK, 2, False),
-        Result(OK, 2, True, "v"),
-    ]
+    gets = [get(key, id=key) for key in ("kept", "changed", "missing")]
+    apply(machine, set_("kept", "1"), set_("changed", "1"))
+    first = apply(machine, *gets)
+    apply(machine, set_("changed", "2"), set_("missing", "2"))
+    for each in (machine, KeyValue.load(machine.freeze())):
+        assert apply(each, *gets) == [first[0], Result(OK, 1, True, None), first[2]]
+
+
+def test_the_table_of_ids_keeps_no_value_that_was_read() -> None:
+    machine = KeyValue()
+    apply(machine, set_("k", "v" * 10_000), get("k", id="a"), get("k"), Command(Op.CLOCK, id="b"))
+    assert machine.ids_count == 1
+    assert machine.ids.size_bytes < 100
 
 
 def test_ids_are_forgotten_by_number_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:

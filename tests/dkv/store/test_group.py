@@ -20,6 +20,7 @@ from dkv.errors import (
 )
 from dkv.kv import features, settings
 from dkv.kv.commands import VALUE_BYTES_MAX, Batch, Code, Command, Op, Row, decode_batch, encode_batch
+from dkv.kv.transactions import Transaction, command_of
 from dkv.protocol.levels import Level
 from dkv.raft import space as disk_space
 from dkv.raft.status import Role
@@ -451,7 +452,7 @@ async def test_the_size_of_a_value_is_the_clusters_to_set(inside: Inside) -> Non
 
 @pytest.mark.asyncio
 async def test_what_an_older_member_could_not_read_is_refused(inside: Inside) -> None:
-    for command in (Command(Op.TXN, value=b""), put("a", b"\xff")):
+    for command in (command_of(Transaction([], [put("a")])), put("a", b"\xff")):
         with pytest.raises(UpgradePending, match="runs an older version"):
             await write(inside, command)
     await write(inside, put(features.KEY, str(features.LATEST)))

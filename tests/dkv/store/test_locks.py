@@ -50,7 +50,7 @@ async def test_patience_ends_without_an_error(inside: Any, lock_waiters: Any) ->
     await write(inside, lock("jobs", "a", 100_000))
     await (await waiting(inside, "b", 0.01))
     assert lock_waiters.get("jobs").holder.id == "a"
-    assert (len(lock_waiters), lock_waiters.is_awaited("jobs", "b")) == (0, False)
+    assert len(lock_waiters) == 0
 
 
 async def test_a_deposed_leader_sends_them_on(inside: Any, lock_waiters: Any) -> None:

@@ -144,7 +144,7 @@ async def test_another_node_names_the_one_that_holds_the_state(inside: Any) -> N
 
 
 async def test_a_prefix_is_deleted_only_where_all_members_know_how(inside: Any) -> None:
-    with pytest.raises(UpgradePending, match="the deletion of a prefix"):
+    with pytest.raises(UpgradePending, match=r"needs dkv 0\.3 at every member"):
         await inside.store.write([Command(Op.DELETE_PREFIX, "a")], deadline=inside.soon())
 
 
