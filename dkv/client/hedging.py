@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from dkv.client.attempts import Attempt
 from dkv.client.calls import Call
 from dkv.client.nodes import Nodes
-from dkv.client.steps import Send
 
 OPEN_MAX: Final = 4
 """How many requests of one call may be open at once: enough for a forwarding node, the old leader, and two
@@ -26,17 +26,6 @@ STALLED_FACTOR: Final = 4.0
 """A node has *stalled* if it has answered no get for ``STALLED_FACTOR`` times the age at which a request counts as
 late, and for at least ``STALLED_S_MIN``. A checkpoint or a garbage collection stops a healthy node for less than that.
 """
-
-
-class Attempt:
-    """One request of a call.
-
-    It counts as late at the age ``late_s``. ``elections`` is the value of ``Nodes.elections`` when it was sent.
-    """
-
-    def __init__(self, call: Call[Any], send: Send, sent_at: float, late_s: float, elections: int) -> None:
-        self.call, self.send, self.node = call, send, send.node
-        self.sent_at, self.late_s, self.elections = sent_at, late_s, elections
 
 
 def may_overlap(call: Call[Any]) -> bool:

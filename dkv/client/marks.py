@@ -1,4 +1,4 @@
-"""Keeps the newest mark that a client has received, for its next write. Does no I/O.
+"""Keeps the newest mark that a client has received, and the mark of each call. Does no I/O.
 
 A *mark* is a point in the cluster's time. Replies carry one, and a write with an idempotency id sends it back. It lets
 the cluster tell a new id from one that it has forgotten (``dkv.protocol.marks``).
@@ -21,6 +21,23 @@ REST_S: Final = 30.0
 """How long a mark counts as fresh. After this time without a reply, a write first asks for a new mark. A cluster still
 accepts a mark of this age unless it is flooded with single writes, and a client that writes every few seconds never has
 to ask.
+"""
+
+MARK_ASKS_MAX: Final = 3
+"""How many nodes a write asks for a mark in a row. Each gets an eighth of the time left, so two thirds remain."""
+
+MARK_WAIT_S: Final = 0.002
+MARK_WAITS_MAX: Final = 6
+"""While one call fetches a mark, the client's other calls wait for it: ``MARK_WAIT_S`` at first, then twice as long, up
+to ``MARK_WAITS_MAX`` times (126 ms in all). Otherwise a thousand tasks starting together would each connect and ask.
+"""
+
+NEW_MARKS_MAX: Final = 3
+"""How often one call may replace an expired mark. It needs several if it spans Raft groups whose marks differ."""
+
+REACH_SHARE: Final = 0.8
+"""The fraction of the cluster's retention time for ids (``reach_s``) that a call may rely on. Within it the cluster has
+forgotten no attempt, even if the clocks of client and leader are each off by a tenth.
 """
 
 _MARK: Final = marks.HEADER.lower()
@@ -59,3 +76,65 @@ class Marks:
     def served(self, now: float) -> None:
         """Record a successful write, so that the next one does not ask for a mark, even if the reply had none."""
         self._fresh_until = now + REST_S
+
+
+class CallMark:
+    """The mark of one write, which all its attempts carry.
+
+    Invariant: once an attempt was sent, the call gets another mark only if it is certain that no attempt was applied.
+    ``EARLIEST`` is an exception, since an attempt that carries it never had a mark's protection, only its id's.
+    """
+
+    def __init__(self, client: Marks) -> None:
+        self._client = client
+        self.value: int = marks.EARLIEST
+        self.asked: list[str] = []
+        """The nodes that the call has asked for a mark since its last pause."""
+        self._sent_at: float | None = None
+        """When the first attempt with this mark was sent; None until then."""
+        self._renewals = self._waits = 0
+
+    def is_earliest(self) -> bool:
+        return self.value == marks.EARLIEST
+
+    def was_sent(self, sent_at: float) -> None:
+        if self._sent_at is None:
+            self._sent_at = sent_at
+
+    def choose(self, node: str, now: float, *, may_be_applied: bool) -> bool:
+        """Take the client's newest mark, if the call still may. Returns False to ask ``node`` for one first.
+
+        A cluster with marks applies no attempt that carries ``EARLIEST``, so that is replaced even after it was sent.
+        """
+        if self._sent_at is not None and (may_be_applied or not self.is_earliest()):
+            return True
+        if not self._client.is_fresh(now) and node not in self.asked and len(self.asked) < MARK_ASKS_MAX:
+            return False
+        self.value = self._client.newest
+        return True
+
+    def wait_s(self, left_s: float) -> float | None:
+        """Return how long to wait for the mark that another call is fetching, or None to fetch one."""
+        wait_s = MARK_WAIT_S * (1 << self._waits)
+        if not self._client.is_asked_for or self._waits >= MARK_WAITS_MAX or wait_s >= left_s / 16:
+            return None
+        self._waits += 1
+        return wait_s
+
+    def renew(self, mark: int | None, reach_s: float, now: float) -> bool:
+        """Replace an expired mark with the one in its refusal if that is safe, and return whether it was replaced.
+
+        A mark expires if its client is idle while others write. The caller has checked that no attempt is in doubt. But
+        a proxy may have sent an attempt twice, so the first attempt must also be too recent to have been forgotten.
+
+        ``EARLIEST`` expires when the cluster is upgraded, and is replaced even if an attempt is in doubt. The same test
+        of that attempt's age shows that its id is not forgotten.
+        """
+        if self._sent_at is None or now - self._sent_at >= REACH_SHARE * reach_s:
+            return False
+        if mark is None or self._renewals == NEW_MARKS_MAX:
+            return False
+        self._client.newest = mark  # Even if lower: the old mark may be from another cluster.
+        self._renewals += 1
+        self.value, self._sent_at = mark, now
+        return True

@@ -25,6 +25,7 @@ class SplitOutcomes:
         self._answers: dict[int, Answer | DkvError] = {}
         self._sent: Sequence[int] = range(len(commands))
         """The places of the commands that an attempt carries."""
+        self.is_narrowed = False
 
     def mark_unknown(self) -> None:
         """Record that an attempt may have been carried out, wholly or in part."""
@@ -56,6 +57,7 @@ class SplitOutcomes:
         accepted, and the commands would be applied twice.
         """
         self._sent = places = self.open_places
+        self.is_narrowed = True
         for place in places:
             if isinstance(self._answers[place], MarkExpired):
                 self._answers[place] = Timeout(_NOT_SENT_AGAIN, outcome=Outcome.NOT_APPLIED)

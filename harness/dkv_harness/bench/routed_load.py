@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import cycle
 
-from dkv.client.core import HOPS_MAX
+from dkv.client.choice import HOPS_MAX
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.slots import SLOTS, slot_of
 from dkv_harness.bench import openloop

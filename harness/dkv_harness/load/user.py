@@ -17,7 +17,7 @@ from locust import FastHttpUser, tag
 from locust.exception import CatchResponseError, StopUser
 
 from dkv.client.arguments import credentials
-from dkv.client.core import HOPS_MAX
+from dkv.client.choice import HOPS_MAX
 from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
 from dkv_harness.load import asyncio_loop, records

@@ -12,8 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.client import calls
+from dkv.client.attempts import IDS_KEPT_S, LAST_ATTEMPT_S
 from dkv.client.calls import Call
-from dkv.client.core import IDS_KEPT_S, LAST_ATTEMPT_S, Operation
+from dkv.client.core import Operation
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import ABSENT, ERRORS, Answer, Reply, last_index, parse_refusal
 from dkv.client.retry import Retry

@@ -11,7 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from dkv.client import calls, hedging, locks
-from dkv.client.core import IDS_KEPT_S, Operation
+from dkv.client.attempts import IDS_KEPT_S, Attempts
+from dkv.client.core import Operation
 from dkv.client.latencies import EXTRA_BURST, EXTRA_SHARE
 from dkv.client.nodes import Nodes
 from dkv.client.retry import Retry
@@ -234,23 +235,23 @@ MUTANTS = {
     "a snapshot is opened twice": ("two requests", edit(hedging, "may_overlap", (" and not call.opens_snapshot", ""))),
     "an open request counts as refused": (
         "not_applied, but",
-        edit(Operation, "_give_up", ("self._is_in_doubt()", "self._may_be_applied")),
+        edit(Attempts, "error", ("self.is_in_doubt()", "self.may_be_applied")),
     ),
     "an expired mark is replaced beside an open request": (
         "another mark",
-        edit(Operation, "_on_reply", ("self._is_in_doubt()", "self._may_be_applied")),
+        edit(Operation, "_on_error_reply", ("is_in_doubt()", "may_be_applied")),
     ),
     "a request with the old mark counts as refused": (
         "not_applied, but",
-        edit(Operation, "_take_new_mark", ("self._mark_outcome_unknown()", "pass")),
+        edit(Operation, "_renew_mark", ("self._doubt(attempt)", "pass")),
     ),
     "a second request takes the newest mark": (
         "another mark",
-        edit(Operation, "_before_overlap", ("self._mark_sent_at = sent_at", "pass")),
+        edit(Operation, "_before_overlap", ("self._mark.was_sent(oldest.sent_at)", "pass")),
     ),
     "a second request outlasts the id": (
         "may be forgotten",
-        edit(Operation, "_before_overlap", ("sent_at + IDS_KEPT_S", "self._deadline")),
+        edit(Operation, "_before_overlap", ("self._attempts.end_while_remembered(oldest)", "pass")),
     ),
 }
 

@@ -10,7 +10,8 @@ import pytest
 
 from dkv.client import Set, calls, locks, marks, scans, tokens
 from dkv.client.calls import Call
-from dkv.client.core import MARK_WAITS_MAX, NEW_MARKS_MAX, Operation
+from dkv.client.core import Operation
+from dkv.client.marks import MARK_WAITS_MAX, NEW_MARKS_MAX
 from dkv.client.nodes import Nodes
 from dkv.client.protocol import Answer, Reply
 from dkv.client.retry import Retry

@@ -1,0 +1,153 @@
+"""The attempts of one call: which are open, whether any is in doubt, and whether another may begin. Does no I/O.
+
+An *attempt* is one request of the call, and is *in doubt* if it may have been applied. An open attempt of a mutation
+counts as in doubt. Invariants:
+
+- A call with an attempt in doubt never ends as ``not_applied``, unless the cluster's state machine gave that result for
+  the call's idempotency id.
+- If every attempt was refused, the call ends with the last refusal.
+- No attempt is begun if there is hardly time for an answer before the deadline, or if the cluster may have forgotten an
+  attempt in doubt by then.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from dkv.client.calls import Call
+from dkv.client.retry import Retry
+from dkv.client.split_outcomes import unknown
+from dkv.client.steps import Failed, Failure, Send
+from dkv.errors import DkvError, Outcome, Timeout, Unreachable
+
+LAST_ATTEMPT_S: Final = 0.15
+"""No retry is begun with less time left than this. Its answer would come too late, and turn a definite refusal into an
+unknown outcome. It is about fifty times a node's usual latency, to allow for busy machines.
+"""
+
+IDS_KEPT_S: Final = 300.0
+"""For how long after an attempt in doubt a write may be sent again. Nodes keep idempotency ids for ten minutes at most,
+and a request may reach them late.
+"""
+
+_VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
+"""Error codes that come from applying a command. With an idempotency id they are the final result of *all* attempts,
+because the cluster stores the result under the id, and gives each attempt the same answer.
+"""
+
+
+class Attempt:
+    """One request of a call.
+
+    It counts as late at the age ``late_s``. ``elections`` is the value of ``Nodes.elections`` when it was sent.
+    """
+
+    def __init__(self, call: Call[Any], send: Send, sent_at: float, late_s: float, elections: int) -> None:
+        self.call, self.send, self.node = call, send, send.node
+        self.sent_at, self.late_s, self.elections = sent_at, late_s, elections
+        self.is_superseded = False
+        """Whether the call has been sent again in another form, so that this attempt's answer is ignored."""
+
+
+class Attempts:
+    """The attempts of ``call``. ``open`` has those without an outcome, oldest first."""
+
+    def __init__(self, call: Call[Any], retry: Retry, deadline: float) -> None:
+        self._call, self.retry, self.deadline = call, retry, deadline
+        self.open: list[Attempt] = []
+        self.newest: Attempt | None = None
+        self.count = 0
+        self.least_s = 0.0
+        """No retry is begun with less time left than this."""
+        self.may_be_applied = False
+        """Whether an attempt has ended in doubt."""
+        self._last_error: DkvError | None = None
+        self._last_refusal: DkvError | None = None
+        self._reason: DkvError | None = None
+        """The last refusal that gave a reason, and was not just a redirect."""
+
+    def start(self, now: float) -> None:
+        self.least_s = min(LAST_ATTEMPT_S, (self.deadline - now) / 8)
+
+    def allow_another(self, now: float) -> bool:
+        return self.deadline - now > (self.least_s if self.count else 0.0) and self.retry.allows(self.count)
+
+    def begin(self, attempt: Attempt) -> None:
+        self.count += 1
+        self.newest = attempt
+        self.open.append(attempt)
+
+    def end(self, send: Send | None) -> Attempt:
+        """Take the attempt with this request, or else the newest, out of the open ones."""
+        place = len(self.open) - 1
+        while send is not None and place >= 0 and self.open[place].send is not send:
+            place -= 1
+        assert place >= 0, "an outcome came for a request that is not open"
+        return self.open.pop(place)
+
+    def supersede(self) -> None:
+        for attempt in self.open:
+            attempt.is_superseded = True
+
+    def is_newest_open(self) -> bool:
+        return len(self.open) > 0 and self.open[-1] is self.newest
+
+    # Doubt
+
+    def is_in_doubt(self) -> bool:
+        """Whether an attempt may have been applied, or may still be applied."""
+        return self.may_be_applied or (self._call.mutation and len(self.open) > 0)
+
+    def doubt(self, attempt: Attempt) -> None:
+        """Record that the write may have taken effect."""
+        self.may_be_applied = True
+        self.end_while_remembered(attempt)
+
+    def end_while_remembered(self, attempt: Attempt) -> None:
+        """Bring the deadline forward, so that no attempt is begun once this one's id may be forgotten."""
+        self.deadline = min(self.deadline, attempt.sent_at + IDS_KEPT_S)
+
+    # Errors
+
+    def note_error(self, error: DkvError, node: str) -> None:
+        error.node = node
+        self._last_error = error
+
+    def note_refusal(self, error: DkvError, node: str) -> None:
+        self.note_error(error, node)
+        self._last_refusal = error
+        if error.code != "NOT_LEADER":
+            self._reason = error
+
+    def note_failure(self, failed: Failed, node: str) -> None:
+        before = self._last_refusal
+        earlier = "" if before is None else f" Before that, node {before.node} said: {before.message}"
+        self.note_error(_as_error(failed, node, earlier), node)
+
+    def error(self) -> DkvError:
+        """Return the error with which the call ends if it gives up now."""
+        last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
+        is_verdict = self._call.resendable and last.code in _VERDICTS and last.outcome is Outcome.NOT_APPLIED
+        if self.is_in_doubt() and not is_verdict:
+            return unknown(last)
+        error = self._reason or last  # A refusal's reason is more useful than a later failure to connect.
+        if not self._call.mutation:
+            error.outcome = Outcome.NOT_APPLIED  # A read changes nothing, however it ended.
+        assert error.outcome is Outcome.NOT_APPLIED, f"{error.code} is {error.outcome}, but no attempt is in doubt"
+        return error
+
+
+def _as_error(failed: Failed, node: str, earlier_refusal: str) -> DkvError:
+    """Turn a failed exchange into an error.
+
+    ``earlier_refusal`` says why an earlier attempt was refused, which is often more useful than the last one's timeout.
+    """
+    if failed.is_local:
+        return Unreachable(
+            f"This client has reached a limit of its own: {failed.reason}. Nothing was sent.{earlier_refusal}"
+        )
+    if failed.failure is Failure.NOT_SENT:
+        return Unreachable(f"{node} cannot be reached ({failed.reason}); nothing was sent.{earlier_refusal}")
+    if failed.failure is Failure.SILENT:
+        return Timeout(f"{node} did not answer in time.{earlier_refusal}")
+    return Unreachable(f"{node} broke off before it had answered ({failed.reason}).{earlier_refusal}")

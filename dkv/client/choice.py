@@ -1,0 +1,154 @@
+"""Chooses the node for each attempt of one call, and tells ``Nodes`` what the attempts have shown. Does no I/O."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+from dkv.client import hedging
+from dkv.client.attempts import Attempt
+from dkv.client.calls import Call
+from dkv.client.latencies import CallLatency
+from dkv.client.nodes import EXCLUSION_S, Nodes
+from dkv.client.probes import Probes
+from dkv.errors import DkvError
+
+HOPS_MAX: Final = 3
+"""The most redirects followed without a pause. One is normal, two happen in an election, and more is a loop."""
+
+CHANGE_EXCLUSION_S_MIN: Final = 0.02
+"""The minimum time for which a node is avoided after an error in ``OF_A_CHANGE``: about one leadership transfer."""
+
+_OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
+"""Error codes that concern only one Raft group. The node is still used for the keys of its other groups."""
+
+OF_A_CHANGE: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
+"""Error codes of an election, a leadership transfer or a restart. The node cannot know how long these take, so its
+``Retry-After`` (a second or less) is only a guess, and the call retries sooner.
+"""
+
+
+class NodeChoice:
+    """The nodes as one call has found them. If ``only`` is given, no other node is asked."""
+
+    def __init__(self, call: Call[Any], nodes: Nodes, probes: Probes, only: str | None) -> None:
+        self._nodes, self._probes, self._at_leader, self.only = nodes, probes, call.at_leader, only
+        self.slot: int | None = None
+        """The slot by which the call is routed, once the cluster is known to be sharded."""
+        self.hops = 0
+        """The redirects followed since the last pause."""
+        self._is_get = call.f == "get" and not call.at_leader
+        """Whether this is a get that any node serves. These take similar times, so they measure a node's latency."""
+        self._latency: CallLatency | None = None
+        self._failed: list[str] = []
+        self._failed_at: float | None = None
+
+    # Choosing
+
+    def next(self, unanswered: list[Attempt], now: float, *, any_speed: bool = False) -> str:
+        """Choose the next node. ``any_speed`` includes slow nodes, for use after the quick ones have failed."""
+        if self.only is not None:
+            return self.only
+        avoid = [] if any_speed else self._failed
+        if unanswered:
+            avoid = avoid + [attempt.node for attempt in unanswered]
+        return self._nodes.choose(now, at_leader=self._at_leader, slot=self.slot, avoid=avoid, any_speed=any_speed)
+
+    def has_failed(self, node: str, now: float) -> bool:
+        return node in self._failed or self._nodes.is_excluded(node, now, self.slot)
+
+    def redirected(self, node: str, error: DkvError, now: float) -> str | None:
+        """Return the target of a redirect. None if the target has just failed, so that the redirect is out of date."""
+        nodes = self._nodes
+        nodes.forget_leader(node, self.slot)
+        leader = nodes.learn(error.leader, self.slot) if error.leader else None
+        is_usable = leader != node and self.only is None and self.hops < HOPS_MAX
+        if leader is None or not is_usable or nodes.is_excluded(leader, now, self.slot):
+            return None
+        self.hops += 1
+        return leader
+
+    def second(self, unanswered: list[Attempt], now: float) -> str | None:
+        """Return the node for another request beside the ``unanswered`` ones, or None to keep waiting."""
+        nodes, last, latency = self._nodes, unanswered[-1], self._latency
+        age_s = now - last.sent_at
+        if age_s < last.late_s:
+            return None
+        node = hedging.second_node(nodes, unanswered, self.slot, now)
+        if node is None and len(nodes) == 1 and age_s >= last.send.timeout_s / 2:
+            node = last.node  # It may be a load balancer, where a new connection can reach another node.
+        if node is not None:
+            self._failed_at = now - age_s / 2
+        elif not self._at_leader:
+            if age_s >= hedging.stalled_s(last) and nodes.latencies.of_node(last.node).measured_at <= last.sent_at:
+                self._probes.want_leader(now, None, None)
+        elif latency is not None and now - latency.measured_at >= last.late_s:
+            # The leader has answered no other call lately either, so it may have been replaced.
+            self._probes.want_leader(now, self.slot, last.node)
+        return node
+
+    def connection_age_s_max(self, now: float) -> float:
+        """See ``Send.connection_age_s_max``."""
+        return math.inf if self._failed_at is None or len(self._nodes) > 1 else now - self._failed_at
+
+    # Failures
+
+    def blame(self, node: str, now: float) -> None:
+        self._nodes.forget_leader(node, self.slot)
+        self._nodes.latencies.of_node(node).is_suspect = True
+        self._failed.append(node)
+        self._failed_at = now
+
+    def is_busy_leader(self, node: str, error: DkvError) -> bool:
+        return error.code == "BUSY" and self._at_leader and self._nodes.leader_of(self.slot) == node
+
+    def exclude(self, node: str, error: DkvError, call_age_s: float, now: float) -> float | None:
+        """Avoid a node that has refused, and return how long the call should pause if no other node is left."""
+        wait_s = error.retry_after_s
+        exclusion_s = EXCLUSION_S if wait_s is None else wait_s
+        if error.code in OF_A_CHANGE and exclusion_s <= EXCLUSION_S:  # An election or a transfer is soon over.
+            wait_s = min(exclusion_s, call_age_s / 2)
+            exclusion_s = max(wait_s, CHANGE_EXCLUSION_S_MIN)
+        self._nodes.exclude(node, now, exclusion_s, self.slot if error.code in _OF_ONE_GROUP else None)
+        return wait_s
+
+    def take_hint(self, node: str, error: DkvError) -> None:
+        """Learn the leader that a refusal names. An unknown address may be unreachable, behind a forwarding node."""
+        hint = error.leader
+        if error.code in OF_A_CHANGE and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
+            self._nodes.learn(hint, self.slot)
+
+    # Latencies
+
+    def late_s(self, call: Call[Any], node: str, group: int, *, may_overlap: bool) -> float:
+        """Return the age at which an attempt that begins now at ``node`` counts as late."""
+        latencies = self._nodes.latencies
+        if self._is_get:
+            return latencies.of_node(node).late_s()
+        self._latency = latencies.of_calls(group, call.queue or call.f) if may_overlap else None
+        return math.inf if self._latency is None else self._latency.late_s()
+
+    def began(self, attempt: Attempt, *, may_be_copied: bool) -> None:
+        if self._is_get:
+            self._nodes.latencies.of_node(attempt.node).open[attempt] = attempt.sent_at
+            avoided = self._nodes.avoided
+            if avoided is not None and may_be_copied:
+                self._probes.want_trial(avoided, attempt.send.request, attempt.sent_at)
+
+    def ended(self, attempt: Attempt) -> None:
+        if self._is_get:
+            self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
+
+    def served(self, attempt: Attempt, unanswered: list[Attempt], now: float, *, is_newest: bool) -> None:
+        """Record that ``attempt`` has ended the call, and has overtaken the older ones of ``unanswered``."""
+        nodes = self._nodes
+        if self._latency is not None:
+            self._latency.record(now - attempt.sent_at, now)
+        elif self._is_get:
+            nodes.latencies.of_node(attempt.node).record(now - attempt.sent_at, now)
+        for other in unanswered:
+            if other.sent_at < attempt.sent_at:
+                nodes.latencies.of_node(other.node).is_suspect = True
+        # A deposed leader may still answer for writes that it committed, so an old attempt does not show who leads.
+        is_current = is_newest and (attempt.elections == nodes.elections or nodes.leader is None)
+        nodes.answered(attempt.node, at_leader=self._at_leader and is_current, slot=self.slot)
