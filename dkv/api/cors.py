@@ -17,6 +17,7 @@ from typing import Final
 from dkv.api.exchange import (
     AUTHORIZATION,
     CLUSTER,
+    CLUSTER_STRICT,
     CONTENT_TYPE,
     FETCH_SITE,
     HOST,
@@ -44,6 +45,7 @@ _ALLOWED_HEADERS: Final = ", ".join(
     (
         AUTHORIZATION,
         CLUSTER,
+        CLUSTER_STRICT,
         CONTENT_TYPE,
         IDEMPOTENCY_KEY,
         IF_MATCH,

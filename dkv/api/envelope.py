@@ -49,7 +49,7 @@ class Envelope:
         self._leader: LeaderHint | None = None
         self._term = -1
         self._shards = 0
-        self._node_headers = ""
+        self._cluster = self._node_headers = ""
         self._second = self._composed = self._kept_s = self._marked = 0.0
         self._date = self._mark = self._shared = self._index_text = ""
         self._seen: View | None = None
@@ -136,7 +136,8 @@ class Envelope:
         They stay valid until the store's ``View`` changes (as with each applied entry), the ``X-DKV-Mark`` header is
         due to be refreshed, or the ``Date`` header's second ends.
         """
-        if view.leader is not self._leader or view.term != self._term or view.shards != self._shards:
+        is_same_term = view.term == self._term and self._store.keys.cluster == self._cluster
+        if not is_same_term or view.leader is not self._leader or view.shards != self._shards:
             self._compose_node_headers(view)
         if not 0.0 <= now - self._second < 1.0:
             self._second, self._date = float(int(now)), formatdate(int(now), usegmt=True)
@@ -151,7 +152,7 @@ class Envelope:
     def _compose_node_headers(self, view: View) -> None:
         self._leader, self._term, self._shards = view.leader, view.term, view.shards
         leader = f"X-DKV-Leader: {view.leader.id}\r\n" if view.leader is not None else ""
-        label = self._store.keys.cluster
+        label = self._cluster = self._store.keys.cluster
         cluster = f"X-DKV-Cluster: {label}\r\n" if label else ""
         if view.shards:
             cluster += f"{slots.HEADER}: {view.shards}\r\n"

@@ -21,6 +21,7 @@ import aiohttp
 from dkv.api.exchange import (
     AUTHORIZATION,
     CLUSTER,
+    CLUSTER_STRICT,
     CONTENT_TYPE,
     FORWARDED_BY,
     IDEMPOTENCY_KEY,
@@ -61,7 +62,17 @@ CLIENT_POLL_INTERVAL_S: Final = 0.2
 because it sees only this node's connection.
 """
 
-_PASSED_ON: Final = (AUTHORIZATION, CLUSTER, CONTENT_TYPE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, MARK, MIN_INDEX)
+_PASSED_ON: Final = (
+    AUTHORIZATION,
+    CLUSTER,
+    CLUSTER_STRICT,
+    CONTENT_TYPE,
+    IDEMPOTENCY_KEY,
+    IF_MATCH,
+    IF_NONE_MATCH,
+    MARK,
+    MIN_INDEX,
+)
 _PASSED_BACK: Final = (
     "X-DKV-Node",
     CLUSTER,

@@ -19,7 +19,8 @@ from typing import Final
 
 import msgspec
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, MARK, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, MARK, Exchange
+from dkv.api.parameters import parse_flag
 from dkv.api.routes import Need
 from dkv.errors import BadRequest, Forbidden, MarkExpired, NoLeader, TlsRequired, Unauthorized
 from dkv.kv import features
@@ -146,8 +147,9 @@ class Guard:
                 )
             self._metrics.plain_requests += 1
         headers = exchange.headers
-        if CLUSTER in headers:
-            cluster_header.check(headers[CLUSTER], self._store.keys.cluster)
+        if CLUSTER in headers and headers[CLUSTER] != self._store.keys.cluster:
+            is_strict = parse_flag(cluster_header.STRICT_HEADER, headers.get(CLUSTER_STRICT, "0"))
+            cluster_header.check(headers[CLUSTER], self._store.keys.cluster, is_strict=is_strict)
         exchange.grant = grant = self.grant_of(headers.get(AUTHORIZATION, ""))
         if grant is ANYBODY and self._by_hash:
             self._metrics.anonymous_requests += 1

@@ -78,6 +78,7 @@ _FLAG: Final = {"type": "boolean", "default": False}
 PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
     "after": ({"type": "string"}, "The page begins after this key."),
     "cas": (_REVISION, "Take effect only if the key is at this revision; 0: only if it has no value."),
+    "ping": ({"type": "boolean"}, "Without a body: do nothing, and answer with the usual headers."),
     "atomic": (
         {"type": "boolean", "default": True},
         "false: in a sharded cluster each group's commands of a batch may take effect independently.",
@@ -156,7 +157,7 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
 
 ANSWER_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-DKV-Node": ({"type": "string"}, "The node that answered."),
-    "X-DKV-Cluster": ({"type": "string"}, "Its cluster. Repeat it in requests to stay with that one."),
+    "X-DKV-Cluster": ({"type": "string"}, "Its cluster. To stay with it, repeat it with X-DKV-Cluster-Strict: 1."),
     "X-DKV-Leader": ({"type": "string"}, "The leader's name, while this node hears from it."),
     "X-DKV-Term": ({"type": "integer"}, "Raft's term."),
     "X-DKV-Index": ({"type": "integer"}, "The index of the state that the answer is about."),

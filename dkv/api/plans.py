@@ -421,7 +421,9 @@ class Method:
 
 
 def _command(exchange: Exchange, body: bytes) -> Plan:
-    """``POST /``: one command, or an array of them."""
+    """``POST /``: one command, or an array of them. With ``ping`` and no body, a read of no keys."""
+    if not body and exchange.flag("ping"):
+        return ReadPlan((), Level.NONE, 0, None, True, False)
     is_atomic = "atomic" not in exchange.parameters or exchange.flag("atomic")
     if body.startswith(b"[") and (sets := plain_sets(body, exchange.header(IDEMPOTENCY_KEY))) is not None:
         _level(exchange, None)  # This refuses an unknown level, as for any other batch.
@@ -545,7 +547,7 @@ def plan_watch(exchange: Exchange, body: bytes = b"") -> WatchPlan:
 
 
 WATCH: Final = Method(frozenset({"prefix", "from"}), False, plan_watch)
-COMMAND: Final = Method(frozenset({"level", "freshness", "atomic", "forward"}), True, _command)
+COMMAND: Final = Method(frozenset({"level", "freshness", "atomic", "forward", "ping"}), True, _command)
 BY_KEY: Final = {
     "GET": Method(frozenset({"level", "freshness", "raw", "encoding", "meta", "forward"}), False, _get),
     "PUT": Method(frozenset({"raw", "encoding", "cas", "ttl", "forward"}), True, _put, b'""'),

@@ -12,7 +12,7 @@ from typing import Final
 
 import aiohttp
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, FORWARDED_BY, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, Exchange
 from dkv.api.peer_calls import Egress
 from dkv.errors import LeaderHint, NotReady
 
@@ -33,7 +33,9 @@ class Relay:
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
         self._egress, self._source, self._target = egress, source, target
-        self._headers = {name: text for name in (AUTHORIZATION, CLUSTER) if (text := exchange.header(name))}
+        self._headers = {
+            name: text for name in (AUTHORIZATION, CLUSTER, CLUSTER_STRICT) if (text := exchange.header(name))
+        }
         self._headers[FORWARDED_BY] = me
 
     async def blocks(self) -> AsyncGenerator[bytes]:

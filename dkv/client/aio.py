@@ -370,7 +370,9 @@ class AsyncClient(Forkable):
     def _blocking_client(self) -> Client:
         """Make a blocking client of the same cluster, for work in a thread."""
         session = self._session
-        client = Client(session.nodes.known, token=session.token, ca=session.tls)
+        client = Client(session.nodes.given, token=session.token, ca=session.tls)
+        for address in session.nodes.known:
+            client._session.nodes.admit(address)
         client._session.nodes.cluster = session.nodes.cluster
         return client
 

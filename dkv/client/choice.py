@@ -75,10 +75,12 @@ class NodeChoice:
         if age_s < last.late_s:
             return None
         node = hedging.second_node(nodes, unanswered, self.slot, now)
-        if node is None and len(nodes) == 1 and age_s >= last.send.timeout_s / 2:
+        if node is None and len(nodes) == 1 and age_s >= (last.send.timeout_s + last.call.wait_s) / 2:
             node = last.node  # It may be a load balancer, where a new connection can reach another node.
         if node is not None:
             self._failed_at = now - age_s / 2
+        elif last.call.wait_s:
+            self._probes.want_leader_for_waiter(now, last.node)
         elif not self._at_leader:
             if age_s >= hedging.stalled_s(last) and nodes.latencies.of_node(last.node).measured_at <= last.sent_at:
                 self._probes.want_leader(now, None, None)
@@ -125,6 +127,8 @@ class NodeChoice:
         latencies = self._nodes.latencies
         if self._is_get:
             return latencies.of_node(node).late_s()
+        if call.wait_s:  # The length of a wait for a lock says nothing of the node.
+            return hedging.STALLED_S_MIN
         self._latency = latencies.of_calls(group, call.queue or call.f) if may_overlap else None
         return math.inf if self._latency is None else self._latency.late_s()
 

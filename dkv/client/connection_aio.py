@@ -13,12 +13,16 @@ import asyncio
 from collections import deque
 from typing import Final, cast
 
-from dkv.client.http1 import ReplyStream, Target
+from dkv.client import strangers
+from dkv.client.http1 import ReplyStream, Target, encoded
 from dkv.client.protocol import Reply
 from dkv.client.steps import Failed, Failure, Send
 from dkv.runtime.certificates import explain
 
 _NEVER: Final = float("inf")
+
+CLOSED_AFTER_PING: Final = Failed(Failure.NOT_SENT, "the server hung up")
+"""The outcome behind a proxy that takes one request on each connection. The ping has named the right cluster."""
 
 
 def wake(waiter: asyncio.Future[None]) -> None:
@@ -36,7 +40,7 @@ class Exchange:
         self.outcome: Reply | Failed | None = None
         self.waiter: asyncio.Future[None] | None = None
         self.connection: Connection | None = None
-        self.is_shared = self.has_place = False
+        self.is_shared = self.has_place = self.skips_ping = False
         self.connecting: asyncio.Task[None] | None = None
 
     def end(self, outcome: Reply | Failed) -> None:
@@ -51,10 +55,13 @@ class Connection(asyncio.Protocol):
     """One HTTP connection, with up to ``in_flight_max`` requests sent ahead of their replies.
 
     Further requests are queued here, and so are all requests until the connection is made. Once ``is_open`` is false it
-    gets no new requests, and it closes when no caller waits for a reply any more.
+    gets no new requests, and it closes when no caller waits for a reply any more. If the request ``first`` names a
+    cluster, all requests wait until the node has answered a ping with that name (``strangers``).
     """
 
-    def __init__(self, target: Target, in_flight_max: int = 1) -> None:
+    def __init__(self, target: Target, in_flight_max: int = 1, first: Send | None = None) -> None:
+        self.cluster = "" if first is None else first.cluster
+        self._pinging_for = first if self.cluster else None
         self.target, self._in_flight_max, self._loop = target, in_flight_max, asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._stream = ReplyStream()
@@ -62,13 +69,18 @@ class Connection(asyncio.Protocol):
         self._sent: deque[Exchange] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = _NEVER
-        self._is_due = False
+        self._is_due = self._has_pinged = False
         self.is_open, self.is_closed = True, False
         self.made_at = self.idle_since_s = self._loop.time()
 
     @property
     def is_idle(self) -> bool:
         return not self._sent and not self._unsent
+
+    def may_carry(self, send: Send, now: float) -> bool:
+        """Whether this idle connection can be used for the request."""
+        is_young = self.made_at >= now - send.connection_age_s_max
+        return self.is_open and is_young and strangers.may_carry(send, self._stream.headers)
 
     def begin(self, exchange: Exchange, data: bytes) -> None:
         exchange.connection, exchange.data = self, data
@@ -114,6 +126,11 @@ class Connection(asyncio.Protocol):
         if transport.is_closing():
             self.fail("the server hung up")
             return
+        if self._pinging_for is not None:
+            if self._unsent and not self._has_pinged:
+                self._has_pinged = True
+                transport.write(encoded(self.target, strangers.ping(self._pinging_for)))
+            return
         requests: list[bytes] = []
         while self._unsent and len(self._sent) < self._in_flight_max:
             exchange = self._unsent.popleft()
@@ -123,6 +140,16 @@ class Connection(asyncio.Protocol):
                 exchange.data = b""
         if requests:
             transport.write(requests[0] if len(requests) == 1 else b"".join(requests))
+
+    def _on_ping(self, first: Send, reply: Reply) -> None:
+        self._pinging_for = None
+        outcome = strangers.after_ping(first, reply)
+        if outcome is None and self._stream.keeps_alive:
+            self._send()
+            return
+        while self._unsent:
+            self._unsent.popleft().end(CLOSED_AFTER_PING if outcome is None else outcome)
+        self.close()
 
     def _arm(self, due: float) -> None:
         # One timer per connection, even if it sometimes fires needlessly, costs less than one timer per exchange.
@@ -156,13 +183,18 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         transport, sent, stream = self._transport, self._sent, self._stream
-        if transport is None or not sent:
+        pinging_for = self._pinging_for
+        if transport is None or (not sent and pinging_for is None):
             self.fail("the server hung up" if not data else "the server spoke out of turn")
             return
         try:
-            replies = stream.feed(data, len(sent))
+            replies = stream.feed(data, len(sent) or 1)
         except ConnectionError as error:
             self.fail(str(error))
+            return
+        if pinging_for is not None:
+            if replies:
+                self._on_ping(pinging_for, replies[0])
             return
         for reply in replies:
             sent.popleft().end(reply)

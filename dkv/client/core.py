@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from dkv import slots
-from dkv.client import hedging, marks, routes
+from dkv.client import hedging, marks, routes, strangers
 from dkv.client.attempts import IDS_KEPT_S, Attempt, Attempts
 from dkv.client.calls import ID_HEADER, Call, part_of
 from dkv.client.choice import OF_A_CHANGE, NodeChoice
@@ -31,7 +31,9 @@ from dkv.client.retry import Retry
 from dkv.client.split_outcomes import SplitOutcomes
 from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WrongCluster
+from dkv.protocol import cluster_header
 from dkv.protocol.cluster_header import HEADER as CLUSTER_HEADER
+from dkv.protocol.cluster_header import STRICT_HEADER
 from dkv.protocol.marks import HEADER as MARK_HEADER
 
 if TYPE_CHECKING:
@@ -60,7 +62,7 @@ _NEVER: Final = math.inf
 
 
 class State(Enum):
-    """What a call is waiting for. Earlier attempts may still be open in a pause, but not while the call fetches."""
+    """What a call is waiting for. Attempts are open only while it awaits an answer, or pauses."""
 
     FETCHING_TABLE = "a sharded cluster's routing table"
     FETCHING_MARK = "a fresh mark"
@@ -68,6 +70,7 @@ class State(Enum):
     AWAITING_ANSWER = "the outcome of an open attempt"
     BACKING_OFF = "the end of a pause"
     AWAITING_LEADER = "the end of a pause, or news of a leader"
+    SURVEYING = "the cluster's name at another address, after a stranger has answered"
 
 
 _AWAITING_ANSWER: Final = State.AWAITING_ANSWER
@@ -120,6 +123,13 @@ class _Pause:
 _BEFORE_ANY_PAUSE: Final = _Pause(0, 0.0, 0.0, 0)
 
 
+class _Encounter:
+    """A stranger's ``reply`` to an attempt, and the survey that it has caused, which has last ``asked`` a node."""
+
+    def __init__(self, attempt: Attempt, reply: Reply, survey: strangers.Survey) -> None:
+        self.attempt, self.reply, self.survey, self.asked = attempt, reply, survey, attempt.node
+
+
 class Operation(Generic[T]):
     """The state machine of one call. Each method returns the next step, until Done or Raise.
 
@@ -149,6 +159,7 @@ class Operation(Generic[T]):
         self._partial_reply: Reply | None = None
         """The last reply to a non-atomic batch that left some of its commands open."""
         self._pause = _BEFORE_ANY_PAUSE
+        self._encounter: _Encounter | None = None
         self._began_at = 0.0
         self._node = ""
         """The node of the attempt that began or ended last."""
@@ -176,13 +187,15 @@ class Operation(Generic[T]):
         if event is None:
             return self._resume(now)
         is_heard = self._choice.only is None or self._mark is not None
-        if is_heard and isinstance(event, Reply) and event.status != WrongCluster.status:
+        if is_heard and isinstance(event, Reply) and self._nodes.is_of_own_cluster(event.headers):
             self._nodes.marks.hear(event.headers, now)
             self._nodes.hear_term(event.headers)
         if self.state is _AWAITING_ANSWER or self._is_pausing():
             return self._on_outcome(self._attempts.end(of), event, now)
         if self.state is State.FETCHING_TABLE:
             return self._on_table(event, now)
+        if self.state is State.SURVEYING:
+            return self._on_survey(event, now)
         assert self.state is State.FETCHING_MARK, f"an outcome came while the call waited for {self.state.value}"
         return self._on_mark(event, now)
 
@@ -208,7 +221,7 @@ class Operation(Generic[T]):
     # Before the first attempt
 
     def _on_table(self, event: Reply | Failed, now: float) -> Step[T]:
-        if isinstance(event, Reply):
+        if isinstance(event, Reply) and self._nodes.is_of_own_cluster(event.headers):
             self._nodes.routes.adopt(event.body, self._nodes.known)
         return self._send_to_next(now)
 
@@ -218,10 +231,12 @@ class Operation(Generic[T]):
             return Wait(wait_s)
         self.state, self._nodes.marks.is_asked_for = State.FETCHING_MARK, True
         mark.asked.append(node)
-        headers = {name: text for name, text in self._call.request.headers.items() if name == "Authorization"}
-        return Send(
-            node, Request("GET", marks.PATH, headers=headers | LAST_ON_CONNECTION), min(MARK_TIMEOUT_S, left_s / 8)
-        )
+        return self._ask_for_headers(node, left_s)
+
+    def _ask_for_headers(self, node: str, left_s: float) -> Send:
+        """Return a request that does nothing, whose reply has the node's mark and cluster."""
+        headers = strangers.credentials_of(self._call.request) | LAST_ON_CONNECTION
+        return Send(node, Request("GET", marks.PATH, headers=headers), min(MARK_TIMEOUT_S, left_s / 8))
 
     def _on_mark(self, event: Reply | Failed, now: float) -> Step[T]:
         """Continue after the request for a mark has ended. If it failed, switch to another node if there is one."""
@@ -280,6 +295,7 @@ class Operation(Generic[T]):
             late_s if may_overlap else _NEVER,
             choice.connection_age_s_max(now),
             call.wait_s > 0,
+            nodes.cluster if call.mutation else "",
         )
         attempt, self._node = Attempt(call, send, now, late_s, nodes.elections), node
         attempts.begin(attempt)
@@ -291,8 +307,8 @@ class Operation(Generic[T]):
             timeout_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
         request = self._call.request
         headers = {**request.headers, "X-DKV-Timeout": f"{timeout_s:.3f}"}
-        if self._choice.only is None and self._nodes.cluster:
-            headers[CLUSTER_HEADER] = self._nodes.cluster
+        if (self._choice.only is None or self._call.mutation) and self._nodes.cluster:
+            headers[CLUSTER_HEADER], headers[STRICT_HEADER] = self._nodes.cluster, "1"
         if self._mark is not None:
             headers[MARK_HEADER] = str(self._mark.value)
         return Request(request.method, request.path, request.body, headers)
@@ -316,13 +332,11 @@ class Operation(Generic[T]):
 
     def _on_reply(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
         nodes, choice = self._nodes, self._choice
-        if choice.only is None and reply.status in _SERVED:
-            try:
+        if reply.headers.get(strangers.HEADER) != nodes.cluster:
+            if (choice.only is None or self._call.mutation) and not nodes.is_of_own_cluster(reply.headers):
+                return self._on_stranger(attempt, reply, now)
+            if choice.only is None and reply.status in _SERVED:
                 nodes.bind_cluster(reply.headers)
-            # The wrong cluster answered. If it applied a write, that must not be sent to the right one as well.
-            except WrongCluster as error:
-                error.outcome = Outcome.UNKNOWN
-                return self._on_refusal(attempt, Refusal(error, not self._call.mutation), now)
         if choice.only is None and _SHARDS in reply.headers and reply.status != WrongCluster.status:
             nodes.routes.heard(attempt.node, reply.headers[_SHARDS])
             if choice.slot is None:
@@ -339,6 +353,10 @@ class Operation(Generic[T]):
 
     def _on_error_reply(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
         call, refusal = self._call, parse_refusal(reply)
+        named = attempt.send.request.headers.get(CLUSTER_HEADER, "")
+        if reply.status == WrongCluster.status and cluster_header.differ(named, self._nodes.cluster):
+            self._attempts.count -= 1  # The client has changed to this cluster since.
+            return self._retry_at(attempt.node, now)
         if call.in_base64 is not None and "encoding" in refusal.error.details:
             again = call.in_base64()  # Keep the headers, with the access token and the minimum index.
             self._call = replace(again, request=replace(again.request, headers=call.request.headers))
@@ -420,6 +438,41 @@ class Operation(Generic[T]):
         self._attempts.doubt(attempt)
         if self._parts is not None:
             self._parts.mark_unknown()
+
+    # Strangers
+
+    def _on_stranger(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
+        if self.unanswered or self._is_pausing():  # A member may yet answer.
+            return self._leave_stranger(attempt, reply, now)
+        self._encounter = _Encounter(attempt, reply, self._nodes.survey())
+        return self._on_survey(reply, now)
+
+    def _on_survey(self, event: Reply | Failed, now: float) -> Step[T]:
+        """Ask one address after the other, as long as the client's cluster may have been wiped."""
+        met, left_s, self.state = self._encounter, self._attempts.deadline - now, _AWAITING_ANSWER
+        assert met is not None, "a survey began without a stranger"
+        may_be_wiped = met.survey.note(met.asked, event) and met.survey.candidate() is not None
+        if self._nodes.follow_wipe(met.survey):
+            self._nodes.marks.hear(met.reply.headers, now)
+            self._choice.slot = None
+            return self._on_reply(met.attempt, met.reply, now)
+        others = met.survey.open_addresses()
+        if not may_be_wiped or not others or left_s <= 0:
+            return self._leave_stranger(met.attempt, met.reply, now)
+        self.state, met.asked = State.SURVEYING, others[0]
+        return self._ask_for_headers(met.asked, left_s)
+
+    def _leave_stranger(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
+        held, met = self._nodes.cluster, strangers.label_in(reply.headers)
+        error = cluster_header.refusal(held, met)
+        is_refused = reply.status == WrongCluster.status or parse_refusal(reply).error.outcome is Outcome.NOT_APPLIED
+        if self._call.mutation and not is_refused:  # It must not be applied in the client's own cluster as well.
+            error.outcome = Outcome.UNKNOWN
+            return self._on_refusal(attempt, Refusal(error, False), now)
+        if cluster_header.has_origin(held, met):
+            return self._on_refusal(attempt, Refusal(error, True), now)
+        reason = f"a node of cluster {met[:100]!r} answers there, and this client is of {held[:100]!r}"
+        return self._on_failure(attempt, Failed(Failure.NOT_SENT, reason), now)
 
     # Retrying
 

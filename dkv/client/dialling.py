@@ -73,7 +73,13 @@ def not_connected(error: Exception) -> Failed:
     """Return the outcome of a request for which no connection could be made."""
     if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
         return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
-    return Failed(Failure.NOT_SENT, "timed out" if isinstance(error, TimeoutError) else explain(error))
+    reason = "timed out" if isinstance(error, TimeoutError) else explain(error)
+    return Failed(Failure.NOT_SENT, reason, is_refused=is_refused(error))
+
+
+def is_refused(error: Exception | None) -> bool:
+    """Whether the error says that nothing listens at the address."""
+    return getattr(error, "errno", None) == errno.ECONNREFUSED
 
 
 def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:

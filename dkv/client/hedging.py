@@ -33,7 +33,7 @@ def may_overlap(call: Call[Any]) -> bool:
 
     That must be harmless even if the slower one reaches its node long after the call has ended.
     """
-    return call.resendable and not call.wait_s and not call.opens_snapshot
+    return call.resendable and not call.opens_snapshot
 
 
 def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:

@@ -74,6 +74,11 @@ class ReplyStream:
         replies, self._replies = self._replies, []
         return replies
 
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers of the last reply, while no other is being read."""
+        return self._headers
+
     def close(self) -> None:
         """Break the reference cycle with the parser, since load generators run without the cycle collector."""
         self._parser = None

@@ -84,6 +84,10 @@ class GrantReply(msgspec.Struct, frozen=True):
     waited: float
 
 
+class _ReleaseReply(msgspec.Struct, frozen=True):
+    found: bool = True
+
+
 class Holder(msgspec.Struct, frozen=True, repr_omit_defaults=True):
     """The holder of a lock.
 
@@ -128,9 +132,13 @@ def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
     return _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parser(GrantReply))
 
 
-def give_back(name: str, id: str) -> Call[Any]:
-    """Release the lock, or leave its queue."""
-    return _call("DELETE", name, {"id": id}, lambda reply: None)
+def give_back(name: str, id: str, command_id: str = "") -> Call[bool]:
+    """Release the lock, or leave its queue. The result says whether the lock was held.
+
+    Without ``command_id``, a repetition finds the lock released already, and says no.
+    """
+    parse, headers = _parser(_ReleaseReply), {"Idempotency-Key": command_id} if command_id else None
+    return _call("DELETE", name, {"id": id}, lambda reply: parse(reply).found, headers)
 
 
 def revoke(name: str, token: int | None, at_once: bool, command_id: str) -> Call[Revocation]:
@@ -249,6 +257,8 @@ class Tenure:
         self.pid = os.getpid()
         self._renewed_at = self._ends_at = float("-inf")
         self._is_over = False
+        self.was_taken_away = False
+        """Whether the release found that the lock had passed on before its time, as by an admin's ``unlock``."""
         self.is_release_pending = False
         """Whether ``giving_back`` has begun and not finished. If set after ``drive``, the release was interrupted."""
 
@@ -288,6 +298,7 @@ class Tenure:
                     self.token, self._ends_at = 0, -math.inf
                     with suppress(DkvError):
                         yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
+                    self.id = self._new_id()  # A delayed copy of that release must not end the next grant.
                 except DkvError as error:
                     self.token, self._ends_at = 0, -math.inf
                     if self.now() >= until or not (isinstance(error, Locked) or _is_outage(error)):
@@ -325,7 +336,10 @@ class Tenure:
         if self.pid == os.getpid():
             self.is_release_pending = True
             with suppress(DkvError):
-                yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
+                command_id = self._new_id() if self.token else ""
+                was_held = yield give_back(self.terms.name, self.id, command_id), RELEASE_TIMEOUT_S
+                # Later on, the lock may just have expired while the release was on its way.
+                self.was_taken_away = not was_held and self.now() < self._ends_at
             self.is_release_pending = False
 
     def _hold(self, grant: GrantReply, asked_at: float) -> None:
@@ -480,7 +494,7 @@ class Lock(BaseLock):
         """Release the lock. If it was lost, raise ``LockLost``, or add a note to the block's own exception."""
         tenure, lost = self._finish(self._renewer)
         self._drive(tenure, tenure.giving_back())
-        _report_loss(lost, error)
+        _report_loss(tenure, lost, error)
 
     def _drive(self, tenure: Tenure, steps: Steps) -> None:
         """Run ``steps``. If Ctrl-C or gevent's timeout interrupts a release, finish it in a thread."""
@@ -531,7 +545,7 @@ class AsyncLock(BaseLock):
         tenure, lost = self._finish(self._renewer)
         self._close()
         await self._drive(tenure, tenure.giving_back())
-        _report_loss(lost, error)
+        _report_loss(tenure, lost, error)
 
     async def _drive(self, tenure: Tenure, steps: Steps) -> None:
         """Run ``steps``. If the task is cancelled during a release, finish it in a thread."""
@@ -564,7 +578,12 @@ def in_loop(loop: asyncio.AbstractEventLoop, on_lost: Callable[[], None] | None)
     return tell
 
 
-def _report_loss(lost: LockLost | None, error: BaseException | None) -> None:
+def _report_loss(tenure: Tenure, lost: LockLost | None, error: BaseException | None) -> None:
+    if lost is None and tenure.was_taken_away:
+        lost = LockLost(
+            f"Lock {tenure.terms.name!r} was taken away before it was released. Somebody else may have had it "
+            "meanwhile, and what the block did may have been done twice, unless its token guards it."
+        )
     if lost is None or isinstance(error, LockLost):
         return
     if error is None:

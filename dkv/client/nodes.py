@@ -19,7 +19,8 @@ from dkv.client import arguments
 from dkv.client.latencies import Latencies
 from dkv.client.marks import Marks
 from dkv.client.routes import Routes
-from dkv.errors import LeaderHint, WrongCluster
+from dkv.client.strangers import Survey, label_in
+from dkv.errors import LeaderHint
 from dkv.protocol import cluster_header as lineage
 from dkv.slots import slot_of
 
@@ -93,12 +94,6 @@ def _has_space(text: str) -> bool:
     return any(character.isspace() for character in text)
 
 
-def _label(headers: Mapping[str, str]) -> str:
-    """Return a reply's ``X-DKV-Cluster``: "" if the node is in no cluster yet, ``UNNAMED`` if its version has none."""
-    is_member = headers.get("x-dkv-term", "0") != "0"
-    return headers.get(_CLUSTER, lineage.UNNAMED if is_member else "")
-
-
 class Nodes:
     """The addresses (``host:port``) of a cluster as one client knows them, with each node's failures and latency."""
 
@@ -106,7 +101,7 @@ class Nodes:
         self._known = list(dict.fromkeys(parse_address(address) for address in addresses))
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
-        self._given = self._known.copy()
+        self.given = tuple(self._known)
         self._is_direct = False
         """Whether the client uses the nodes' own advertised addresses, and so is not behind a load balancer."""
         self._term = -1
@@ -212,25 +207,28 @@ class Nodes:
     def bind_cluster(self, headers: Mapping[str, str]) -> None:
         """Bind the client to the cluster that sent these headers, whose names are in lower case.
 
-        Raises ``WrongCluster`` if it is bound to another one. Normally the node refuses such a request itself. It does
-        not if its version is too old, or if the request was sent before the client was bound.
+        Raises ``WrongCluster`` if it is bound to another one.
         """
-        if headers.get(_CLUSTER) == self.cluster:
-            return
-        met = _label(headers)
-        lineage.check(self.cluster, met)
-        if met and met.isascii() and met.isprintable():
-            if self.cluster and met != self.cluster:
-                # ``check`` accepted another label, so this is the cluster's successor. Its terms and routes start over.
-                self.routes = Routes()
-                self._term, self._term_text = 0, ""
-            self.cluster = met
+        if headers.get(_CLUSTER) != self.cluster:
+            met = label_in(headers)
+            lineage.check(self.cluster, met, is_strict=True)
+            if self.cluster in ("", lineage.UNNAMED) and met and met.isascii() and met.isprintable():
+                self.cluster = met
 
     def is_of_own_cluster(self, headers: Mapping[str, str]) -> bool:
-        try:
-            lineage.check(self.cluster, _label(headers))
-        except WrongCluster:
+        return headers.get(_CLUSTER) == self.cluster or not lineage.differ(self.cluster, label_in(headers))
+
+    def survey(self) -> Survey:
+        return Survey(self.cluster, self.given, self.known)
+
+    def follow_wipe(self, survey: Survey) -> bool:
+        """Start over with a new cluster if the survey shows that the client's own was wiped, and return whether so."""
+        met = survey.candidate()
+        if met is None or survey.open_addresses() or not (met.isascii() and met.isprintable()):
             return False
+        if self.cluster == survey.held:  # Otherwise another call has been quicker.
+            self.cluster, self._known, self.routes, self.leader = met, list(self.given), Routes(), None
+            self._term, self._term_text, self._excluded_until = 0, "", {}
         return True
 
     def hear_term(self, headers: Mapping[str, str]) -> bool:
@@ -274,16 +272,16 @@ class Nodes:
             return
         self._is_direct = True
         for address in self._known:
-            if address not in is_voter and address not in self._given:
+            if address not in is_voter and address not in self.given:
                 self.latencies.forget(address)
-        self._known = [address for address in self._known if address in is_voter or address in self._given]
+        self._known = [address for address in self._known if address in is_voter or address in self.given]
         for address, votes in is_voter.items():
             if votes:
                 self.admit(address)
 
     def cluster_header(self) -> dict[str, str]:
-        """Return the header that makes a node of another cluster refuse the request."""
-        return {lineage.HEADER: self.cluster} if self.cluster else {}
+        """Return the headers that make a node of another cluster refuse the request."""
+        return {lineage.HEADER: self.cluster, lineage.STRICT_HEADER: "1"} if self.cluster else {}
 
     def forget_leader(self, node: str, slot: int | None = None) -> None:
         """Forget that ``node`` leads."""

@@ -18,7 +18,7 @@ from typing import Final
 from aiohappyeyeballs import SocketFactoryType, start_connection
 
 from dkv.client import lookups
-from dkv.client.connection_aio import Connection, Exchange, wake
+from dkv.client.connection_aio import CLOSED_AFTER_PING, Connection, Exchange, wake
 from dkv.client.dialling import not_connected
 from dkv.client.http1 import Target, encoded
 from dkv.client.protocol import Reply
@@ -260,7 +260,7 @@ class Pool:
         connection = self._take_idle(send)
         if connection is None:
             try:
-                connection = Connection(self._target(send.node))
+                connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
                 await self._dial(connection, exchange.deadline, send.connect_timeout_s)
             except (OSError, ValueError) as error:  # The latter means an invalid host name.
                 self._nodes[send.node].heard.set()
@@ -318,10 +318,12 @@ class Pool:
         connection = node.shared.get(queue)
         if connection is not None and connection.idle_since_s < now - IDLE_S_MAX and connection.is_idle:
             connection.close()
-        if connection is not None and connection.made_at < now - send.connection_age_s_max:
+        if connection is not None and (
+            connection.made_at < now - send.connection_age_s_max or connection.cluster != send.cluster
+        ):
             connection.retire()
         if connection is None or not connection.is_open:
-            connection = node.shared[queue] = Connection(self._target(send.node), node.in_flight_max)
+            connection = node.shared[queue] = Connection(self._target(send.node), node.in_flight_max, send)
             self._shared = {each: task for each, task in self._shared.items() if not (each.is_closed and task.done())}
             self._shared[connection] = self._loop.create_task(self._dial_shared(connection))
         return connection
@@ -329,11 +331,16 @@ class Pool:
     def _is_final(self, exchange: Exchange, outcome: Reply | Failed) -> bool:
         """Record what the outcome says about pipelining, and return whether it ends the exchange.
 
-        It does not if the node has refused the request on a shared connection (421). The request is then sent again on
-        a connection of its own.
+        It does not if the node has refused the request on a shared connection (421), or a proxy has closed the
+        connection after its ping. The request is then sent on a connection of its own.
         """
         send, connection = exchange.send, exchange.connection
         node = self._nodes[send.node]
+        if outcome is CLOSED_AFTER_PING and connection is not None:
+            self._busy.discard(connection)
+            exchange.skips_ping = True
+            self._begin_again(exchange)
+            return False
         if not exchange.is_shared:
             if send.queue and connection is not None:
                 if isinstance(outcome, Reply) and _ANNOUNCED in outcome.headers:
@@ -348,10 +355,13 @@ class Pool:
         if outcome.status != Misdirected.status:
             return True
         node.unshared_until[send.group, send.queue] = self._loop.time() + UNSHARED_S
+        self._begin_again(exchange)
+        return False
+
+    def _begin_again(self, exchange: Exchange) -> None:
         exchange.is_over = exchange.is_shared = False
         exchange.outcome = exchange.connection = None
         self._begin_alone(exchange)
-        return False
 
     async def _dial_shared(self, connection: Connection) -> None:
         try:
@@ -377,7 +387,7 @@ class Pool:
             idle.popleft().close()
         while idle:
             connection = idle.pop()
-            if connection.is_open and connection.made_at >= now - send.connection_age_s_max:
+            if connection.may_carry(send, now):
                 return connection
             connection.close()
         return None

@@ -21,10 +21,11 @@ import threading
 import time
 from contextlib import suppress
 
+from dkv.client import strangers
 from dkv.client.dialling import dial, not_connected
 from dkv.client.http1 import ReplyStream, Target, encoded
 from dkv.client.protocol import Reply, Request
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
 
 READ_BYTES = 64 * 1024
 
@@ -86,6 +87,18 @@ class Connection:
             return None
         self.reusable = self._stream.keeps_alive
         return replies[0]
+
+    def ping(self, exchange: Exchange) -> Reply | Failed | None:
+        """Ask the node for its cluster. Returns None if the exchange's request may follow, and else its outcome."""
+        outcome: Reply | Failed | None = self.send(strangers.ping(exchange.send), exchange.deadline)
+        while outcome is None and not exchange.is_abandoned and (left_s := exchange.deadline - time.monotonic()) > 0:
+            outcome = self.receive(min(left_s, CONNECT_TIMEOUT_S))
+        return strangers.after_ping(exchange.send, outcome or Failed(Failure.SILENT, "timed out"))
+
+    def may_carry(self, send: Send) -> bool:
+        """Whether this idle connection can be used for the request."""
+        is_young = time.monotonic() - self.made_at <= send.connection_age_s_max
+        return is_young and strangers.may_carry(send, self._stream.headers) and not self.is_dropped()
 
     def fileno(self) -> int:
         return self._sock.fileno()
@@ -220,20 +233,41 @@ class Pool:
                 exchange.outcome = connection.receive(0.0)
 
     def _send(self, exchange: Exchange) -> None:
-        if exchange.connection is None:
-            busy = self._busy
-            try:
-                exchange.connection = Connection(exchange.send, self.tls)
-            except (OSError, UnicodeError) as error:  # The latter means an invalid host name.
-                exchange.outcome = not_connected(error)
-                return
-            if busy is not self._busy:  # The process forked while this greenlet was connecting.
-                exchange.connection.reusable = False
-                exchange.outcome = Failed(Failure.NOT_SENT, "the process was forked")
-                return
-            busy.add(exchange.connection)
-        if not exchange.is_abandoned and (failed := exchange.connection.send(exchange.send.request, exchange.deadline)):
+        connection = exchange.connection
+        if connection is None:
+            connection = self._connect_and_ping(exchange) if exchange.send.cluster else self._connect(exchange)
+        if connection is None or exchange.is_abandoned:
+            return
+        if failed := connection.send(exchange.send.request, exchange.deadline):
             exchange.outcome = failed
+
+    def _connect(self, exchange: Exchange) -> Connection | None:
+        """Give the exchange a new connection and return that, or give the exchange its outcome."""
+        busy = self._busy
+        try:
+            connection = exchange.connection = Connection(exchange.send, self.tls)
+        except (OSError, UnicodeError) as error:  # The latter means an invalid host name.
+            exchange.outcome = not_connected(error)
+            return None
+        if busy is not self._busy:  # The process forked while this greenlet was connecting.
+            connection.reusable = False
+            exchange.outcome = Failed(Failure.NOT_SENT, "the process was forked")
+            return None
+        busy.add(connection)
+        return connection
+
+    def _connect_and_ping(self, exchange: Exchange) -> Connection | None:
+        connection = self._connect(exchange)
+        if connection is None:
+            return None
+        if (outcome := connection.ping(exchange)) is not None:
+            exchange.outcome = outcome
+            return None
+        if connection.reusable:
+            return connection
+        self._busy.discard(connection)  # A proxy takes one request on each connection, so this ping has to do.
+        connection.discard()
+        return self._connect(exchange)
 
     def _send_in_thread(self, exchange: Exchange) -> None:
         try:
@@ -281,7 +315,7 @@ class Pool:
                 except LookupError:
                     return None
                 self._busy.add(connection)
-            if time.monotonic() - connection.made_at <= send.connection_age_s_max and not connection.is_dropped():
+            if connection.may_carry(send):
                 return connection
             self._busy.discard(connection)
             connection.discard()

@@ -30,6 +30,11 @@ probing, within the two bounds. So the client learns of a new leader about a ten
 sends about 25 probes in the first second, however many calls wait.
 """
 
+WAITER_INTERVAL_S: Final = 1.0
+"""The interval between probes for the leader while calls only wait for locks. Such a wait is long at a healthy leader
+too, and a thousand programs may be waiting.
+"""
+
 TRIAL_INTERVAL_S: Final = 0.5
 """The interval between test reads at a node that gets are avoiding."""
 
@@ -94,6 +99,7 @@ class Probes:
         self._busy_until: dict[str, float] = {}
         """The deadline of the open probe at each node."""
         self._turn = 0
+        self._waiter_probe_at = -math.inf
 
     def take(self) -> list[Probe]:
         due, self.due = self.due, []
@@ -117,6 +123,11 @@ class Probes:
             else:
                 self._ask(node, routes.PATH, self._on_table, now)
 
+    def want_leader_for_waiter(self, now: float, silent: str) -> None:
+        if now >= self._waiter_probe_at:
+            self._waiter_probe_at = now + WAITER_INTERVAL_S
+            self.want_leader(now, None, silent)
+
     def want_members(self, now: float) -> None:
         is_first, self.members_at = self.members_at == -math.inf, now + MEMBERS_INTERVAL_S
         if not is_first and self._nodes.has_met_member:
@@ -139,7 +150,11 @@ class Probes:
 
         def report(outcome: Reply | Failed, ended_at: float) -> None:
             self._busy_until.pop(node, None)
-            latency.is_suspect = not (isinstance(outcome, Reply) and outcome.status in _READ)
+            latency.is_suspect = not (
+                isinstance(outcome, Reply)
+                and outcome.status in _READ
+                and self._nodes.is_of_own_cluster(outcome.headers)
+            )
             latency.measured_at = ended_at
             if not latency.is_suspect:
                 latency.usual_s = ended_at - now

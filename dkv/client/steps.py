@@ -32,11 +32,13 @@ class Failed(msgspec.Struct, frozen=True):
     """A request that ended without a reply. ``reason`` is the transport's message.
 
     ``is_local`` means that this client or its process reached a limit, so the node is not at fault.
+    ``is_refused`` means that the address's host has answered that nothing listens there.
     """
 
     failure: Failure
     reason: str
     is_local: bool = False
+    is_refused: bool = False
 
 
 class Send(msgspec.Struct, frozen=True):
@@ -57,6 +59,8 @@ class Send(msgspec.Struct, frozen=True):
     """Use no connection older than this. Behind a load balancer, it may lead to the node that has just failed."""
     is_long: bool = False
     """The request waits for a lock, so it does not count towards the client's limit of connections."""
+    cluster: str = ""
+    """If given, send the request only on a connection whose node has named this cluster (``strangers``)."""
 
     @property
     def connect_timeout_s(self) -> float:

@@ -17,7 +17,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.client_proto import ResponseHandler
 
 from dkv.client import lookups
-from dkv.client.dialling import url_of
+from dkv.client.dialling import is_refused, url_of
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
@@ -218,7 +218,7 @@ class AsyncWatch:
         self._drop()
         reason = self._reader.end if error is None else str(error) or type(error).__name__
         with self._lock:
-            self._watching.broke(reason, self._clock())
+            self._watching.broke(reason, self._clock(), is_refused=is_refused(error))
 
     def _drop(self) -> None:
         response, self._response = self._response, None

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
-from dkv.client.dialling import dial
+from dkv.client.dialling import dial, is_refused
 from dkv.client.http1 import Target, encoded
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
@@ -202,7 +202,7 @@ class Watch:
         self._drop()
         reason = self._reader.end if error is None else explain(error)
         with self._lock:
-            self._watching.broke(reason, self._clock())
+            self._watching.broke(reason, self._clock(), is_refused=is_refused(error))
 
     def _drop(self) -> None:
         response, self._response = self._response, None

@@ -20,7 +20,8 @@ from dkv.client import arguments
 from dkv.client.nodes import Nodes, parse_address
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.client.retry import Retry
-from dkv.client.steps import Raise, Wait
+from dkv.client.steps import Failed, Failure, Raise, Wait
+from dkv.client.strangers import Survey
 from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unreachable, WrongCluster
 from dkv.protocol import cluster_header
 
@@ -229,6 +230,8 @@ class Watching:
         self._retry_after_s = 0.0
         self._error: DkvError | None = None
         self._cluster, self._clusters_seen = "", ClustersSeen()
+        self._survey: Survey | None = nodes.survey()
+        """A watch that has not begun follows a cluster that was wiped, as any call does. None once it has begun."""
         self._trouble: DkvError | None = None
         self._failing_since: float | None = None
         self.silence_s = SILENCE_S
@@ -242,6 +245,8 @@ class Watching:
         return self._opened_at is not None and now - self._opened_at >= WELL_S
 
     def next_step(self, now: float) -> Connect | Wait | Raise:
+        if self._survey is not None and self._nodes.follow_wipe(self._survey):
+            self._survey, self._clusters_seen, self._must_wait = self._nodes.survey(), ClustersSeen(), False
         if strangers := self._clusters_seen.strangers(self._nodes.known, now):
             return Raise(_replaced(strangers[0]))
         if self._error is not None and now >= self._deadline:
@@ -266,15 +271,19 @@ class Watching:
         ``headers`` are those of its reply, with names in lower case.
         """
         headers = headers or {}
+        self._note(Reply(200, headers, b""))
         self._nodes.bind_cluster(headers)
+        self._survey = None
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
         self._nodes.answered(self._asked, at_leader=False)
         self._error, self._opened_at, self._hops = None, now, 0
 
-    def broke(self, reason: str, now: float) -> None:
-        """Record that no answer came, or that the stream ended."""
+    def broke(self, reason: str, now: float, *, is_refused: bool = False) -> None:
+        """Record that no answer came, or that the stream ended. ``is_refused``: nothing listens at the address."""
+        if is_refused:
+            self._note(Failed(Failure.NOT_SENT, reason, is_refused=True))
         self._nodes.exclude(self._asked, now)
         self._clusters_seen.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
@@ -289,9 +298,10 @@ class Watching:
         refusal = parse_refusal(reply)
         error = refusal.error
         error.node = self._asked
+        self._note(reply)
         is_ours = self._is_ours(reply, error)
         self._clusters_seen.note(self._asked, is_ours, now)
-        if reply.status == 307 and self._hops < HOPS_MAX:
+        if reply.status == 307 and is_ours is not False and self._hops < HOPS_MAX:
             self._hops += 1
             self._sent_to = _address_in(reply.headers.get("location", ""))
             self._fail(error, now)
@@ -308,9 +318,13 @@ class Watching:
         self._must_wait = True
         return None
 
+    def _note(self, outcome: Reply | Failed) -> None:
+        if self._survey is not None:
+            self._survey.note(self._asked, outcome)
+
     def _is_ours(self, reply: Reply, error: DkvError) -> bool | None:
         """Whether the refusal comes from the watched cluster; None if that cannot be told."""
-        if isinstance(error, WrongCluster):
+        if isinstance(error, WrongCluster) or not self._nodes.is_of_own_cluster(reply.headers):
             return False
         met = reply.headers.get(_CLUSTER, "")
         if self._cluster:

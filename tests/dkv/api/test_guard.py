@@ -238,6 +238,16 @@ async def test_a_client_that_knows_both_clusters_uses_one(start_edge, former):
         assert await client.status(other.rest)
 
 
+@pytest.mark.parametrize(
+    ("cluster", "strict", "status"), [("c1", "1", 200), ("c2", "1", 421), ("c2", "0", 200), ("c2", None, 200)]
+)
+async def test_another_cluster_is_refused_if_the_request_asks_for_that(start_edge, cluster, strict, status):
+    headers = {"X_DKV_Cluster": cluster} | ({"X_DKV_Cluster_Strict": strict} if strict else {})
+    async with start_edge() as edge:
+        assert (await edge.ask("PUT", "/v1/kv/a", "1", **headers)).status == status
+        assert bool(edge.store.writes) == (status == 200)
+
+
 async def test_a_client_outlives_a_cluster_that_was_wiped(start_edge):
     async with start_edge() as edge, AsyncClient(edge.rest, timeout=60) as client:
         await client.set("a", "1")

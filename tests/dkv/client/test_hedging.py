@@ -120,7 +120,23 @@ def test_a_probe_names_no_leader_of_an_older_term_or_behind_a_balancer():
 def test_a_wait_for_a_lock_has_its_whole_time_and_half_of_the_rest():
     run = Run(lambda *_: None)
     run.call(LOCK_WAIT, timeout_s=5.0)
-    assert (run.sent[0].timeout_s, run.sent[0].wake_s, run.sent[0].is_long) == (3.0, math.inf, True)
+    assert (run.sent[0].timeout_s, run.sent[0].is_long) == (3.0, True)
+
+
+@pytest.mark.parametrize(("elected_at", "took_s_max", "asked"), [(0.9, 1.4, [A, C]), (math.inf, 9.1, [A])])
+def test_a_wait_for_a_lock_follows_a_new_leader_and_probes_once_a_second(elected_at, took_s_max, asked):
+    def serve(send, trace, deliver):
+        term, leader = (2, C) if run.now >= elected_at else (1, A)
+        body = {"rest": leader, "token": 1, "ttl": 10, "waited": 0}
+        run.after(9.0 if send.node == A else 0.002, partial(deliver, reply(body, term=term, leader=leader)))
+
+    run = Run(serve)
+    run.nodes.hear_leader(A, reply({}).headers)
+    run.call(locks.ask("l", "me", 10, 10.0, "", "one"), timeout_s=25.0)
+    run.finish()
+    assert [send.node for send in run.sent if send.is_long] == asked
+    assert run.traces[0].took_s < took_s_max
+    assert len(run.sent) - len(asked) <= took_s_max + 1
 
 
 @pytest.mark.parametrize("first_s", [0.6, 1.2, math.inf], ids=["first", "late", "never"])
@@ -196,7 +212,7 @@ class Hostile:
 
     def check(self, send, trace):
         assert len(trace.open) < hedging.OPEN_MAX
-        assert not (trace.open and self.call in (BARE, LOCK_WAIT, SNAPSHOT)), "two requests at once"
+        assert not (trace.open and self.call in (BARE, SNAPSHOT)), "two requests at once"
         assert not (self.effective and self.call is BARE), "sent again without an id"
         for earlier, sent_at in self.effective if self.call.mutation else []:
             mark = earlier.request.headers["X-DKV-Mark"]
@@ -231,7 +247,6 @@ MUTANTS = {
         edit(hedging, "may_overlap", ("call.resendable and ", "")),
         edit(Operation, "_begin_attempt", ("call.resendable and ", "")),
     ),
-    "a wait for a lock overlaps": ("two requests", edit(hedging, "may_overlap", (" and not call.wait_s", ""))),
     "a snapshot is opened twice": ("two requests", edit(hedging, "may_overlap", (" and not call.opens_snapshot", ""))),
     "an open request counts as refused": (
         "not_applied, but",
@@ -246,7 +261,7 @@ MUTANTS = {
         edit(Operation, "_renew_mark", ("self._doubt(attempt)", "pass")),
     ),
     "a second request takes the newest mark": (
-        "another mark",
+        "another mark|an upgrade has ended",
         edit(Operation, "_before_overlap", ("self._mark.was_sent(oldest.sent_at)", "pass")),
     ),
     "a second request outlasts the id": (

@@ -93,7 +93,9 @@ def test_lost_meanwhile_it_is_asked_for_anew(clock: Clock) -> None:
     cluster = Cluster(
         clock, (12.0, GrantReply(7, 9.0, 0.1)), (0.1, LockLost("late")), (0, None), (0.1, GrantReply(9, 9.0, 0.0))
     )
+    first_id = tenure.id
     locks.drive(tenure.taking(), cluster)
+    assert tenure.id != first_id, "a delayed copy of the release could end the new grant"
     assert (cluster.asked, tenure.token) == (["PUT 10", "PUT token 0", "DELETE 0", "PUT 10"], 9)
 
 
@@ -216,6 +218,33 @@ def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node: Any, hold
     with pytest.raises(LockLost, match="may be done twice"):
         hold(body, ttl=0.3, on_lost=told.set)
     assert ["token=7" in each.path for each in node.seen] == [False, True, True, False]
+
+
+def test_a_block_whose_lock_was_taken_away_ends_with_lock_lost(node: Any, clock: Clock) -> None:
+    async def work() -> None:
+        async with AsyncClient(node.address) as client, client.lock("jobs", ttl=10):
+            pass
+
+    node.script = [Answer(body=HELD), Answer(body={**GONE, "found": False})] * 2
+    with Client(node.address) as client, pytest.raises(LockLost, match="taken away"), client.lock("jobs", ttl=10):
+        pass
+    with pytest.raises(LockLost, match="taken away"):
+        asyncio.run(work())
+
+
+def test_a_release_is_sent_again_under_its_id_and_so_gets_its_first_answer(node: Any, clock: Clock) -> None:
+    node.script = [Answer(body=HELD), Answer(body=GONE, cut_to=0), Answer(body=GONE)]
+    with Client(node.address) as client, client.lock("jobs", ttl=10):
+        pass
+    taken, *released = (seen.headers["idempotency-key"] for seen in node.seen)
+    assert taken != released[0] == released[1]
+
+
+def test_a_lock_that_expires_during_its_release_was_not_taken_away(clock: Clock) -> None:
+    tenure, cluster = Tenure(terms()), Cluster(clock, (0.0, GrantReply(7, 9.0, 0.0)), (10.0, False))
+    locks.drive(tenure.taking(), cluster)
+    locks.drive(tenure.giving_back(), cluster)
+    assert not tenure.was_taken_away
 
 
 def test_an_error_of_the_block_itself_goes_first(node: Any, clock: Clock) -> None:

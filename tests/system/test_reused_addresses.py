@@ -1,0 +1,52 @@
+"""A member's address goes to a node of another cluster, of this version or of one that checks no header."""
+
+import asyncio
+import signal
+
+import pytest
+
+from dkv.client import AsyncClient, Client
+from tests.system.processes import PATIENCE_S, cluster, leading
+from tests.system.releases import released
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", [None, "0.8.0.dev0"], ids=["new", "released"])]
+
+
+def test_a_stranger_at_the_leaders_address_serves_no_client(start, tmp_path, version):
+    start_stranger, nodes = released(version, start, tmp_path) if version else start, cluster(start, 3)
+    addresses, leader = [node.ready["rest"] for node in nodes], leading(nodes)
+
+    async def use(client, tasks_client, part):
+        """With enough tasks to share connections."""
+        client.set(f"{part}/blocking", "v")
+        await asyncio.gather(*(tasks_client.set(f"{part}/{number}", "v") for number in range(30)))
+        assert await asyncio.gather(*(tasks_client.get("before/0") for _ in range(30))) == ["v"] * 30
+        assert [client.get("before/0") for _ in range(9)] == ["v"] * 9
+
+    async def story():
+        with Client(addresses, timeout=PATIENCE_S) as client:
+            async with AsyncClient(addresses, timeout=PATIENCE_S) as tasks_client:
+                await use(client, tasks_client, "before")
+                leader.end(signal.SIGKILL)
+                stranger = start_stranger("other", rest=leader.ready["rest"])
+                await asyncio.sleep(0.05)  # The loop notices that its connections have ended.
+                await use(client, tasks_client, "after")
+            assert len(list(client.keys("after/"))) == 31
+        assert stranger.settled("GET", "/v1/kv").json["items"] == []
+
+    asyncio.run(story())
+
+
+def test_clients_follow_a_cluster_that_was_wiped(start, tmp_path, version):
+    start_again, nodes = released(version, start, tmp_path) if version else start, cluster(start, 2)
+    addresses = [node.ready["rest"] for node in nodes]
+    tasks_client = AsyncClient(addresses, timeout=PATIENCE_S)
+    with Client(addresses, timeout=PATIENCE_S) as writer, Client(addresses, timeout=PATIENCE_S) as watcher:
+        writer.set("k", "old")
+        assert watcher.get("k") == asyncio.run(tasks_client.get("k")) == "old"
+        for node in nodes:
+            node.end(signal.SIGKILL)
+        start_again("anew", rest=addresses[0])
+        with watcher.watch("k") as events:
+            writer.set("k", "new", cas=0)
+            assert next(events).val == asyncio.run(tasks_client.get("k")) == "new"
