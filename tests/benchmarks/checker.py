@@ -19,7 +19,7 @@ from dkv_harness.cli import checking
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Validity
 
-from tests.harness.checker.corpus import CORPUS, MISSING
+from tests.harness.checker.corpus import CORPUS, IS_LINEARIZABLE, MISSING
 from tests.harness.checker.faults import FAULTS, broken
 from tests.harness.checker.histories import events, simulated
 
@@ -37,7 +37,7 @@ def timed(action: Callable[[], object]) -> tuple[float, object]:
 
 def corpus() -> Result:
     """Reading, judging, explaining."""
-    paths = sorted(CORPUS.glob("*/*.*"))
+    paths = [CORPUS / name for name in IS_LINEARIZABLE]
     seconds, verdicts = timed(lambda: [checking.check_file(path) for path in paths])
     assert isinstance(verdicts, list)
     return seconds, f"{len(verdicts)} files"
@@ -46,8 +46,8 @@ def corpus() -> Result:
 def corpus_judged() -> Result:
     """Judging alone."""
     total = 0.0
-    for path in sorted(CORPUS.glob("*/*.*")):
-        history = checking.files.read(path).events
+    for name in IS_LINEARIZABLE:
+        history = checking.files.read(CORPUS / name).events
         total += timed(lambda history=history: check(history))[0]  # type: ignore[misc]
     return total, ""
 
