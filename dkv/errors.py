@@ -156,6 +156,24 @@ class TxnFailed(DkvError):
     code, status = "TXN_FAILED", 409
 
 
+class NotAnInteger(DkvError):
+    """The key to increment has a value that is no signed 64-bit integer in decimal text."""
+
+    code, status = "NOT_AN_INTEGER", 409
+
+
+class OutOfRange(DkvError):
+    """The sum of an increment would be beyond its ``min`` or ``max``, or beyond 64 bits."""
+
+    code, status = "OUT_OF_RANGE", 409
+
+
+class WaitTimeout(DkvError):
+    """The key did not come to the awaited state in time. Not a failure of the store."""
+
+    code, status = "WAIT_TIMEOUT", 409
+
+
 class Locked(DkvError):
     """The lock is held by another owner, so the caller did not get it."""
 

@@ -14,7 +14,9 @@ from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
 class CommandBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """One command of ``POST /``. A field that is null counts as absent. ``ttl`` is in seconds. ``encoding`` applies to
-    ``val`` in both request and reply. With ``meta``, a get also returns ``created`` and ``ttl``.
+    ``val`` in both request and reply. With ``meta``, a get also returns ``created`` and ``ttl``. With ``keep_ttl``,
+    a set leaves the time to live as it is. An incr adds ``by`` (default 1), unless the sum would be beyond ``min`` or
+    ``max``. These three may be decimal text, since JavaScript's numbers end at 2^53.
 
     ``val`` is ignored by get and delete, and ``level`` by set and delete, because some clients always send all fields.
     """
@@ -28,6 +30,10 @@ class CommandBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     id: str | None = None
     encoding: str | None = None
     meta: bool = False
+    keep_ttl: bool | None = None
+    by: int | str | None = None
+    min: int | str | None = None
+    max: int | str | None = None
 
 
 class PutBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -38,6 +44,7 @@ class PutBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     ttl: float | None = None
     id: str | None = None
     encoding: str | None = None
+    keep_ttl: bool | None = None
 
 
 class DeleteBody(msgspec.Struct, gc=False):

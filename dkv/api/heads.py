@@ -52,7 +52,7 @@ KEPT_HEAD_BYTES_MAX: Final = 512
 megabyte of raw heads, and about as much again in parsed form.
 """
 
-ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False}
+ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False, ("GET", b"/v1/count"): False}
 """Requests, by method and path, that the lane serves by running their ordinary route handler in a task. The value says
 whether the request takes a body.
 """

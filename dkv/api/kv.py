@@ -33,13 +33,13 @@ from dkv.api.response import BYTES, TEXT, Response
 from dkv.api.routes import Handler, Need, Resource
 from dkv.kv import batch_reads, features
 from dkv.kv.commands import Command, Op, Result
+from dkv.kv.properties import SETS
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
 from dkv.store.contract import Queue, ReadReply
 from dkv.store.store import Store
 
-_SET: Final = Op.SET
 _GET: Final = Op.GET
 _NONE: Final = Level.NONE
 _WEAK: Final = Level.WEAK
@@ -171,7 +171,7 @@ class KeyValueRoutes:
         if exchange.argument:  # The request is for /v1/kv/{key}, not for "/".
             if plan.condition and fails(plan.condition, command, result):
                 raise precondition_failed(command.key, plan.condition, result.revision)
-            if command.op is _SET:
+            if command.op in SETS:
                 tag = f'ETag: "{result.revision}"\r\n'
         error = error_of(command, result)
         if error is not None:

@@ -128,7 +128,7 @@ class Admission:
 
     @contextmanager
     def uncounted(self) -> Iterator[None]:
-        """Do not count a request while it waits for another client's lock. Such waits have a limit of their own."""
+        """Do not count a request while it waits for a lock or a key. Such waits have limits of their own."""
         self.in_flight -= 1
         try:
             yield

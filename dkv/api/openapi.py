@@ -91,6 +91,15 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "string", "enum": ["base64"]},
         "The value is sent or returned as base64, for bytes that are not text.",
     ),
+    "delimiter": ({"type": "string", "examples": ["/"]}, "Keys that have it after the prefix are given as folders."),
+    "keep_ttl": (_FLAG, "Leave the key's time to live as it is."),
+    "key": ({"type": "string"}, "Only this key."),
+    "revision": (_REVISION, "Wait until the key is at another revision; a key without a value is at 0."),
+    "timeout": ({"type": "string", "examples": ["30s"]}, "How long to wait: 30 s unless given, and an hour at most."),
+    "until": (
+        {"type": "string", "enum": ["exists", "gone", "changed"]},
+        "What to wait for: exists unless given. changed goes with revision.",
+    ),
     "figures": (_FLAG, "Ask all nodes for their key counts and load as well."),
     "forward": (
         {"type": "boolean"},

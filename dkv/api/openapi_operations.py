@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.api import locks, scans, shards, tokens, txn
+from dkv.api import locks, scans, shards, tokens, txn, waits
 from dkv.api.admin import TransferRequest
 from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
 from dkv.api.openapi import OperationDoc
@@ -32,8 +32,10 @@ from dkv.errors import (
     MembershipRefused,
     NoLeader,
     NoSpace,
+    NotAnInteger,
     NotLeader,
     NotReady,
+    OutOfRange,
     PreconditionFailed,
     RouteNotFound,
     ShuttingDown,
@@ -42,6 +44,7 @@ from dkv.errors import (
     TooLarge,
     TxnFailed,
     UpgradePending,
+    WaitTimeout,
 )
 from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.protocol.auth import Rights
@@ -94,10 +97,22 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         parameters=COMMAND.parameters,
         headers=("Idempotency-Key", "X-DKV-Mark", *READS),
         body=CommandBody | list[CommandBody],
-        sent={"set": _SET, "get": _GET, "delete": {"cmd": "delete", "key": "greeting"}, "batch": [_SET, _GET]},
+        sent={
+            "set": _SET,
+            "get": _GET,
+            "delete": {"cmd": "delete", "key": "greeting"},
+            "incr": {"cmd": "incr", "key": "visits", "by": 1},
+            "batch": [_SET, _GET],
+        },
         answer=DetailedReply | list[DetailedReply],
-        answered={"set": _DONE, "get": _FOUND, "delete": _DELETED, "batch": [_DONE, _FOUND]},
-        errors=(*WRITE, KeyNotFound, CasMismatch, AnswerLost, UpgradePending),
+        answered={
+            "set": _DONE,
+            "get": _FOUND,
+            "delete": _DELETED,
+            "incr": {**_DONE, "val": "1"},
+            "batch": [_DONE, _FOUND],
+        },
+        errors=(*WRITE, KeyNotFound, CasMismatch, NotAnInteger, OutOfRange, AnswerLost, UpgradePending),
     ),
     "GET /v1/kv": OperationDoc(
         id="scanKeys",
@@ -110,7 +125,27 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         answered={
             "last page": {"items": [{"key": "greeting", "val": "hello", "revision": 10}], "next": None, "token": "w"}
         },
-        errors=(*READ, Compacted),
+        errors=(*READ, Compacted, UpgradePending),
+    ),
+    "GET /v1/count": OperationDoc(
+        id="countKeys",
+        tag="Keys",
+        summary="Count the keys that begin with a prefix",
+        parameters=scans.COUNT_PARAMETERS,
+        headers=READS,
+        answer=scans.CountBody,
+        answered={"counted": {"count": 3}},
+        errors=(*READ, UpgradePending),
+    ),
+    "GET /v1/wait/{key}": OperationDoc(
+        id="waitForKey",
+        tag="Keys",
+        summary="Wait until a key exists, is gone, or differs from a revision",
+        parameters=waits.PARAMETERS,
+        headers=("X-DKV-Timeout",),
+        answer=DetailedReply,
+        answered={"exists": _FOUND, "gone": {"val": None, "revision": 0, "found": False}},
+        errors=(*READ, WaitTimeout),
     ),
     "DELETE /v1/kv": OperationDoc(
         id="deletePrefix",

@@ -28,6 +28,7 @@ from dkv.api.limits import BATCH_COMMANDS_MAX
 from dkv.api.parameters import LIFETIME, REVISIONS, parse_duration, parse_freshness, parse_key, parse_level, to_ttl_ms
 from dkv.api.replies import BASE64, Form
 from dkv.errors import BadRequest
+from dkv.kv import counters
 from dkv.kv.batches import BATCH_BYTES_MAX, validate_request
 from dkv.kv.commands import (
     ANY_REVISION,
@@ -48,12 +49,13 @@ _SET: Final = Op.SET
 _GET: Final = Op.GET
 _DELETE: Final = Op.DELETE
 _RENEW: Final = Op.RENEW
-OPS: Final = {"set": _SET, "get": _GET, "delete": _DELETE, "del": _DELETE, "renew": Op.RENEW}
+_INCR: Final = Op.INCR
+OPS: Final = {"set": _SET, "get": _GET, "delete": _DELETE, "del": _DELETE, "renew": _RENEW, "incr": _INCR}
 
 EXAMPLE: Final = '{"cmd": "set", "key": "a", "val": "b"}'
 
 _FIELDS: Final = {
-    "cmd": "set, get, delete or renew, in double quotes",
+    "cmd": "set, get, delete, renew or incr, in double quotes",
     "key": "text in double quotes",
     "val": 'text in double quotes, also where it is a number, as in "val": "1"',
     "level": "text in double quotes",
@@ -61,6 +63,8 @@ _FIELDS: Final = {
     "ttl": f"a number without quotes, {LIFETIME}",
     "encoding": '"base64", for a value that is bytes',
     "meta": "true or false",
+    "keep_ttl": "true or false",
+    **dict.fromkeys(("by", "min", "max"), "a whole number"),
     "id": f"text in double quotes, of at most {ID_LENGTH_MAX} characters",
 }
 """For each field, a description of its valid values, for the message about a wrong type or an invalid number."""
@@ -68,7 +72,7 @@ _FIELDS: Final = {
 _NO_NUMBER: Final = re.compile(rb'"(cas|ttl)"\s*:\s*[-+]?(nan|inf)', re.IGNORECASE)
 """Matches NaN or Infinity as a field's value. Python's ``json`` writes them, but they are not valid JSON."""
 
-_AT_FIELD: Final = re.compile(r"\.([a-z]+)`$")
+_AT_FIELD: Final = re.compile(r"\.([a-z_]+)`$")
 
 _MISTAKES: Final = (
     (re.compile(rb"\s*$"), "it is empty"),
@@ -146,7 +150,7 @@ def strings_in(commands: Sequence[CommandBody]) -> int:
     for each in commands:
         texts = 2 + (each.val is not None) + (each.level is not None) + (each.id is not None)
         texts += each.encoding is not None
-        count += 2 * texts + (each.cas is not None) + (each.ttl is not None) + each.meta
+        count += 2 * texts + (each.cas is not None) + (each.ttl is not None) + each.meta + (each.by is not None)
     return count
 
 
@@ -297,14 +301,34 @@ def renew_command(key: str, ttl_s: float | None, cas: int | None = None, command
     return command
 
 
+def _keeping_ttl(command: Command) -> Command:
+    if command.ttl_ms:
+        raise BadRequest("ttl gives the key a new time to live, and keep_ttl keeps the old one; send one of them.")
+    return msgspec.structs.replace(command, op=Op.SET_KEEPING_TTL)
+
+
+def _incr_command(body: CommandBody, command_id: str) -> Command:
+    if body.val:
+        raise BadRequest('val does not go with incr; the amount is "by", as in "by": 5. Nothing was changed.')
+    command = set_command(body.key, counters.encode(body.by, body.min, body.max), body.cas, body.ttl, command_id)
+    return msgspec.structs.replace(command, op=_INCR)
+
+
 def to_command(body: CommandBody, default_id: str = "") -> Command:
     """Turn a JSON command into a validated ``Command``. ``default_id`` is for a write that has no ``id`` of its own."""
     op = OPS.get(body.cmd)
     if op is None:
-        raise BadRequest(f"Unknown cmd {body.cmd[:100]!r}; the commands are: set, get, delete (or del), renew.")
+        raise BadRequest(f"Unknown cmd {body.cmd[:100]!r}; the commands are: set, get, delete (or del), renew, incr.")
+    if body.keep_ttl and op is not _SET:
+        raise BadRequest(f"keep_ttl does not go with {body.cmd}.")
+    if op is _INCR:
+        return _incr_command(body, one_id(body.id, default_id))
+    if body.by is not None or body.min is not None or body.max is not None:
+        raise BadRequest(f"by, min and max go with incr, not with {body.cmd}.")
     if op is _SET:
         value = parse_value(body.val, parse_form(body.encoding)) if body.encoding else body.val
-        return set_command(body.key, value, body.cas, body.ttl, one_id(body.id, default_id))
+        command = set_command(body.key, value, body.cas, body.ttl, one_id(body.id, default_id))
+        return _keeping_ttl(command) if body.keep_ttl else command
     if op is _RENEW:
         return renew_command(body.key, body.ttl, body.cas, one_id(body.id, default_id))
     _refuse_misplaced("ttl", body.ttl, body.cmd)
@@ -397,10 +421,14 @@ class ReadPlan:
 
 
 class WatchPlan(msgspec.Struct, frozen=True, gc=False):
-    """A watch of the keys with ``prefix``, beginning after ``token``, or now if that is ""."""
+    """A watch of the keys with ``prefix``, beginning after ``token``, or now if that is "".
+
+    If ``is_exact``, only the key that equals ``prefix`` is watched.
+    """
 
     prefix: str
     token: str
+    is_exact: bool = False
 
 
 Plan = WritePlan | ReadPlan
@@ -493,6 +521,8 @@ def _put(exchange: Exchange, body: bytes) -> Plan:
     ttl_s = _one_of("ttl", None if ttl_text is None else parse_duration("ttl", ttl_text, LIFETIME), put.ttl)
     command_id = one_id(put.id, exchange.header(IDEMPOTENCY_KEY) or "")
     command = set_command(key, value, cas, ttl_s, command_id)
+    if put.keep_ttl or exchange.flag("keep_ttl"):
+        command = _keeping_ttl(command)
     return WritePlan((command,), False, condition, (form,) if form.encoding else None)
 
 
@@ -535,22 +565,26 @@ def _conditional(exchange: Exchange, cas: int | None, *, deletes: bool) -> tuple
 
 
 def plan_watch(exchange: Exchange, body: bytes = b"") -> WatchPlan:
-    """``GET /v1/watch?prefix=&from=``.
+    """``GET /v1/watch?prefix=&key=&from=``.
 
     A client that reconnects sends its original URL, and its position as ``Last-Event-ID``. So that header overrides
     ``from``.
     """
-    prefix = exchange.parameters.get("prefix", "")
-    if prefix:
+    parameters = exchange.parameters
+    is_exact = "key" in parameters
+    if is_exact and "prefix" in parameters:
+        raise BadRequest("key and prefix both say what to watch; send one of them.")
+    prefix = parameters.get("key" if is_exact else "prefix", "")
+    if prefix or is_exact:
         get_command(prefix)
-    return WatchPlan(prefix, exchange.headers.get(LAST_EVENT_ID) or exchange.parameters.get("from", ""))
+    return WatchPlan(prefix, exchange.headers.get(LAST_EVENT_ID) or parameters.get("from", ""), is_exact)
 
 
-WATCH: Final = Method(frozenset({"prefix", "from"}), False, plan_watch)
+WATCH: Final = Method(frozenset({"prefix", "key", "from"}), False, plan_watch)
 COMMAND: Final = Method(frozenset({"level", "freshness", "atomic", "forward", "ping"}), True, _command)
 BY_KEY: Final = {
     "GET": Method(frozenset({"level", "freshness", "raw", "encoding", "meta", "forward"}), False, _get),
-    "PUT": Method(frozenset({"raw", "encoding", "cas", "ttl", "forward"}), True, _put, b'""'),
+    "PUT": Method(frozenset({"raw", "encoding", "cas", "ttl", "keep_ttl", "forward"}), True, _put, b'""'),
     "PATCH": Method(frozenset({"cas", "ttl", "forward"}), True, _patch, b""),
     "DELETE": Method(frozenset({"cas", "forward"}), True, _delete, b""),
 }

@@ -2,6 +2,7 @@
 
 - set: ``{"val": the value that was set, "revision": its revision, "found": whether the key had a value before}``.
 - get: ``{"val", "revision", "found": true}``. A missing key is an error (404 ``KEY_NOT_FOUND``).
+- incr: as for a set of the sum, which is decimal text.
 - renew: ``{"val": null, "revision": the unchanged revision, "found": true}``. A missing key is an error too.
 - delete: ``{"val": null, "revision", "found": whether there was something to delete}``. A missing key is no error, so
   that a delete can be repeated. A client that must know which value it deleted uses ``cas``.
@@ -41,11 +42,15 @@ from dkv.errors import (
     IdReused,
     KeyNotFound,
     MarkExpired,
+    NotAnInteger,
     Outcome,
+    OutOfRange,
     PreconditionFailed,
     TooLarge,
 )
+from dkv.kv import counters
 from dkv.kv.commands import Code, Command, Op, Result, Row, Value, text_of
+from dkv.kv.properties import SETS
 
 BASE64: Final = "base64"
 
@@ -114,7 +119,25 @@ def error_of(command: Command, result: Result) -> DkvError | None:
         )
         mismatch.details["revision"] = result.revision
         return mismatch
+    if result.code is Code.NOT_AN_INTEGER or result.code is Code.OUT_OF_RANGE:
+        refusal = _refusal_of_increment(command, result)
+        refusal.details["revision"] = result.revision
+        return refusal
     return _refusal_of_id(command, result)
+
+
+def _refusal_of_increment(command: Command, result: Result) -> DkvError:
+    if result.code is Code.NOT_AN_INTEGER:
+        return NotAnInteger(
+            f"The value of key {shown(command.key)} is no integer of 64 bits, written like 42 or -7. Nothing was "
+            "changed; set it to one, or delete it."
+        )
+    by, least, most = counters.increment_of(command)
+    name, bound = ("min", least) if result.value + by < least else ("max", most)
+    beyond = "the range of 64 bits" if bound in (counters.LEAST, counters.MOST) else f"{name} {bound}"
+    return OutOfRange(
+        f"Key {shown(command.key)} is {result.value}, and adding {by} gives a sum beyond {beyond}. Nothing was changed."
+    )
 
 
 def check_id(command: Command, result: Result) -> None:
@@ -154,7 +177,7 @@ def fails(condition: str, command: Command, result: Result) -> bool:
 
 def reply_of(command: Command, result: Result, form: Form = PLAIN) -> CommandReply:
     """The reply to one command that succeeded."""
-    if command.op is _SET:
+    if command.op is _SET or command.op in SETS:
         value = command.value
         if form is PLAIN and isinstance(value, str):  # The most common case.
             return CommandReply(value, result.revision, result.found)
@@ -165,7 +188,7 @@ def reply_of(command: Command, result: Result, form: Form = PLAIN) -> CommandRep
         if result.value is None:
             return DetailedReply(None, result.revision, True, lost=True)
         return reply(result.value, result.revision, True, form)
-    return CommandReply(None, result.revision, result.found)
+    return reply(str(result.value) if isinstance(result.value, int) else None, result.revision, result.found, form)
 
 
 def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> CommandReply:

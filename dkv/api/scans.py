@@ -1,4 +1,7 @@
-"""The routes of ``/v1/kv``: GET lists keys in order, page by page, and DELETE deletes all keys with a prefix."""
+"""The routes of ``/v1/kv``: GET lists keys in order, page by page, and DELETE deletes all keys with a prefix.
+
+``GET /v1/count`` counts them.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +29,13 @@ from dkv.store.store import Store
 KEYS_TARGET: Final = "/v1/kv"
 
 PARAMETERS: Final = frozenset(
-    {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "last", "forward"}
+    {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "last", "delimiter", "forward"}
 )
+
+COUNT_PARAMETERS: Final = frozenset({"prefix", "level", "freshness", "forward"})
+
+DELIMITER_CHARS_MAX: Final = 16
+"""Delimiters are like "/" or "::". The limit keeps room for the longest key in a page's token."""
 
 DELETE_PARAMETERS: Final = frozenset({"prefix", "forward"})
 
@@ -47,12 +55,19 @@ class Item(msgspec.Struct, gc=False):
 
 class PageBody(msgspec.Struct, gc=False):
     """One page of a scan. Send ``next`` as ``token`` to get the next page; it is null on the last one. ``token`` is
-    where a watch can begin.
+    where a watch can begin. With a delimiter, ``folders`` stands for the keys that have it after the prefix.
     """
 
     items: list[Item]
     next: str | None
     token: str
+    folders: list[str] | msgspec.UnsetType = msgspec.UNSET
+
+
+class CountBody(msgspec.Struct, gc=False):
+    """The number of keys."""
+
+    count: int
 
 
 class DeletedBody(msgspec.Struct, gc=False):
@@ -73,8 +88,19 @@ class ScanRoutes:
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
 
-    def resource(self) -> Resource:
-        return Resource(KEYS_TARGET, {"GET": self._get, "DELETE": self._delete}, need=Need.TOKEN)
+    def resources(self) -> list[Resource]:
+        return [
+            Resource(KEYS_TARGET, {"GET": self._get, "DELETE": self._delete}, need=Need.TOKEN),
+            Resource("/v1/count", {"GET": self._count}, need=Need.TOKEN),
+        ]
+
+    async def _count(self, exchange: Exchange) -> Response:
+        exchange.parse_parameters(COUNT_PARAMETERS)
+        scan = plan_scan(exchange)
+        counted = await self._store.keys.count(scan, deadline=exchange.deadline(self._timeout_s))
+        self._guard.check_read(exchange, (scan.prefix or "",))
+        body = _encode(CountBody(counted.value))
+        return self._envelope.reply(exchange, body, index=counted.index, level=counted.level)
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
@@ -83,8 +109,10 @@ class ScanRoutes:
             self._guard.check_read(exchange, (scan.prefix or "",))
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
-        items = [_item(key, row, reply.time_ms, keys_only=scan.keys_only) for key, row in reply.page.rows]
-        body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token))
+        rows = reply.page.rows
+        items = [_item(key, row, reply.time_ms, keys_only=scan.keys_only) for key, row in rows if row.revision]
+        folders = [key for key, row in rows if not row.revision] if reply.delimiter else msgspec.UNSET
+        body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token, folders))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)
 
     async def _delete(self, exchange: Exchange) -> Response:
@@ -132,6 +160,9 @@ def plan_scan(exchange: Exchange) -> Scan:
     freshness = parameters.get("freshness")
     if freshness is not None and level is not Level.NONE:
         raise BadRequest(f"freshness goes with level=none only; {level.value} reads are not bounded by age.")
+    delimiter = parameters.get("delimiter", "")
+    if len(delimiter) > DELIMITER_CHARS_MAX:
+        raise BadRequest(f"The delimiter has {len(delimiter)} characters; the limit is {DELIMITER_CHARS_MAX}.")
     return Scan(
         prefix=parameters.get("prefix"),
         after=parameters.get("after", ""),
@@ -143,6 +174,7 @@ def plan_scan(exchange: Exchange) -> Scan:
         min_index=exchange.min_index(),
         freshness_s=None if freshness is None else parse_freshness(freshness),
         closes=exchange.flag("last"),
+        delimiter=delimiter,
     )
 
 

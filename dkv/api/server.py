@@ -57,6 +57,7 @@ from dkv.api.scans import ScanRoutes
 from dkv.api.shards import ShardRoutes
 from dkv.api.tokens import TokenRoutes
 from dkv.api.txn import TxnRoutes
+from dkv.api.waits import WaitRoutes
 from dkv.api.watches import WatchRoutes
 from dkv.errors import (
     BadRequest,
@@ -76,6 +77,7 @@ from dkv.runtime.metrics import Metrics
 from dkv.store.contract import HeldElsewhere
 from dkv.store.store import Store
 from dkv.watch.feed import Feed
+from dkv.watch.waits import KeyWaits
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
 """How many bytes may be in the transport's write buffer before the server waits for the client to read. aiohttp uses
@@ -197,6 +199,7 @@ class ApiServer:
         self._watches = WatchRoutes(
             store, guard, operations, self._envelope, self._limits, self._clock, egress or Egress(), forwards=forwards
         )
+        self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
         self._hot = (
             HotRoutes(self._kv, self._watches, self._handling, guard, store, metrics, self._clock, self._serve)
@@ -216,7 +219,8 @@ class ApiServer:
         root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
         scans = ScanRoutes(self._store, self._guard, self._envelope, self._limits)
         txn = TxnRoutes(self._store, self._guard, self._envelope, self._limits)
-        keys = [scans.resource(), self._kv.resource(), txn.resource()]
+        waits = WaitRoutes(self._waits, self._guard, self._envelope, self._limits, self._admission, self._clock)
+        keys = [*scans.resources(), self._kv.resource(), txn.resource(), waits.resource()]
         keys.append(BackupRoutes(self._operations, self._envelope, self._limits).resource())
         served = [root, *keys, self._watches.resource(), *self._locks.resources(), *admin.resources()]
         served += ShardRoutes(self._operations, self._envelope, self._limits).resources()
@@ -274,6 +278,7 @@ class ApiServer:
         """Refuse new requests with 503 from now on, also ``/readyz``. Requests in flight go on."""
         self._admission.draining = True
         self._locks.drain()
+        self._waits.drain()
         self._watches.streams.drain()
 
     async def stop(self) -> None:

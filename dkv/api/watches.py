@@ -57,10 +57,10 @@ HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
 class Stream(asyncio.Protocol):
     """One watcher's connection. Implements ``dkv.watch.watchers.Watcher``."""
 
-    __slots__ = ("_is_writable", "_streams", "_transport", "authorization", "cohort", "prefix")
+    __slots__ = ("_is_writable", "_streams", "_transport", "authorization", "cohort", "plan")
 
-    def __init__(self, streams: Streams, transport: asyncio.Transport, prefix: str, authorization: str) -> None:
-        self.prefix, self.authorization = prefix, authorization
+    def __init__(self, streams: Streams, transport: asyncio.Transport, plan: WatchPlan, authorization: str) -> None:
+        self.plan, self.authorization = plan, authorization
         self._streams, self._transport = streams, transport
         self._is_writable = True
         self.cohort: Cohort | None = None
@@ -126,15 +126,17 @@ class Streams:
                 retry_after_s=1.0,
             )
 
-    def begin(self, feed: Feed, prefix: str, place: Offsets, authorization: str, transport: asyncio.Transport) -> None:
+    def begin(
+        self, feed: Feed, plan: WatchPlan, place: Offsets, authorization: str, transport: asyncio.Transport
+    ) -> None:
         """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""
-        if (stream := self._take(prefix, authorization, transport)) is not None:
+        if (stream := self._take(plan, authorization, transport)) is not None:
             self._serve(stream, feed, place)
 
     def relay(
         self,
         feed: Feed,
-        prefix: str,
+        plan: WatchPlan,
         relay: Relay,
         locate: Callable[[str], Awaitable[Offsets]],
         authorization: str,
@@ -144,7 +146,7 @@ class Streams:
 
         Once this node's history has the rest, ``locate`` turns the last relayed token into the place to continue from.
         """
-        if (stream := self._take(prefix, authorization, transport)) is not None:
+        if (stream := self._take(plan, authorization, transport)) is not None:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
 
     async def _relay(
@@ -158,7 +160,7 @@ class Streams:
                     if (token := last_id(blocks)) and feed.keeps(token):
                         break
             place = await locate(token)
-            self._guard.grant_of(stream.authorization).check_read((stream.prefix,))
+            self._guard.grant_of(stream.authorization).check_read((stream.plan.prefix,))
         except DkvError as error:
             stream.end(end_event(error, retryable=error.retryable or isinstance(error, Compacted)))
         except TimeoutError:
@@ -173,9 +175,9 @@ class Streams:
         async with asyncio.timeout(STUCK_S):
             await reads.wait()
 
-    def _take(self, prefix: str, authorization: str, transport: asyncio.Transport) -> Stream | None:
+    def _take(self, plan: WatchPlan, authorization: str, transport: asyncio.Transport) -> Stream | None:
         """Turn the connection into a stream. Returns None if it has already ended, or the node is stopping."""
-        stream = Stream(self, transport, prefix, authorization)
+        stream = Stream(self, transport, plan, authorization)
         transport.set_protocol(stream)
         self._open.add(stream)
         self.places.watching += 1
@@ -195,7 +197,7 @@ class Streams:
             feed.follow(self._follow, self.__len__)
         feed.catch_up()
         stream.write(self._wording.beginning(place))
-        self._watchers.add(stream, stream.prefix, place)
+        self._watchers.add(stream, stream.plan.prefix, place, is_exact=stream.plan.is_exact)
         self._wake()
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
@@ -230,7 +232,7 @@ class Streams:
         self._grants = grants
         for stream in self._open:
             try:
-                self._guard.grant_of(stream.authorization).check_read((stream.prefix,))
+                self._guard.grant_of(stream.authorization).check_read((stream.plan.prefix,))
             except DkvError as error:
                 if stream.cohort is not None:
                     watchers.end(stream, end_event(error, retryable=False))
@@ -313,7 +315,7 @@ class WatchRoutes:
         self.feed: Feed | None = None
         """The node's feed of changes, which is set before its store is opened."""
 
-    def _ready_feed(self) -> Feed:
+    def ready_feed(self) -> Feed:
         """The feed. Raises ``NotReady`` if the store is not open."""
         self._store.check_open()
         assert self.feed is not None, "the store was opened before the watches had a feed"
@@ -325,13 +327,13 @@ class WatchRoutes:
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
         """Find where a watch begins. The callback ``ticket`` gets the place for ``respond``, perhaps at once."""
         self.streams.check_room()
-        self._ready_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
+        self.ready_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
     def respond(self, exchange: Exchange, plan: WatchPlan, place: Offsets) -> Response:
         """Make the response that begins the stream. Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
-        return self._stream(exchange, partial(self.streams.begin, self._ready_feed(), plan.prefix, place))
+        return self._stream(exchange, partial(self.streams.begin, self.ready_feed(), plan, place))
 
     def _stream(self, exchange: Exchange, begin: Callable[[str, asyncio.Transport], None]) -> Response:
         extra = f"X-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
@@ -357,20 +359,21 @@ class WatchRoutes:
 
         Other groups need no redirect, because the feed fetches their older changes itself.
         """
-        feed = self._ready_feed()
+        feed = self.ready_feed()
         if feed.keeps(plan.token):
             raise error
         place = feed.places(plan.token)[HOME]
         node = await self._operations.find_history(last_whole_entry(place), exchange.deadline(self._timeout_s))
         if node is None:
             raise error
-        query = urlencode({"prefix": plan.prefix, "from": plan.token})  # Some clients drop headers on a redirect.
+        # The token goes into the query, because some clients drop headers on a redirect.
+        query = urlencode({"key" if plan.is_exact else "prefix": plan.prefix, "from": plan.token})
         if self._relays(exchange):
             self._guard.check_read(exchange, (plan.prefix,))
             self.streams.check_room(for_relay=True)
             relay = Relay(self._egress, node, f"{WATCH_TARGET}?{query}", exchange, self._store.keys.view().node)
             locate = partial(self._locate, plan.prefix)
-            return self._stream(exchange, partial(self.streams.relay, feed, plan.prefix, relay, locate))
+            return self._stream(exchange, partial(self.streams.relay, feed, plan, relay, locate))
         moved = HistoryElsewhere(f"This node's history begins later than your place; that of {node.id} does not.")
         moved.details["node"] = {"id": node.id, "rest": node.rest}
         return self._envelope.error(
@@ -385,6 +388,6 @@ class WatchRoutes:
 
     async def _locate(self, prefix: str, token: str) -> Offsets:
         ticket = FutureTicket(asyncio.get_running_loop())
-        self._ready_feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
+        self.ready_feed().begin(token, prefix, ticket, deadline=self._clock.now() + self._timeout_s)
         place: Offsets = await ticket.future
         return place

@@ -1,4 +1,4 @@
-"""The commands for many keys at once: ``dkv scan``, ``dkv export`` and ``dkv import``.
+"""The commands for many keys at once: ``dkv scan``, ``ls``, ``count``, ``export`` and ``import``.
 
 An export has one line of JSON for each key, and all lines are from one snapshot. Invariant: a line is written whole or
 not at all.
@@ -37,7 +37,7 @@ PROGRESS_S: Final = 0.2
 
 def bulk_commands() -> list[click.Command]:
     """Return the commands that ``dkv`` adds from this module."""
-    return [_scan, _export, _import]
+    return [_scan, _ls, _count, _export, _import]
 
 
 class Progress:
@@ -103,6 +103,43 @@ def _document(item: Item) -> dict[str, Any]:
     if isinstance(item.value, bytes):
         document.update(val=b64encode(item.value).decode(), encoding="base64", type="bytes")
     return document
+
+
+@client_command("ls")
+@click.argument("prefix", default="")
+@click.option("--delimiter", default="/", metavar="TEXT", help="What separates the levels of a key. [/]")
+@level_option
+def _ls(options: Options, prefix: str, delimiter: str, level: str) -> None:
+    """List one level below PREFIX: its keys, and its folders, which end in the delimiter.
+
+    \b
+    Examples:
+      dkv ls
+      dkv ls services/
+      dkv ls user: --delimiter : -o json
+    """
+
+    def line(name: str) -> bytes:
+        is_folder = bool(delimiter) and delimiter in name.removeprefix(prefix)
+        return _shown({"key": name, "folder": is_folder}, options, name)
+
+    with options.client(level) as client:
+        _write_lines(map(line, client.keys(prefix, delimiter=delimiter)), Progress("listed"))
+
+
+@client_command("count")
+@click.argument("prefix", default="")
+@level_option
+def _count(options: Options, prefix: str, level: str) -> None:
+    """Print how many keys begin with PREFIX, without reading them.
+
+    \b
+    Example:
+      dkv count sessions/
+    """
+    with options.client(level) as client:
+        count = client.count(prefix)
+    options.say(str(count), {"prefix": prefix, "count": count})
 
 
 @client_command("export")

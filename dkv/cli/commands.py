@@ -1,4 +1,4 @@
-"""The commands for single keys, and what all client commands of ``dkv`` share: output, options and exit codes.
+"""What all client commands of ``dkv`` share: output, options and exit codes.
 
 Invariants of output: text from users or nodes never controls the terminal, and a failed write is always reported.
 """
@@ -22,11 +22,6 @@ from typing import Any, Concatenate, ParamSpec
 import click
 import msgspec
 from click.core import ParameterSource
-from rich.box import SIMPLE_HEAD
-from rich.cells import cell_len
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from dkv.client import arguments
 from dkv.client.calls import CHANGE_TIMEOUT_S
@@ -34,7 +29,16 @@ from dkv.client.dialling import tls_for
 from dkv.client.nodes import parse_addresses
 from dkv.client.retry import Retry
 from dkv.client.sync import Client
-from dkv.errors import ClientExit, DkvError, InternalError, MembershipRefused, NoSpace, UnknownOutcome, exit_codes
+from dkv.errors import (
+    ClientExit,
+    DkvError,
+    InternalError,
+    MembershipRefused,
+    NoSpace,
+    UnknownOutcome,
+    Unreachable,
+    exit_codes,
+)
 from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
 from dkv.runtime.user_files import expand_home
@@ -147,6 +151,12 @@ def print_rows(rows: Iterable[Mapping[str, Any]], *, color: bool, only: Collecti
     ]
     names = list(dict.fromkeys(name for row in flat for name in row))
     names.sort(key=lambda name: FIRST_COLUMNS.index(name) if name in FIRST_COLUMNS else len(FIRST_COLUMNS))
+    from rich.box import SIMPLE_HEAD  # Imported late: Rich takes a fifth of a command's start-up time.
+    from rich.cells import cell_len
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
     cells = {name: [visible(_shown(row.get(name))) for row in flat] for name in names}
     widths = {name: max(map(cell_len, (visible(name), *column))) for name, column in cells.items()}
     widths.update({name: min(widths[name], SENTENCE_WIDTH) for name in SENTENCES & widths.keys()})
@@ -320,11 +330,6 @@ class Options:
                 ) from None
 
 
-def commands() -> list[click.Command]:
-    """Return the commands for single keys, which ``dkv`` adds."""
-    return [_get, _set, _renew, _delete]
-
-
 def _check_nodes(context: click.Context, parameter: click.Parameter, text: str) -> str:
     try:
         parse_addresses(text)
@@ -347,7 +352,7 @@ def _read_token(path: str | None) -> str | None:
     return token
 
 
-class _Seconds(click.FloatRange):
+class Seconds(click.FloatRange):
     """A number of seconds above 0 and at most ``most``."""
 
     def __init__(self, most: float) -> None:
@@ -378,7 +383,7 @@ _COMMON = (
     ),
     click.option(
         "--timeout",
-        type=_Seconds(arguments.TIMEOUT_S_MAX),
+        type=Seconds(arguments.TIMEOUT_S_MAX),
         show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for changes of the cluster",
         metavar="SECONDS",
         help="The timeout of the whole command, with all retries.",
@@ -430,7 +435,12 @@ def client_command(
                 raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
             options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, access_token, tls)
             with explained(answers_no=answers_no):
-                function(options, *args, **more)
+                try:
+                    function(options, *args, **more)
+                except Unreachable as error:
+                    if addresses == DEFAULT_NODES:
+                        error.message += " A dkv serve without --rest is at --nodes 127.0.0.1:30000."
+                    raise
 
         command: Any = update_wrapper(run, function)
         for option in reversed(_COMMON):
@@ -486,84 +496,6 @@ level_option = click.option(
     help="linearizable: the newest value, from any node. weak: the leader's. none: this node's, maybe old. "
     "strong: through the log.",
 )
-_cas = click.option(
-    "--cas",
-    type=click.IntRange(min=0, max=arguments.REVISION_MAX),
-    metavar="REVISION",
-    help="Only if the key is at this revision; 0: only if it is absent.",
-)
-
-
-@client_command("get", answers_no=True)
-@click.argument("key")
-@level_option
-@click.option("--meta", is_flag=True, help="With -o json: also when the key was created, and how long it has to live.")
-def _get(options: Options, key: str, level: str, meta: bool) -> None:
-    """Print the value of KEY. Exit code 1 if it has none, and 4 if the cluster cannot tell.
-
-    A file or a pipe gets the value and nothing else; in a terminal a line end follows, and control characters are shown
-    as \\x1b.
-
-    \b
-    Examples:
-      dkv get greeting
-      dkv get greeting --level none -o json
-      dkv get config > config.json
-      dkv get -- -1              a key that begins with a dash
-    """
-    with options.client(level) as client:
-        row = client.get_row(key, meta=meta)
-    if row is None:
-        complain(f"key {key!r} has no value [KEY_NOT_FOUND]")
-        raise click.exceptions.Exit(ClientExit.REFUSED)
-    if options.json:
-        more = {"created": row.created, "ttl": row.ttl} if meta else {}
-        print_json({"key": key, **json_value(row.value), "revision": row.revision, **more})
-    else:
-        print_value(row.value)
-
-
-@client_command("set")
-@click.argument("key")
-@click.argument("value")
-@_cas
-@click.option(
-    "--ttl",
-    type=_Seconds(arguments.TTL_S_MAX),
-    metavar="SECONDS",
-    help="The key expires after this time.",
-)
-def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None) -> None:
-    """Write VALUE to KEY; "-" reads the value, to its last byte, from standard input, and stores it as bytes if it is
-    not UTF-8.
-
-    \b
-    Examples:
-      dkv set greeting hello
-      dkv set lock me --cas 0 --ttl 30     only if nobody has it; for 30 seconds
-      dkv set config - < config.json
-      dkv set logo - < logo.png
-    """
-    text = _from_stdin(options) if value == "-" else value
-    with options.changing() as client:
-        revision = client.set(key, text, cas=cas, ttl=ttl)
-    options.say(f"ok, revision {revision}", {"key": key, "revision": revision})
-
-
-def _from_stdin(options: Options) -> str | bytes:
-    if sys.stdin is None:
-        raise click.UsageError("standard input is closed; nothing was sent")
-    try:
-        data = sys.stdin.buffer.read(STDIN_BYTES_MAX + 1)
-    except OSError as error:  # For example, it is a directory.
-        raise click.UsageError(f"standard input cannot be read: {error.strerror}; nothing was sent") from error
-    if len(data) > STDIN_BYTES_MAX:
-        with options.client() as client:
-            raise click.UsageError(f"standard input is too large: {value_limit(client)}; nothing was sent")
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data
 
 
 def value_limit(client: Client) -> str:
@@ -572,45 +504,3 @@ def value_limit(client: Client) -> str:
         if limit := client.status().get("value_bytes_max"):
             return f"for a value the limit is {limit} bytes"
     return "a value may have 1 MiB, unless the nodes' --value-bytes-max allows more"
-
-
-@client_command("renew", answers_no=True)
-@click.argument("key")
-@click.option("--ttl", type=_Seconds(arguments.TTL_S_MAX), required=True, metavar="SECONDS", help="From now on.")
-@_cas
-def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
-    """Make KEY expire --ttl seconds from now. Its value and revision stay. Exit code 1 if it has no value.
-
-    \b
-    Example:
-      dkv renew session/4711 --ttl 30
-    """
-    with options.changing() as client:
-        found = client.renew(key, ttl, cas=cas)
-    if not found:
-        complain(f"key {key!r} has no value, so there is nothing to renew [KEY_NOT_FOUND]")
-        raise click.exceptions.Exit(ClientExit.REFUSED)
-    options.say(f"ok, for {ttl:g} s", {"key": key, "ttl": ttl})
-
-
-@client_command("delete")
-@click.argument("key")
-@_cas
-@click.option("--prefix", is_flag=True, help="Atomically delete all keys that begin with KEY.")
-def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
-    """Delete KEY. A key that was not there is no error.
-
-    \b
-    Examples:
-      dkv delete greeting
-      dkv delete --prefix app/
-    """
-    if prefix and cas is not None:
-        raise click.UsageError("--cas goes with a single key, not with --prefix; nothing was deleted")
-    with options.changing() as client:
-        if prefix:
-            count = client.delete_prefix(key)
-            options.say(f"ok, {count} deleted", {"prefix": key, "deleted": count})
-            return
-        found = client.delete(key, cas=cas)
-    options.say("ok, deleted" if found else "ok, there was no such key", {"key": key, "found": found})

@@ -37,7 +37,7 @@ class _Program(click.Group):
         return [*super().list_commands(context), *sorted(_client_commands())]
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
-        return super().get_command(context, name) or _client_commands().get(name)
+        return super().get_command(context, name) or _key_commands().get(name) or _client_commands().get(name)
 
 
 class _Serve(click.Command):
@@ -50,12 +50,18 @@ class _Serve(click.Command):
             sys.exit(_refuse(f"{error.format_message()} See dkv serve --help."))
 
 
+def _key_commands() -> dict[str, click.Command]:
+    """The commands that scripts run in loops. They do not wait for the imports of all the others."""
+    from dkv.cli.keys import key_commands
+
+    return {command.name or "": command for command in key_commands()}
+
+
 def _client_commands() -> dict[str, click.Command]:
     from dkv.cli.backup import backup_commands
     from dkv.cli.bulk import bulk_commands
     from dkv.cli.certs import certs_commands
     from dkv.cli.cluster import cluster_commands
-    from dkv.cli.commands import commands
     from dkv.cli.lock import lock_command, unlock_command
     from dkv.cli.restore import offline_commands
     from dkv.cli.tokens import token_commands
@@ -64,8 +70,8 @@ def _client_commands() -> dict[str, click.Command]:
 
     others = [txn_command, watch_command, lock_command, unlock_command]
     others += [*backup_commands(), *token_commands(), *certs_commands()]
-    found = [*commands(), *cluster_commands(), *bulk_commands(), *others, *offline_commands()]
-    return {command.name or "": command for command in found}
+    found = [*cluster_commands(), *bulk_commands(), *others, *offline_commands()]
+    return _key_commands() | {command.name or "": command for command in found}
 
 
 @click.group(cls=_Program)

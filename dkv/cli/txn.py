@@ -10,13 +10,15 @@ from typing import Any, Final
 
 import click
 
-from dkv.cli.commands import Options, client_command, json_value, print_json, print_line
+from dkv.cli.commands import Options, client_command, complain, json_value, print_json, print_line
 from dkv.client.protocol import Answer
 from dkv.client.txn import Delete, Get, Set
 from dkv.errors import ClientExit
 
 CONDITIONS: Final = "KEY exists · KEY absent · KEY = VALUE (or != < >) · KEY revision = NUMBER · KEY created = NUMBER"
 ACTIONS: Final = "set KEY VALUE [TTL] · get KEY · delete KEY"
+
+_NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)")
 
 _BLANKS: Final = " \t\r\n"
 _WORD: Final = re.compile(
@@ -109,6 +111,9 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
     branches = [[parse_action(text) for text in texts] for texts in (then, otherwise)]
     if not any(branches):
         raise click.UsageError("there is nothing to do: give --then, or --else")
+    for text, compare in zip(conditions, compares, strict=True):
+        if compare.get("op") in ("<", ">") and _NUMBER.fullmatch(compare.get("value", "")):
+            complain(f"warning: {text!r} orders text, in which 9 comes after 10; dkv incr has --min and --max")
     with options.changing() as client:
         txn = client.txn().then(*branches[0])
         for compare in compares:
@@ -126,7 +131,8 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
 
 
 def _document(command: Mapping[str, Any], answer: Answer) -> dict[str, Any]:
-    return {"key": command["key"], **json_value(answer.val), "revision": answer.revision, "found": answer.found}
+    document = {"key": command["key"], **json_value(answer.val), "revision": answer.revision, "found": answer.found}
+    return document | {"lost": True} if answer.is_lost else document
 
 
 def _sentence(command: Mapping[str, Any], answer: Answer) -> str:

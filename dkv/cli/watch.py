@@ -31,23 +31,30 @@ POLL_INTERVAL_S = 0.5
 @client_command("watch")
 @click.argument("prefix", default="")
 @click.option("--from", "token", metavar="TOKEN", help="Begin after this token instead of now.")
-def watch_command(options: Options, prefix: str, token: str | None) -> None:
+@click.option("--key", "is_key", is_flag=True, help="Only the key that equals PREFIX.")
+def watch_command(options: Options, prefix: str, token: str | None, is_key: bool) -> None:
     """Print every change of the keys that begin with PREFIX, or of all keys, a line each, from now on.
 
     It goes on by itself when a node is lost, and says on standard error when it finds no other for some seconds. It
-    ends with Ctrl-C, or with an error if changes were missed or the cluster was replaced. With -o json each line has
-    the token after its event, from which another watch can go on.
+    ends with Ctrl-C, after --timeout if that is given, or with an error if changes were missed or the cluster was
+    replaced. With -o json each line has the token after its event, from which another watch can go on.
 
     \b
     Examples:
       dkv watch config/
+      dkv watch db/host --key --timeout 60
       dkv watch -o json | while read -r event; do ...; done
       dkv watch config/ --from lAHO5TPmS5GTAQQAwA
     """
     has_left = threading.Event()
     show = _show_json if options.json else _show
+    prefix, key = ("", prefix) if is_key else (prefix, None)
     try:
-        with options.client() as client, client.watch(prefix, token=token) as events, _reporting_trouble(events):
+        with (
+            options.client() as client,
+            client.watch(prefix, token=token, key=key, timeout=options.timeout) as events,
+            _reporting_trouble(events),
+        ):
 
             def end() -> None:
                 has_left.set()

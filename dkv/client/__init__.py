@@ -17,7 +17,7 @@ from dkv.client.scans import AsyncScan, Item, Scan
 from dkv.client.session import Row
 from dkv.client.sync import Client
 from dkv.client.tokens import TokenInfo
-from dkv.client.txn import Delete, Get, Set, Txn, TxnResult
+from dkv.client.txn import Delete, Get, Incr, Set, Txn, TxnResult
 from dkv.client.watch_sync import Watch
 from dkv.client.watching import WatchEvent
 from dkv.errors import (
@@ -44,9 +44,11 @@ from dkv.errors import (
     Misdirected,
     NoLeader,
     NoSpace,
+    NotAnInteger,
     NotLeader,
     NotReady,
     Outcome,
+    OutOfRange,
     PreconditionFailed,
     RouteNotFound,
     ShuttingDown,
@@ -61,6 +63,7 @@ from dkv.errors import (
     UnknownOutcome,
     Unreachable,
     UpgradePending,
+    WaitTimeout,
     WrongCluster,
 )
 
@@ -93,6 +96,7 @@ __all__ = [
     "HistoryElsewhere",
     "Holder",
     "IdReused",
+    "Incr",
     "InternalError",
     "Item",
     "KeyNotFound",
@@ -108,8 +112,10 @@ __all__ = [
     "Misdirected",
     "NoLeader",
     "NoSpace",
+    "NotAnInteger",
     "NotLeader",
     "NotReady",
+    "OutOfRange",
     "Outcome",
     "Overloaded",
     "PreconditionFailed",
@@ -134,6 +140,7 @@ __all__ = [
     "UnknownOutcome",
     "Unreachable",
     "UpgradePending",
+    "WaitTimeout",
     "Watch",
     "WatchEvent",
     "WrongCluster",

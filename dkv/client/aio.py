@@ -13,7 +13,8 @@ import ssl
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from copy import copy
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -28,17 +29,29 @@ from dkv.client.dialling import Trust
 from dkv.client.ephemeral import AsyncEphemeral
 from dkv.client.forks import Forkable
 from dkv.client.history import History
-from dkv.client.locks import AsyncLock, Election, Holder, LockState, Revocation, Terms, revoke
+from dkv.client.locks import (
+    AsyncLock,
+    Election,
+    Holder,
+    LockState,
+    Revocation,
+    Terms,
+    drive_async,
+    new_renewals,
+    revoke,
+)
 from dkv.client.pool_aio import Pool
 from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
+from dkv.client.renewals import Renewals, Runner
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.steps import Done, Raise, Send
 from dkv.client.sync import Client
 from dkv.client.tokens import Prefixes, TokenInfo
-from dkv.client.txn import Txn, TxnResult
+from dkv.client.txn import Incr, Txn, TxnResult
+from dkv.client.waits import KeyWait
 from dkv.client.watch_aio import AsyncWatch, http_session
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
@@ -106,14 +119,17 @@ class AsyncClient(Forkable):
         level: str | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
+        delimiter: str = "",
     ) -> AsyncScan[Item]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
         The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
         and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
         scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
+
+        With ``delimiter``, keys that have it after the prefix are left out, and the scan's ``folders`` stand for them.
         """
-        return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of))
+        return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of, delimiter=delimiter))
 
     def keys(
         self,
@@ -123,9 +139,27 @@ class AsyncClient(Forkable):
         level: str | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
+        delimiter: str = "",
     ) -> AsyncScan[str]:
-        """Iterate over keys as ``scan`` does, without fetching their values."""
-        return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
+        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, folders are among them."""
+        return self._scan(
+            Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
+        )
+
+    async def count(self, prefix: str = "", level: str | None = None) -> int:
+        """Return the number of keys that begin with ``prefix``, without reading them."""
+        return await self._run(self._session.count(prefix, level))
+
+    async def wait(
+        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: float | None = None
+    ) -> Row | None:
+        """Wait until the key "exists" (the default) or is "gone", or until it is no longer at ``revision``.
+
+        Returns the key's row, or None if it is gone. Raises ``WaitTimeout`` after ``timeout`` seconds (None: never).
+        """
+        wait = KeyWait(key, until, revision, timeout)
+        await drive_async(wait.waiting(self._clock, self._session.timeout_s), self._ask)
+        return row_of(wait.answer)
 
     async def set(
         self,
@@ -134,14 +168,33 @@ class AsyncClient(Forkable):
         *,
         cas: int | None = None,
         ttl: float | None = None,
+        keep_ttl: bool = False,
         idempotent: bool | None = None,
     ) -> int:
         """Set a key, and return its new revision.
 
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
-        key expires after that many seconds.
+        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set.
         """
-        return (await self._run(self._session.put(key, value, cas, ttl, idempotent))).revision
+        return (await self._run(self._session.put(key, value, cas, ttl, idempotent, keep_ttl))).revision
+
+    async def incr(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        min: int | None = None,
+        max: int | None = None,
+        idempotent: bool | None = None,
+    ) -> int:
+        """Add ``by`` to the key's integer, and return the sum. A missing key counts as 0, and gets the ``ttl``.
+
+        Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` for any other
+        value. Nothing is changed then.
+        """
+        answer = await self._run(self._session.single(Incr(key, by, ttl=ttl, min=min, max=max), idempotent))
+        return int(str(answer.val))
 
     async def renew(self, key: str, ttl: float, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
         """Make the key expire ``ttl`` seconds from now, and return whether it exists.
@@ -173,8 +226,8 @@ class AsyncClient(Forkable):
         """
         return await self._run(self._session.batch(commands, level, idempotent, atomic))
 
-    def watch(self, prefix: str = "", *, token: str | None = None) -> AsyncWatch:
-        """Iterate over the changes of keys that begin with ``prefix``, until ``aclose``.
+    def watch(self, prefix: str = "", *, token: str | None = None, key: str | None = None) -> AsyncWatch:
+        """Iterate over the changes of keys that begin with ``prefix``, or of the one ``key``, until ``aclose``.
 
         The watch starts now, or after ``token``, which comes from an event or a scan. If its node is lost, it resumes
         at another. ``async with`` connects before its block begins, so the watch sees what the block writes.
@@ -185,7 +238,7 @@ class AsyncClient(Forkable):
         """
         session = self._session
         with self._lock:
-            watching = session.watching(prefix, token)
+            watching = session.watching(prefix, token, key)
         return AsyncWatch(watching, self._lock, self._clock, self._watch_session, session.tls, self._learn_members)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
@@ -213,7 +266,7 @@ class AsyncClient(Forkable):
         If a renewal comes too late, ``on_lost`` is called in the event loop, and both ``lock.check()`` and leaving the
         block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
         """
-        return AsyncLock(Terms.of(name, ttl, timeout, label), self._ask, self._blocking, on_lost)
+        return AsyncLock(Terms.of(name, ttl, timeout, label), self._ask, self._blocking, on_lost, self._renewals)
 
     def ephemeral(
         self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
@@ -221,10 +274,12 @@ class AsyncClient(Forkable):
         """A key that lives while a block runs: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
-        process dies, the key expires after ``ttl`` seconds. Once another program has written the key, it is left alone,
-        ``is_lost`` turns true, and ``on_lost`` is called in the event loop.
+        process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
+        write the key is left alone, ``is_lost`` turns true, and ``on_lost`` is called in the event loop.
         """
-        return AsyncEphemeral(key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost)
+        return AsyncEphemeral(
+            key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost, self._renewals
+        )
 
     async def lock_state(self, name: str, level: str | None = None) -> LockState:
         """Return the lock's holder and the number of its waiters."""
@@ -360,6 +415,14 @@ class AsyncClient(Forkable):
     ) -> None:
         await self.close()
 
+    @cached_property
+    def _renewals(self) -> Renewals:
+        def open_runner() -> Runner:
+            client = self._blocking_client()
+            return Runner(client._ask, client.close, client._session.group_of)
+
+        return new_renewals(open_runner)
+
     async def _ask(self, call: Call[T], timeout_s: float) -> T:
         return await self._run(call, None, timeout_s)
 
@@ -374,6 +437,8 @@ class AsyncClient(Forkable):
         for address in session.nodes.known:
             client._session.nodes.admit(address)
         client._session.nodes.cluster = session.nodes.cluster
+        routes = client._session.nodes.routes = copy(session.nodes.routes)
+        routes.leaders = routes.leaders.copy()
         return client
 
     def _scan(self, paging: Paging[T]) -> AsyncScan[T]:

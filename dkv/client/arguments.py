@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import math
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from operator import index
-from typing import Any, SupportsFloat
+from typing import Any, SupportsFloat, SupportsIndex
 
 from dkv.errors import BadArgument
 from dkv.protocol.auth import KEEPS_TOKEN
@@ -97,7 +97,24 @@ def credentials(token: object) -> dict[str, str]:
     return {"Authorization": f"Bearer {plain}", KEEPS_TOKEN: "1"}
 
 
-_FIELDS = {"cmd": text, "key": text, "level": text, "id": text, "cas": revision, "ttl": ttl}
+def counter(name: str, value: object) -> int | str:
+    """Validate an amount or a bound of an increment. The node checks one that is given as text."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, SupportsIndex) and not isinstance(value, bool) and -(2**63) <= int(value) < 2**63:
+        return int(value)
+    raise BadArgument(f"{name} is {_shown(value)}; it must be a whole number of 64 bits. Nothing was sent.")
+
+
+_FIELDS: dict[str, Callable[[str, object], object]] = {
+    "cmd": text,
+    "key": text,
+    "level": text,
+    "id": text,
+    "cas": revision,
+    "ttl": ttl,
+}
+_FIELDS |= dict.fromkeys(("by", "min", "max"), counter)
 
 
 def command(value: object) -> dict[str, Any]:

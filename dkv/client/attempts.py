@@ -30,7 +30,7 @@ IDS_KEPT_S: Final = 300.0
 and a request may reach them late.
 """
 
-_VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST"})
+_VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST", "NOT_AN_INTEGER", "OUT_OF_RANGE"})
 """Error codes that come from applying a command. With an idempotency id they are the final result of *all* attempts,
 because the cluster stores the result under the id, and gives each attempt the same answer.
 """

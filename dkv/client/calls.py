@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import msgspec
 from msgspec.structs import replace
@@ -78,7 +78,7 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     is_split: bool = False
     has_ids: bool = False
     wait_s: float = 0.0
-    """How long the node may hold the request while it waits for a lock."""
+    """How long the node may hold the request while it waits for a lock or a key."""
     opens_snapshot: bool = False
     """Whether the node that answers keeps a snapshot for the later pages of a scan."""
 
@@ -104,7 +104,9 @@ def _get(key: str, command: Command) -> Call[Answer]:
     )
 
 
-def put(key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, id: str) -> Call[Answer]:
+def put(
+    key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, id: str, keep_ttl: bool = False
+) -> Call[Answer]:
     """Write one key. With ``cas`` the key must have that revision (0: be absent). An empty ``id`` is not sent."""
     key = arguments.text("key", key)
     value, encoding = arguments.value_of("value", value)
@@ -117,9 +119,24 @@ def put(key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, i
         command["cas"] = cas
     if ttl_s is not None:
         command["ttl"] = ttl_s
+    if keep_ttl:
+        command["keep_ttl"] = True
     if id:
         command["id"] = id
     return _mutation(command, bool(id), f="set", key=key, value=value, cas=cas)
+
+
+def single(command: Command, id: str) -> Call[Answer]:
+    """Run one write, given as in a batch."""
+    sent = _slim({**arguments.command(command), "id": id})
+    return _mutation(sent, bool(id), f=sent["cmd"], key=sent["key"], value=sent)
+
+
+def wait(key: str, condition: Mapping[str, str | int], wait_s: float) -> Call[Answer]:
+    """Wait for a key, for ``wait_s``. ``condition`` has the route's ``until`` and ``revision``."""
+    json_body(arguments.text("key", key))  # Refuses a lone surrogate.
+    path = f"/v1/wait/{quote(key, safe='')}?{urlencode({**condition, 'timeout': f'{wait_s:.3f}'})}"
+    return Call(Request("GET", path), parse_answer, wait_s=float(wait_s))
 
 
 def renew(key: str, ttl_s: float, *, cas: int | None, id: str) -> Call[Answer]:
@@ -181,6 +198,23 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
         routed_by=_first_key(commands),
         is_split=not atomic,
         value=commands,
+    )
+
+
+def together(writes: Sequence[Call[Answer]]) -> Call[list[Answer | DkvError]]:
+    """Build a non-atomic batch of single writes, each of which may be sent twice."""
+    body = b"[%s]" % b",".join([each.request.body for each in writes])
+    return Call(
+        replace(writes[0].request, path=SPLIT_PATH, body=body),
+        lambda reply: parse_answers(reply, len(writes)),
+        parse_refused=lambda reply: parse_failed_answers(reply, len(writes)),
+        mutation=True,
+        has_ids=any(each.has_ids for each in writes),
+        at_leader=True,
+        routed_by=writes[0].routed_by,
+        is_split=True,
+        f="batch" if any(each.f for each in writes) else "",
+        value=msgspec.json.decode(body),
     )
 
 

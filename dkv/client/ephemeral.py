@@ -1,25 +1,30 @@
 """A key that lives as long as a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
 Invariant: after its first write, the client changes the key only if it has written the current value itself, or if the
-key is missing. So renewal and deletion use ``cas`` with the revision of its last write, and setting the key again uses
+key is missing. So renewal, change and deletion use ``cas`` with its last revision, and setting the key again uses
 ``cas=0``. A write with an unknown outcome is *unsettled*: it is repeated with the same idempotency id until its
 revision is known, so that it is never mistaken for another program's write.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import threading
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self
 
+from msgspec.structs import replace
+
 from dkv.client import arguments, calls, cleanup
 from dkv.client.calls import Call
-from dkv.client.locks import Steps, drive, drive_async, in_loop, log_warning, random_id
+from dkv.client.locks import drive, drive_async, in_loop, log_warning, new_renewals, random_id
 from dkv.client.protocol import Answer
+from dkv.client.renewals import Renewals, Run, Runner, Steps
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
 
 REMOVAL_TIMEOUT_S: Final = 2.0
@@ -32,15 +37,25 @@ RENEWAL_TIMEOUT_S_MAX: Final = 5.0
 RETRY_S: Final = 0.25
 """The pause after a renewal that has failed at all nodes."""
 
-Run = Callable[[Call[Any], float], Any]
+GRID_S: Final = 0.25
+"""Renewals are due at multiples of this, or of a tenth of a shorter time to live, so that many share a batch."""
+
+
+@dataclass(slots=True, eq=False)
+class _Write:
+    """A set of the key. ``doubts`` is the number of its calls that are open, or have ended with an unknown outcome."""
+
+    call: Call[Answer]
+    value: str | bytes
+    doubts: int = 0
+    is_applied: bool = False
 
 
 class Registration:
     """The state machine of one ephemeral key, from its first write to its deletion. Does no I/O.
 
-    The renewing thread and the end of the block may run concurrently, without a lock. The thread stores a write in
-    ``_unsettled`` before it reads ``is_over``, and ``removing`` sets ``is_over`` before it reads ``_unsettled``. So
-    ``removing`` sees every write that is sent.
+    A renewal may run beside a change of the value or the end of the block. None waits for another: there is one
+    unsettled write at most, and whichever of them meets that write sends it too.
     """
 
     def __init__(self, key: str, value: str | bytes, ttl_s: float, new_id: Callable[[], str] = random_id) -> None:
@@ -48,12 +63,13 @@ class Registration:
         self.revision = 0
         """The revision of this program's last write of the key; 0 while none is known."""
         self.is_over = self.is_lost = self.is_removal_pending = False
-        self._unsettled: Call[Answer] | None = None
-        self._is_in_doubt = False
+        self._unsettled: _Write | None = None
+        self._lock = threading.RLock()
+        """Guards the fields. It is never held during a call."""
 
     def registering(self, timeout_s: float) -> Steps:
         """Write the key for the first time. This replaces any value, so that a restarted service can register."""
-        self._unsettled = calls.put(self.key, self._value, cas=None, ttl_s=self.ttl_s, id=self._new_id())
+        self._begin_write(self._value, cas=None)
         try:
             yield from self._settling(timeout_s)
         except GeneratorExit:
@@ -62,64 +78,138 @@ class Registration:
             yield from self.removing()
             raise
 
+    def changing(self, value: str | bytes, timeout_s: float) -> Steps:
+        """Give the key another value, unless it is lost or its block is over."""
+        write = None
+        while not (self.is_lost or self.is_over or (write is not None and write.is_applied)):
+            with self._lock:
+                write = self._begin_write(value, cas=self.revision)
+            yield from self._settling(timeout_s)
+
     def renewing(self) -> Steps:
         """Renew the key once, or set it again if it is gone. Raises the ``DkvError`` of a call that failed."""
         timeout_s = min(max(self.ttl_s * 2 / 3, RENEWAL_TIMEOUT_S_MIN), RENEWAL_TIMEOUT_S_MAX)
-        if self._unsettled is None:
-            if self.revision and (yield from self._is_renewed(timeout_s)):
-                return
-            if self.is_lost:
-                return
-            self.revision = 0
-            self._unsettled = calls.put(self.key, self._value, cas=0, ttl_s=self.ttl_s, id=self._new_id())
-        if not self.is_over:
-            with suppress(CasMismatch):
-                yield from self._settling(timeout_s)
+        refusal = None
+        try:
+            yield from self._settling(timeout_s)
+        except DkvError as error:  # A full store refuses a new value, but still renews the old one.
+            refusal = error
+        if self.revision and not self.is_lost:
+            yield from self._extending(self.revision, timeout_s)
+        if refusal is not None:
+            raise refusal
+        with self._lock:
+            write = None if self.revision else self._begin_write(self._value, cas=0)
+        if write is not None:
+            yield from self._settling(timeout_s)
 
     def removing(self) -> Steps:
         """Delete the key if it is still this program's. ``is_removal_pending`` stays set if that is interrupted."""
-        self.is_over = self.is_removal_pending = True
+        with self._lock:
+            self.is_over = self.is_removal_pending = True
         with suppress(DkvError):
             yield from self._settling(REMOVAL_TIMEOUT_S)
             if self.revision and not self.is_lost:
                 yield calls.delete(self.key, cas=self.revision, id=self._new_id()), REMOVAL_TIMEOUT_S
         self.is_removal_pending = False
 
-    def _is_renewed(self, timeout_s: float) -> Generator[tuple[Call[Any], float], Any, bool]:
+    def _extending(self, revision: int, timeout_s: float) -> Steps:
+        # A renewal can be repeated as it is. Ids for thousands of keys would push other programs' ids out of the table.
+        call = replace(calls.renew(self.key, self.ttl_s, cas=revision, id=""), resendable=True)
         try:
-            answer: Answer = yield calls.renew(self.key, self.ttl_s, cas=self.revision, id=self._new_id()), timeout_s
+            found = revision if (yield call, timeout_s).found else 0
         except CasMismatch as error:
-            self.is_lost = bool(error.details.get("revision"))  # A missing key is at revision 0.
-            return False
-        return answer.found
+            found = error.details.get("revision", 0)
+        with self._lock:
+            is_current = self.revision == revision and self._unsettled is None  # Else it may have met an own write.
+            if found != revision and is_current:
+                self._note_other(found)
+
+    def _note_other(self, revision: int) -> None:
+        """Note that the key is at a revision that this program has not written, or is missing (0)."""
+        if revision:
+            self.is_lost = True
+        else:
+            self.revision = 0
+
+    def _begin_write(self, value: str | bytes, *, cas: int | None) -> _Write | None:
+        """Make a new unsettled write and return it, or return None if none may begin now."""
+        if self._unsettled is not None or self.is_over or self.is_lost:
+            return None
+        self._unsettled = _Write(calls.put(self.key, value, cas=cas, ttl_s=self.ttl_s, id=self._new_id()), value)
+        return self._unsettled
 
     def _settling(self, timeout_s: float) -> Steps:
-        """Send the write in ``_unsettled``, if there is one. It stays there for as long as its outcome is unknown."""
-        call, was_in_doubt = self._unsettled, self._is_in_doubt
-        if call is None:
-            return
-        self._is_in_doubt = True
+        """Send the unsettled write, if there is one. It stays unsettled for as long as its outcome is unknown."""
+        with self._lock:
+            if (write := self._unsettled) is None:
+                return
+            write.doubts += 1
         try:
-            self.revision = (yield call, timeout_s).revision
-        except CasMismatch:
-            self.is_lost, self._unsettled = True, None
-            raise
+            self._settle(write, (yield write.call, timeout_s))
+        except CasMismatch as error:
+            self._settle(write, error)
         except DkvError as error:
-            if error.outcome is Outcome.NOT_APPLIED and not was_in_doubt:
-                self._unsettled, self._is_in_doubt = None, False
+            with self._lock:
+                write.doubts -= error.outcome is Outcome.NOT_APPLIED
+                if not write.doubts:
+                    self._unsettled = None
             raise
-        self._unsettled, self._is_in_doubt = None, False
+
+    def _settle(self, write: _Write, result: Answer | CasMismatch) -> None:
+        with self._lock:
+            if self._unsettled is not write:
+                return
+            self._unsettled = None
+            if isinstance(result, CasMismatch):
+                self._note_other(result.details.get("revision", 0))
+            else:
+                self.revision, self._value, write.is_applied = result.revision, write.value, True
+
+
+class _KeyLease:
+    """An ephemeral key as ``renewals.Lease``."""
+
+    def __init__(self, registration: Registration, on_lost: Callable[[], None] | None) -> None:
+        self.key: str | None = registration.key
+        self._registration, self._on_lost = registration, on_lost
+        self._is_failing = False
+
+    def renewing(self) -> Steps:
+        return self._registration.renewing()
+
+    def next_at(self, now: float, error: DkvError | None) -> float:
+        if error is not None and not self._is_failing:
+            log_warning(f"dkv: the ephemeral key {self.key!r} is not renewed; still trying. {error.message}")
+        self._is_failing = error is not None
+        interval_s, grid_s = self._registration.ttl_s / 3, min(GRID_S, self._registration.ttl_s / 10)
+        if error is None:
+            return (now + interval_s) // grid_s * grid_s
+        may_pass = error.retryable or error.outcome is Outcome.UNKNOWN
+        return now + min(interval_s, RETRY_S if may_pass else RENEWAL_TIMEOUT_S_MAX)
+
+    def ends_at(self) -> float:
+        return -math.inf if self._registration.is_lost else math.inf
+
+    def report_loss(self) -> None:
+        log_warning(f"dkv: {_loss(self._registration.key)}")
+        if self._on_lost is not None:
+            self._on_lost()
+
+
+def _loss(key: str) -> str:
+    return f"Another program has written the ephemeral key {key!r}, so this one leaves it alone from now on."
 
 
 class _Block:
     """What the blocking and the asynchronous context manager have in common."""
 
-    def __init__(self, key: str, value: str | bytes, ttl: float, timeout_s: float) -> None:
+    def __init__(self, key: str, value: str | bytes, ttl: float, timeout_s: float, renewals: Renewals) -> None:
         self.key, self._value, self._ttl_s = arguments.text("key", key), value, arguments.ttl("ttl", ttl)
         calls.put(self.key, value, cas=None, ttl_s=self._ttl_s, id="")  # Only to validate the arguments early.
-        self._timeout_s = timeout_s
+        self._timeout_s, self._renewals = timeout_s, renewals
         self._registration: Registration | None = None
-        self._has_ended = threading.Event()
+        self._lease: _KeyLease | None = None
         self._pid = 0
 
     @property
@@ -135,16 +225,13 @@ class _Block:
     def check(self) -> None:
         """Raises ``CasMismatch`` if the key ``is_lost``."""
         if self.is_lost:
-            raise CasMismatch(self._loss())
-
-    def _loss(self) -> str:
-        return f"Another program has written the ephemeral key {self.key!r}, so this one leaves it alone from now on."
+            raise CasMismatch(_loss(self.key))
 
     def _begin(self) -> Registration:
         if self._registration is not None and not self._registration.is_over and self._pid == os.getpid():
             raise BadArgument(f"This object keeps the key {self.key!r} already; make one for each block.")
         self._registration = Registration(self.key, self._value, self._ttl_s)
-        self._has_ended, self._pid = threading.Event(), os.getpid()
+        self._pid = os.getpid()
         return self._registration
 
     def _end(self) -> Registration | None:
@@ -154,48 +241,47 @@ class _Block:
         """
         if self._pid != os.getpid():
             return None
-        self._has_ended.set()
+        if self._lease is not None:
+            self._renewals.discard(self._lease)
         return self._registration
 
-    def _renew_in_thread(self, registration: Registration, run: Run, on_lost: Callable[[], None] | None) -> None:
-        """Start the renewing thread.
+    def _keep(self, registration: Registration, on_lost: Callable[[], None] | None) -> None:
+        self._lease = _KeyLease(registration, on_lost)
+        self._renewals.add(self._lease)
 
-        The asyncio client uses a thread too, because a task would be late whenever another one blocks the event loop.
-        """
-        given = registration, run, on_lost, self._has_ended
-        threading.Thread(target=self._renew, args=given, name=f"dkv-ephemeral-{self.key[:40]}", daemon=True).start()
-
-    def _renew(
-        self, registration: Registration, run: Run, on_lost: Callable[[], None] | None, has_ended: threading.Event
-    ) -> None:
-        is_failing, interval_s = False, min(registration.ttl_s / 3, threading.TIMEOUT_MAX)
-        while not registration.is_lost and not has_ended.wait(min(RETRY_S, interval_s) if is_failing else interval_s):
-            try:
-                drive(registration.renewing(), run)
-                is_failing = False
-            except DkvError as error:
-                if not is_failing and not has_ended.is_set():
-                    log_warning(f"dkv: the ephemeral key {self.key!r} is not renewed; still trying. {error.message}")
-                is_failing = True
-        if not has_ended.is_set():
-            log_warning(f"dkv: {self._loss()}")
-            if on_lost is not None:
-                on_lost()
+    def _changing(self, value: str | bytes) -> Steps:
+        registration = self._registration
+        if registration is None or registration.is_over or self._pid != os.getpid():
+            raise BadArgument(f"The key {self.key!r} can be changed only within its block. Nothing was sent.")
+        yield from registration.changing(value, self._timeout_s)
+        self.check()
 
 
 class Ephemeral(_Block):
     """The context manager that ``Client.ephemeral`` returns. It can be entered again once it was left."""
 
     def __init__(
-        self, key: str, value: str | bytes, ttl: float, timeout_s: float, run: Run, on_lost: Callable[[], None] | None
+        self,
+        key: str,
+        value: str | bytes,
+        ttl: float,
+        timeout_s: float,
+        run: Run,
+        on_lost: Callable[[], None] | None,
+        renewals: Renewals | None = None,
     ) -> None:
-        super().__init__(key, value, ttl, timeout_s)
+        super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(run)))
         self._run, self._on_lost = run, on_lost
+
+    def set(self, value: str | bytes) -> int:
+        """Change the key's value, and return its new revision. Raises ``CasMismatch`` if the key ``is_lost``."""
+        drive(self._changing(value), self._run)
+        return self.revision
 
     def __enter__(self) -> Self:
         registration = self._begin()
         self._drive(registration, registration.registering(self._timeout_s))
-        self._renew_in_thread(registration, self._run, self._on_lost)
+        self._keep(registration, self._on_lost)
         return self
 
     def __exit__(
@@ -216,7 +302,7 @@ class Ephemeral(_Block):
 class AsyncEphemeral(_Block):
     """The context manager that ``AsyncClient.ephemeral`` returns.
 
-    ``blocking()`` creates a blocking client for the renewing thread. It returns two functions: one runs a call, and the
+    ``blocking()`` creates a blocking client for work in a thread. It returns two functions: one runs a call, and the
     other closes that client.
     """
 
@@ -229,25 +315,28 @@ class AsyncEphemeral(_Block):
         run: Callable[[Call[Any], float], Awaitable[Any]],
         blocking: Callable[[], tuple[Run, Callable[[], None]]],
         on_lost: Callable[[], None] | None,
+        renewals: Renewals | None = None,
     ) -> None:
-        super().__init__(key, value, ttl, timeout_s)
+        super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(*blocking())))
         self._run, self._blocking, self._on_lost = run, blocking, on_lost
-        self._close: Callable[[], None] = lambda: None
+
+    async def set(self, value: str | bytes) -> int:
+        """Change the key's value, and return its new revision. Raises ``CasMismatch`` if the key ``is_lost``."""
+        await drive_async(self._changing(value), self._run)
+        return self.revision
 
     async def __aenter__(self) -> Self:
         import asyncio  # Imported here to keep the blocking client's import fast.
 
         registration = self._begin()
         await self._drive(registration, registration.registering(self._timeout_s))
-        run, self._close = self._blocking()
-        self._renew_in_thread(registration, run, in_loop(asyncio.get_running_loop(), self._on_lost))
+        self._keep(registration, in_loop(asyncio.get_running_loop(), self._on_lost))
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if (registration := self._end()) is not None:
-            self._close()
             await self._drive(registration, registration.removing())
 
     async def _drive(self, registration: Registration, steps: Steps) -> None:

@@ -31,8 +31,11 @@ late, and for at least ``STALLED_S_MIN``. A checkpoint or a garbage collection s
 def may_overlap(call: Call[Any]) -> bool:
     """Return whether two requests of ``call`` may be open at once.
 
-    That must be harmless even if the slower one reaches its node long after the call has ended.
+    That must be harmless even if the slower one reaches its node long after the call has ended. A wait for a key is
+    never late, and has no leader to follow.
     """
+    if call.wait_s and not call.at_leader:
+        return False
     return call.resendable and not call.opens_snapshot
 
 

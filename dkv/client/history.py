@@ -32,9 +32,9 @@ class EventType(StrEnum):
 class Event:
     """The invocation or the end of one call.
 
-    - ``f``: get, set, delete, batch or txn.
-    - ``value``: what is written. In the ``ok`` of a get it is what was read (None: no such key), and in that of a
-      delete whether the key was there.
+    - ``f``: get, set, delete, incr, batch or txn.
+    - ``value``: what is written. In the ``ok`` of a get it is what was read (None: no such key), in that of a
+      delete whether the key was there, and in that of an incr the sum.
     - ``revision``: the key's, on ``ok``; 0 if it has none or it is unknown.
     - ``node``: ``host:port`` of the node that answered or failed last. ``error``: the error's code.
     - ``time_s``: by the client's clock.
@@ -76,7 +76,7 @@ class Recording:
         value, revision = self._call.value, 0
         if isinstance(done.value, Answer):
             revision = done.value.revision
-            value = {"get": done.value.val, "delete": done.value.found}.get(self._call.f, value)
+            value = {"get": done.value.val, "incr": done.value.val, "delete": done.value.found}.get(self._call.f, value)
         elif self._call.f in ("batch", "txn"):
             value = done.value
         self._tell(EventType.OK, value, revision=revision, node=done.node)

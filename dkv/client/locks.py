@@ -4,9 +4,6 @@ Invariants: the block is never entered without the lock. ``is_held`` turns false
 another client, because the time to live counts from before the request was sent, on a clock that also runs while the
 machine sleeps.
 
-A thread renews the lock. The asyncio client uses a thread too, because a task would be late whenever another one blocks
-the event loop.
-
 A process that is paused can still send a stale write after it resumes, and no clock prevents that. So pass the fencing
 token ``lock.token`` to the resource that the lock guards, and let the resource refuse a token lower than one it has
 seen.
@@ -17,9 +14,8 @@ from __future__ import annotations
 import math
 import os
 import socket
-import threading
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -31,7 +27,8 @@ import msgspec
 
 from dkv.client import arguments, cleanup
 from dkv.client.calls import Call
-from dkv.client.protocol import Garbage, Reply, Request
+from dkv.client.protocol import Reply, Request, parser
+from dkv.client.renewals import Renewals, Runner, Steps
 from dkv.errors import BadArgument, DkvError, Locked, LockLost, UnknownOutcome, WrongCluster
 from dkv.runtime import linux
 
@@ -56,11 +53,6 @@ PAUSE_S: Final = 0.25
 
 RELEASE_TIMEOUT_S: Final = 2.0
 """The timeout for giving up a lock or a place in its queue. If no node can be reached, both expire."""
-
-CLOCK_POLL_S: Final = 1.0
-"""How often the renewing thread checks the clock. A thread's timers stop while the machine is suspended, so after a
-wake-up the holder learns within this time that its lock has expired.
-"""
 
 RETRY_S: Final = 0.05
 """The pause after a renewal that has failed at all nodes."""
@@ -123,13 +115,13 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
     query = {"id": id, "ttl": _seconds(ttl_s), "label": label}
     if wait_s > 0:
         query["wait"] = _seconds(wait_s)
-    call = _call("PUT", name, query, _parser(GrantReply), {"Idempotency-Key": command_id})
+    call = _call("PUT", name, query, parser(GrantReply), {"Idempotency-Key": command_id})
     return msgspec.structs.replace(call, wait_s=float(wait_s))
 
 
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
     """Renew the lock. The request has no idempotency id, so each copy that arrives may count."""
-    return _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parser(GrantReply))
+    return _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, parser(GrantReply))
 
 
 def give_back(name: str, id: str, command_id: str = "") -> Call[bool]:
@@ -137,7 +129,7 @@ def give_back(name: str, id: str, command_id: str = "") -> Call[bool]:
 
     Without ``command_id``, a repetition finds the lock released already, and says no.
     """
-    parse, headers = _parser(_ReleaseReply), {"Idempotency-Key": command_id} if command_id else None
+    parse, headers = parser(_ReleaseReply), {"Idempotency-Key": command_id} if command_id else None
     return _call("DELETE", name, {"id": id}, lambda reply: parse(reply).found, headers)
 
 
@@ -148,13 +140,13 @@ def revoke(name: str, token: int | None, at_once: bool, command_id: str) -> Call
         query["now"] = "1"
     path = f"{_path(name, '/v1/unlock')}?{urlencode(query)}"
     request = Request("POST", path, headers={"Idempotency-Key": command_id})
-    return Call(request, _parser(Revocation), mutation=True, resendable=True, at_leader=True)
+    return Call(request, parser(Revocation), mutation=True, resendable=True, at_leader=True)
 
 
 def read_state(name: str, level: str) -> Call[LockState]:
     """Read the state of the lock."""
     request = Request("GET", f"{_path(name)}?level={quote(arguments.text('level', level), safe='')}")
-    return Call(request, _parser(LockState), at_leader=level in ("weak", "strong"))
+    return Call(request, parser(LockState), at_leader=level in ("weak", "strong"))
 
 
 def _call(
@@ -173,18 +165,6 @@ def _path(name: str, route: str = "/v1/locks") -> str:
 
 def _seconds(number: float) -> str:
     return f"{number:.6f}"
-
-
-def _parser(kind: type[T]) -> Callable[[Reply], T]:
-    decode = msgspec.json.Decoder(kind).decode
-
-    def parse(reply: Reply) -> T:
-        try:
-            return decode(reply.body)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise Garbage(str(error)) from error
-
-    return parse
 
 
 # Holding
@@ -209,13 +189,7 @@ class Terms:
         return Terms(name, arguments.ttl("ttl", ttl), timeout, own)
 
 
-Steps = Generator[tuple[Call[Any] | None, float], Any, None]
-"""A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
-``drive`` or ``drive_async`` runs each call, and sends its result into the generator, or throws its error there.
-"""
-
-
-def _is_outage(error: DkvError) -> bool:
+def is_outage(error: DkvError) -> bool:
     """Return whether the error may be temporary, so that a waiter should keep trying.
 
     ``WrongCluster`` does not count, because the other cluster knows none of this client's fencing tokens.
@@ -301,7 +275,7 @@ class Tenure:
                     self.id = self._new_id()  # A delayed copy of that release must not end the next grant.
                 except DkvError as error:
                     self.token, self._ends_at = 0, -math.inf
-                    if self.now() >= until or not (isinstance(error, Locked) or _is_outage(error)):
+                    if self.now() >= until or not (isinstance(error, Locked) or is_outage(error)):
                         raise
                     was_warned, is_warned = is_warned, not isinstance(error, Locked)
                     if is_warned and not was_warned:
@@ -327,7 +301,7 @@ class Tenure:
     def renewing(self) -> Steps:
         """Renew the lock once."""
         asked_at = self.now()
-        timeout_s = max(self._ends_at - asked_at, RETRY_S)
+        timeout_s = min(max(self._ends_at - asked_at, RETRY_S), WAITING_TTL_S)  # Other locks wait for its thread.
         self._hold((yield renew(self.terms.name, self.id, self.terms.ttl_s, self.token), timeout_s), asked_at)
 
     def giving_back(self) -> Steps:
@@ -350,8 +324,9 @@ class Tenure:
 class BaseLock:
     """The base of ``Lock`` and ``AsyncLock``: what a holder can ask about its lock."""
 
-    def __init__(self, terms: Terms) -> None:
-        self._terms = terms
+    def __init__(self, terms: Terms, renewals: Renewals) -> None:
+        self._terms, self._renewals = terms, renewals
+        self._lease: _LockLease | None = None
         self._tenure: Tenure | None = None
 
     @property
@@ -396,12 +371,16 @@ class BaseLock:
         self._tenure = Tenure(self._terms)
         return self._tenure
 
-    def _finish(self, renewer: Renewer | None) -> tuple[Tenure, LockLost | None]:
+    def _keep(self, tenure: Tenure, on_lost: Callable[[], None]) -> None:
+        self._lease = _LockLease(tenure, on_lost)
+        self._renewals.add(self._lease)
+
+    def _finish(self) -> tuple[Tenure, LockLost | None]:
         """Stop renewing at the end of the block. Returns the ``Tenure``, and a ``LockLost`` if the lock was lost."""
-        assert renewer is not None, "the lock's block was left before it was entered"
+        assert self._lease is not None, "the lock's block was left before it was entered"
         assert self._tenure is not None, "the lock's block was left twice"
-        if self._tenure.pid == os.getpid():  # A forked child has no renewer, and its mutex may be stuck.
-            renewer.stop()
+        if self._tenure.pid == os.getpid():  # A forked child renews nothing, and the mutex may be stuck.
+            self._renewals.discard(self._lease)
         lost = None if self.is_held else self._lost()
         tenure, self._tenure = self._tenure, None
         return tenure, lost
@@ -439,43 +418,48 @@ async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[
         return
 
 
-class Renewer:
-    """The thread that renews one lock until it is released or lost. ``run`` is a blocking function."""
+def new_renewals(open_runner: Callable[[], Runner]) -> Renewals:
+    return Renewals(open_runner, lambda: now())
 
-    def __init__(self, tenure: Tenure, run: Callable[[Call[Any], float], Any], on_lost: Callable[[], None]) -> None:
-        self._tenure, self._run, self._on_lost = tenure, run, on_lost
-        self._is_over = threading.Event()
-        threading.Thread(target=self._renew, name=f"dkv-lock-{tenure.terms.name[:40]}", daemon=True).start()
 
-    def stop(self) -> None:
-        """Stop renewing and reporting a loss. This does not wait for a renewal that is under way."""
-        self._is_over.set()
+class _LockLease:
+    """A held lock as ``renewals.Lease``."""
 
-    def _renew(self) -> None:
-        tenure = self._tenure
-        while not self._is_over.wait(min(CLOCK_POLL_S, max(0.0, tenure.renews_at - tenure.now()))) and tenure.is_held:
-            if tenure.renews_at > tenure.now():
-                continue
-            try:
-                drive(tenure.renewing(), self._run)
-            except LockLost:
-                break
-            except DkvError:
-                self._is_over.wait(RETRY_S)
-        if not self._is_over.is_set():
-            tenure.end()
-            self._on_lost()
+    key: str | None = None
+
+    def __init__(self, tenure: Tenure, on_lost: Callable[[], None]) -> None:
+        self._tenure, self._on_lost = tenure, on_lost
+
+    def renewing(self) -> Steps:
+        return self._tenure.renewing()
+
+    def next_at(self, now: float, error: DkvError | None) -> float:
+        if isinstance(error, LockLost):
+            self._tenure.end()
+        return self._tenure.renews_at if error is None else now + RETRY_S
+
+    def ends_at(self) -> float:
+        if not self._tenure.is_held:
+            self._tenure.end()  # The late answer to a renewal must not revive a lock whose loss is reported.
+            return -math.inf
+        return self._tenure.held_until
+
+    def report_loss(self) -> None:
+        self._on_lost()
 
 
 class Lock(BaseLock):
     """The context manager that ``Client.lock`` returns. It can be entered again once it was left."""
 
     def __init__(
-        self, terms: Terms, run: Callable[[Call[Any], float], Any], on_lost: Callable[[], None] | None
+        self,
+        terms: Terms,
+        run: Callable[[Call[Any], float], Any],
+        on_lost: Callable[[], None] | None,
+        renewals: Renewals | None = None,
     ) -> None:
-        super().__init__(terms)
+        super().__init__(terms, renewals or new_renewals(lambda: Runner(run)))
         self._run, self._on_lost = run, on_lost or _ignore
-        self._renewer: Renewer | None = None
 
     def __enter__(self) -> Self:
         """Acquire the lock. Raises ``Locked`` after the timeout."""
@@ -485,14 +469,14 @@ class Lock(BaseLock):
         except BaseException:
             self._tenure = None
             raise
-        self._renewer = Renewer(tenure, self._run, self._on_lost)
+        self._keep(tenure, self._on_lost)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Release the lock. If it was lost, raise ``LockLost``, or add a note to the block's own exception."""
-        tenure, lost = self._finish(self._renewer)
+        tenure, lost = self._finish()
         self._drive(tenure, tenure.giving_back())
         _report_loss(tenure, lost, error)
 
@@ -508,7 +492,7 @@ class Lock(BaseLock):
 class AsyncLock(BaseLock):
     """The context manager that ``AsyncClient.lock`` returns. ``on_lost`` is called in the event loop.
 
-    ``blocking()`` creates a blocking client for the renewing thread. It returns two functions: one runs a call, and the
+    ``blocking()`` creates a blocking client for work in a thread. It returns two functions: one runs a call, and the
     other closes that client.
     """
 
@@ -518,11 +502,10 @@ class AsyncLock(BaseLock):
         run: Callable[[Call[Any], float], Awaitable[Any]],
         blocking: Callable[[], tuple[Callable[[Call[Any], float], Any], Callable[[], None]]],
         on_lost: Callable[[], None] | None,
+        renewals: Renewals | None = None,
     ) -> None:
-        super().__init__(terms)
+        super().__init__(terms, renewals or new_renewals(lambda: Runner(*blocking())))
         self._run, self._blocking, self._on_lost = run, blocking, on_lost
-        self._renewer: Renewer | None = None
-        self._close: Callable[[], None] = _ignore
 
     async def __aenter__(self) -> Self:
         """Acquire the lock. Raises ``Locked`` after the timeout."""
@@ -534,16 +517,14 @@ class AsyncLock(BaseLock):
         except BaseException:
             self._tenure = None
             raise
-        run, self._close = self._blocking()
-        self._renewer = Renewer(tenure, run, in_loop(asyncio.get_running_loop(), self._on_lost))
+        self._keep(tenure, in_loop(asyncio.get_running_loop(), self._on_lost))
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Release the lock, and report a loss as ``Lock.__exit__`` does."""
-        tenure, lost = self._finish(self._renewer)
-        self._close()
+        tenure, lost = self._finish()
         await self._drive(tenure, tenure.giving_back())
         _report_loss(tenure, lost, error)
 

@@ -7,13 +7,15 @@ Invariant: an error reply has the outcome ``unknown`` unless it is a redirect, o
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
 
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, NotLeader, Outcome
+
+T = TypeVar("T")
 
 REPLY_BYTES_MAX = 256 * 1024 * 1024
 """The largest reply accepted. A batch of a hundred gets of 1 MiB fits, and this client cannot ask for more."""
@@ -149,6 +151,19 @@ _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, ValueError)
 """What parsing a bad reply raises. ``ValueError`` comes from invalid base64."""
 _results = msgspec.json.Decoder(list[dict[str, Any]])
 _unread_results = msgspec.json.Decoder(list[msgspec.Raw])
+
+
+def parser(kind: type[T]) -> Callable[[Reply], T]:
+    """Return the function that parses a reply as ``kind``, and raises ``Garbage``."""
+    decode = msgspec.json.Decoder(kind).decode
+
+    def parse(reply: Reply) -> T:
+        try:
+            return decode(reply.body)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise Garbage(str(error)) from error
+
+    return parse
 
 
 def parse_answer(reply: Reply) -> Answer:

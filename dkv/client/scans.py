@@ -19,7 +19,7 @@ import msgspec
 
 from dkv.client import arguments
 from dkv.client.calls import LEADER_LEVELS, Call
-from dkv.client.protocol import Garbage, Reply, Request
+from dkv.client.protocol import Garbage, Reply, Request, parser
 from dkv.client.steps import Done
 from dkv.errors import BadArgument
 
@@ -48,6 +48,7 @@ class Page(msgspec.Struct, frozen=True):
     items: list[_Found]
     next: str | None
     token: str
+    folders: list[str] = []
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,22 +91,30 @@ class _Deleted(msgspec.Struct, frozen=True):
     deleted: int
 
 
-_decode_deleted = msgspec.json.Decoder(_Deleted).decode
+_parse_deleted = parser(_Deleted)
 
 
 def delete_prefix(prefix: str, id: str) -> Call[int]:
     """Delete all keys that begin with ``prefix``. The result is their number. An empty ``id`` is not sent."""
-
-    def parse(reply: Reply) -> int:
-        try:
-            return _decode_deleted(reply.body).deleted
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise Garbage(str(error)) from error
-
     if not arguments.text("prefix", prefix):
         raise BadArgument("The prefix is empty, and so would mean every key; nothing was sent.")
     request = Request("DELETE", f"/v1/kv?{_query(prefix=prefix)}", headers={"Idempotency-Key": id} if id else {})
-    return Call(request, parse, mutation=True, resendable=bool(id), at_leader=True)
+    return Call(
+        request, lambda reply: _parse_deleted(reply).deleted, mutation=True, resendable=bool(id), at_leader=True
+    )
+
+
+class _Count(msgspec.Struct, frozen=True):
+    count: int
+
+
+def count(prefix: str, level: str) -> Call[int]:
+    """Count the keys that begin with ``prefix``."""
+    query = _query(prefix=arguments.text("prefix", prefix), level=arguments.text("level", level))
+    parse = parser(_Count)
+    return Call(
+        Request("GET", f"/v1/count?{query}"), lambda reply: parse(reply).count, at_leader=level in LEADER_LEVELS
+    )
 
 
 def _query(**parameters: str | int) -> str:
@@ -132,6 +141,7 @@ class Paging(Generic[T]):
         convert: Callable[[_Found], T],
         *,
         keys_only: bool = False,
+        delimiter: str = "",
     ) -> None:
         if isinstance(page_size, bool) or not isinstance(page_size, int) or not 1 <= page_size <= PAGE_KEYS_MAX:
             raise BadArgument(f"page_size is {page_size!r:.40}; a page has 1 to {PAGE_KEYS_MAX} keys.")
@@ -140,6 +150,9 @@ class Paging(Generic[T]):
             self._query["after"] = arguments.text("after", after)
         if keys_only:
             self._query["keys"] = 1
+        if delimiter:
+            self._query["delimiter"] = arguments.text("delimiter", delimiter)
+        self.folders: list[str] = []
         if snapshot:
             self._query["snapshot"] = 1
         self._level = None if level is None else arguments.text("level", level)
@@ -176,7 +189,11 @@ class Paging(Generic[T]):
             self._query = {name: value for name, value in self._query.items() if name not in ("prefix", "after")}
             self._query["token"] = page.next
             self.node = done.node if self.snapshot else None
-        return [self._convert(found) for found in page.items]
+        items = page.items
+        self.folders += page.folders
+        if page.folders and "keys" in self._query:
+            items = sorted([*items, *(_Found(folder, 0) for folder in page.folders)], key=key_of)
+        return [self._convert(found) for found in items]
 
 
 class OpenScans:
@@ -218,6 +235,11 @@ class Scan(Iterator[T]):
         """The token from which a watch misses no change since the scan; None before the first page."""
         return self._paging.token
 
+    @property
+    def folders(self) -> list[str]:
+        """With a delimiter, the folders of the pages that were fetched so far."""
+        return self._paging.folders
+
     def __next__(self) -> T:
         while True:
             for item in self._items:
@@ -239,6 +261,11 @@ class AsyncScan(AsyncIterator[T]):
     def token(self) -> str | None:
         """The token from which a watch misses no change since the scan; None before the first page."""
         return self._paging.token
+
+    @property
+    def folders(self) -> list[str]:
+        """With a delimiter, the folders of the pages that were fetched so far."""
+        return self._paging.folders
 
     async def __anext__(self) -> T:
         while True:

@@ -123,10 +123,24 @@ class Session:
         return self._up_to_date(paging.call(self._level))
 
     def put(
-        self, key: str, value: str | bytes, cas: int | None, ttl: float | None, idempotent: bool | None
+        self,
+        key: str,
+        value: str | bytes,
+        cas: int | None,
+        ttl: float | None,
+        idempotent: bool | None,
+        keep_ttl: bool = False,
     ) -> Call[Answer]:
         """Build a set with a new idempotency id."""
-        return calls.put(key, value, cas=cas, ttl_s=ttl, id=self.fresh_id(idempotent))
+        return calls.put(key, value, cas=cas, ttl_s=ttl, id=self.fresh_id(idempotent), keep_ttl=keep_ttl)
+
+    def single(self, command: Command, idempotent: bool | None) -> Call[Answer]:
+        """Build any one write with a new idempotency id."""
+        return calls.single(command, self.fresh_id(idempotent))
+
+    def count(self, prefix: str, level: str | None) -> Call[int]:
+        """Build a count, with the same level and index as a get."""
+        return self._up_to_date(scans.count(prefix, level or self._level))
 
     def renew(self, key: str, ttl: float, cas: int | None, idempotent: bool | None) -> Call[Answer]:
         """Build a renewal with a new idempotency id."""
@@ -173,10 +187,13 @@ class Session:
         """
         if call.routed_by is None:
             return None
-        routes = self.nodes.routes
-        return admission.queue(routes.group_of(slot_of(call.routed_by)) if routes.is_sharded else HOME, call.queue)
+        return admission.queue(self.group_of(call.routed_by), call.queue)
 
-    def watching(self, prefix: str, token: str | None) -> Watching:
+    def group_of(self, key: str) -> int:
+        routes = self.nodes.routes
+        return routes.group_of(slot_of(key)) if routes.is_sharded else HOME
+
+    def watching(self, prefix: str, token: str | None, key: str | None = None) -> Watching:
         """Return the state machine of a watch, which a node must accept within the session's timeout."""
         now = self._clock()
         return Watching(
@@ -188,6 +205,7 @@ class Session:
             now=now,
             first_s=self.timeout_s,
             headers=self._credentials,
+            key=key,
         )
 
     def recording(self, call: Call[Any]) -> Recording | None:

@@ -10,9 +10,20 @@ from collections.abc import Sequence
 
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
-from dkv.errors import AnswerLost, CasMismatch, DkvError, IdReused, MarkExpired, Outcome, Timeout, UnknownOutcome
+from dkv.errors import (
+    AnswerLost,
+    CasMismatch,
+    DkvError,
+    IdReused,
+    MarkExpired,
+    NotAnInteger,
+    Outcome,
+    OutOfRange,
+    Timeout,
+    UnknownOutcome,
+)
 
-_FINAL = Answer | AnswerLost | CasMismatch | IdReused
+_FINAL = Answer | AnswerLost | CasMismatch | IdReused | NotAnInteger | OutOfRange
 _NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one was answered in time."
 
 

@@ -5,31 +5,45 @@
 
 from __future__ import annotations
 
+import math
 import random
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import cached_property
 from types import TracebackType
 from typing import Any, TypeVar
 
-from dkv.client import calls, cleanup, tokens
+from dkv.client import arguments, calls, cleanup, tokens
 from dkv.client.admission import Admission, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
 from dkv.client.ephemeral import Ephemeral
 from dkv.client.forks import Forkable
 from dkv.client.history import History
-from dkv.client.locks import Election, Holder, Lock, LockState, Revocation, Terms, revoke
+from dkv.client.locks import (
+    Election,
+    Holder,
+    Lock,
+    LockState,
+    Revocation,
+    Terms,
+    drive,
+    new_renewals,
+    revoke,
+)
 from dkv.client.pool_sync import Exchange, Pool
 from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
+from dkv.client.renewals import Renewals, Runner
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.steps import Done, Raise, Send
 from dkv.client.tokens import Prefixes, TokenInfo
-from dkv.client.txn import Txn, TxnResult
+from dkv.client.txn import Incr, Txn, TxnResult
+from dkv.client.waits import KeyWait
 from dkv.client.watch_sync import Watch
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
@@ -113,14 +127,17 @@ class Client(Forkable):
         level: str | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
+        delimiter: str = "",
     ) -> Scan[Item]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
         The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
         and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
         scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
+
+        With ``delimiter``, keys that have it after the prefix are left out, and the scan's ``folders`` stand for them.
         """
-        return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of))
+        return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of, delimiter=delimiter))
 
     def keys(
         self,
@@ -130,9 +147,27 @@ class Client(Forkable):
         level: str | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
+        delimiter: str = "",
     ) -> Scan[str]:
-        """Iterate over keys as ``scan`` does, without fetching their values."""
-        return self._scan(Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True))
+        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, folders are among them."""
+        return self._scan(
+            Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
+        )
+
+    def count(self, prefix: str = "", level: str | None = None) -> int:
+        """Return the number of keys that begin with ``prefix``, without reading them."""
+        return self._run(self._session.count(prefix, level))
+
+    def wait(
+        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: float | None = None
+    ) -> Row | None:
+        """Wait until the key "exists" (the default) or is "gone", or until it is no longer at ``revision``.
+
+        Returns the key's row, or None if it is gone. Raises ``WaitTimeout`` after ``timeout`` seconds (None: never).
+        """
+        wait = KeyWait(key, until, revision, timeout)
+        drive(wait.waiting(self._clock, self._session.timeout_s), self._ask)
+        return row_of(wait.answer)
 
     def set(
         self,
@@ -141,14 +176,33 @@ class Client(Forkable):
         *,
         cas: int | None = None,
         ttl: float | None = None,
+        keep_ttl: bool = False,
         idempotent: bool | None = None,
     ) -> int:
         """Set a key, and return its new revision.
 
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
-        key expires after that many seconds.
+        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set.
         """
-        return self._run(self._session.put(key, value, cas, ttl, idempotent)).revision
+        return self._run(self._session.put(key, value, cas, ttl, idempotent, keep_ttl)).revision
+
+    def incr(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        min: int | None = None,
+        max: int | None = None,
+        idempotent: bool | None = None,
+    ) -> int:
+        """Add ``by`` to the key's integer, and return the sum. A missing key counts as 0, and gets the ``ttl``.
+
+        Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` for any other
+        value. Nothing is changed then.
+        """
+        answer = self._run(self._session.single(Incr(key, by, ttl=ttl, min=min, max=max), idempotent))
+        return int(str(answer.val))
 
     def renew(self, key: str, ttl: float, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
         """Make the key expire ``ttl`` seconds from now, and return whether it exists.
@@ -180,20 +234,22 @@ class Client(Forkable):
         """
         return self._run(self._session.batch(commands, level, idempotent, atomic))
 
-    def watch(self, prefix: str = "", *, token: str | None = None) -> Watch:
-        """Iterate over the changes of keys that begin with ``prefix``, until ``close``.
+    def watch(
+        self, prefix: str = "", *, token: str | None = None, key: str | None = None, timeout: float | None = None
+    ) -> Watch:
+        """Iterate over the changes of keys that begin with ``prefix``, or of the one ``key``, until ``close``.
 
         The watch starts now, or after ``token``, which comes from an event or a scan. If its node is lost, it resumes
-        at another.
+        at another. With ``timeout``, the iteration ends that many seconds after this call.
 
         >>> with client.watch("config/") as events:  # doctest: +SKIP
         ...     for event in events:
         ...         print(event.kind, event.key, event.val)
         """
-        session = self._session
+        session, timeout_s = self._session, math.inf if timeout is None else arguments.timeout("timeout", timeout)
         with self._lock:
-            watching = session.watching(prefix, token)
-        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members)
+            watching = session.watching(prefix, token, key)
+        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -220,7 +276,7 @@ class Client(Forkable):
         If a renewal comes too late, ``on_lost`` is called from another thread, and both ``lock.check()`` and leaving
         the block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
         """
-        return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost)
+        return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost, self._renewals)
 
     def ephemeral(
         self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
@@ -228,10 +284,10 @@ class Client(Forkable):
         """A key that lives while a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
-        process dies, the key expires after ``ttl`` seconds. Once another program has written the key, it is left alone,
-        ``is_lost`` turns true, and ``on_lost`` is called from another thread.
+        process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
+        write the key is left alone, ``is_lost`` turns true, and ``on_lost`` is called from another thread.
         """
-        return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost)
+        return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost, self._renewals)
 
     def lock_state(self, name: str, level: str | None = None) -> LockState:
         """Return the lock's holder and the number of its waiters."""
@@ -362,6 +418,10 @@ class Client(Forkable):
     def _reset_after_fork(self) -> None:
         self._pool.reset_after_fork()
         self._admission = Admission()
+
+    @cached_property
+    def _renewals(self) -> Renewals:
+        return new_renewals(lambda: Runner(self._ask, group_of=self._session.group_of))
 
     def _ask(self, call: Call[T], timeout_s: float) -> T:
         return self._run(call, None, timeout_s)

@@ -17,10 +17,20 @@ R = TypeVar("R")
 Command = Mapping[str, Any]
 
 
-def Set(key: str, value: str | bytes, *, ttl: float | None = None) -> dict[str, Any]:
-    """Return a command for a transaction or batch that sets a key. With ``ttl``, it expires after ``ttl`` seconds."""
-    command = {"cmd": "set", "key": key, "val": value}
-    return command if ttl is None else {**command, "ttl": ttl}
+def Set(key: str, value: str | bytes, *, ttl: float | None = None, keep_ttl: bool = False) -> dict[str, Any]:
+    """Return a command for a transaction or batch that sets a key. The arguments are those of a client's ``set``."""
+    return {"cmd": "set", "key": key, "val": value} | _given(ttl=ttl, keep_ttl=keep_ttl or None)
+
+
+def Incr(
+    key: str, by: int = 1, *, ttl: float | None = None, min: int | None = None, max: int | None = None
+) -> dict[str, Any]:
+    """Return a command for a batch that adds to a counter. The arguments are those of a client's ``incr``."""
+    return {"cmd": "incr", "key": key, "by": by} | _given(ttl=ttl, min=min, max=max)
+
+
+def _given(**fields: object) -> dict[str, Any]:
+    return {name: field for name, field in fields.items() if field is not None}
 
 
 def Get(key: str) -> dict[str, Any]:

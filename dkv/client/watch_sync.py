@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import ssl
@@ -42,8 +43,12 @@ class Watch:
         clock: Callable[[], float],
         tls: ssl.SSLContext | None = None,
         on_data: Callable[[], None] = lambda: None,
+        timeout_s: float = math.inf,
     ) -> None:
-        """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived."""
+        """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived.
+
+        The watch closes itself after ``timeout_s``.
+        """
         self._on_data, self._heard_at = on_data, 0.0
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
@@ -56,11 +61,22 @@ class Watch:
         self._response: HTTPResponse | None = None
         self._reader = StreamReader()
         self._received: deque[tuple[str, WatchEvent | None]] = deque()
+        self._ends_at, began_at = math.inf, time.monotonic()
         try:
             self._connect()
         except BaseException:  # The caller gets no object to close.
             self._drop()
             raise
+        self._ends_at = began_at + timeout_s
+
+    def _is_open(self) -> bool:
+        if time.monotonic() >= self._ends_at:
+            self._is_closed = True
+        return not self._is_closed
+
+    def _within(self, seconds: float) -> float:
+        """Shorten a timeout to the time that the watch has left."""
+        return max(min(seconds, self._ends_at - time.monotonic()), READ_S_MIN)
 
     @property
     def token(self) -> str:
@@ -88,7 +104,7 @@ class Watch:
         return event
 
     def _next(self) -> WatchEvent | None:
-        while not self._is_closed:
+        while self._is_open():
             if self._pid != os.getpid():  # A forked child must not read from its parent's connection.
                 self._pid = os.getpid()
                 self._received.clear()
@@ -132,13 +148,13 @@ class Watch:
 
     def _connect(self) -> None:
         """Try nodes until one streams, or the watch is closed."""
-        while self._response is None and not self._is_closed:
+        while self._response is None and self._is_open():
             with self._lock:
                 step = self._watching.next_step(self._clock())
             if isinstance(step, Raise):
                 raise step.error
             if isinstance(step, Wait):
-                self._pause.acquire(timeout=step.seconds)
+                self._pause.acquire(timeout=self._within(step.seconds))
             else:
                 self._ask(step)
             # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
@@ -150,9 +166,10 @@ class Watch:
     def _ask(self, connect: Connect) -> None:
         self._drop()  # An earlier attempt may have been interrupted.
         try:
-            sock = dial(connect.node, min(connect.timeout_s, CONNECT_TIMEOUT_S), self._tls, connect.timeout_s)
+            timeout_s = self._within(connect.timeout_s)
+            sock = dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
             self._sock = sock
-            sock.settimeout(connect.timeout_s)
+            sock.settimeout(timeout_s)
             target = Target(connect.node, self._tls is not None)
             sock.sendall(encoded(target, Request("GET", connect.path, headers=connect.headers)))
             with ExitStack() as unless_streaming:  # The socket stays open as long as its response does.
@@ -187,7 +204,7 @@ class Watch:
         """
         try:
             if (sock := self._sock) is not None:
-                sock.settimeout(max(self._heard_at + self._watching.silence_s - time.monotonic(), READ_S_MIN))
+                sock.settimeout(self._within(self._heard_at + self._watching.silence_s - time.monotonic()))
             data = response.read1(READ_BYTES)
             if data:
                 self._heard_at = time.monotonic()
@@ -200,6 +217,8 @@ class Watch:
 
     def _break(self, error: Exception | None) -> None:
         self._drop()
+        if not self._is_open():  # The node is not at fault.
+            return
         reason = self._reader.end if error is None else explain(error)
         with self._lock:
             self._watching.broke(reason, self._clock(), is_refused=is_refused(error))

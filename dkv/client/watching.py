@@ -214,10 +214,14 @@ class Watching:
         now: float,
         first_s: float,
         headers: Mapping[str, str] | None = None,
+        key: str | None = None,
     ) -> None:
         """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request."""
         self._headers = headers or {}
         self._prefix = arguments.text("prefix", prefix)
+        self._key = "" if key is None else arguments.text("key", key)
+        if key is not None and (prefix or not key):
+            raise BadArgument("Watch either a prefix, or one key that is not empty. Nothing was sent.")
         self.token = "" if token is None else arguments.text("token", token)
         if token is not None and not token:
             raise BadArgument("The token is empty; leave it out to watch from now on. Nothing was sent.")
@@ -258,7 +262,7 @@ class Watching:
             return Wait(min(pause_s, max(self._deadline - now, 0.0)))
         node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False), None
         self._asked = node
-        asked = {"prefix": self._prefix, "from": self.token}
+        asked = {"prefix": self._prefix, "key": self._key, "from": self.token}
         query = urlencode({name: text for name, text in asked.items() if text})
         left_s = max(self._deadline - now, LEAST_S)
         timeout_s = min(left_s / 2 if len(self._nodes) > 1 else left_s, ATTEMPT_S)

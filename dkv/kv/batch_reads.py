@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from dkv.errors import DkvError
 from dkv.kv.commands import Code, Command, Op, Result, Value
 from dkv.kv.digest import digest_hex, hash_part
+from dkv.kv.properties import REVISING, SETS
 
 
 def identified(commands: Sequence[Command]) -> Sequence[Command]:
@@ -30,7 +31,7 @@ def identified(commands: Sequence[Command]) -> Sequence[Command]:
 
 
 def with_own_writes(commands: Sequence[Command], results: Sequence[Result | DkvError]) -> list[Result | DkvError]:
-    """Return the results, with the value of each get that read a set of its own batch taken from that set.
+    """Return the results, with the value of each get that read a write of its own batch taken from that write.
 
     A batch may set a key several times under one revision, so the revision alone does not tell which value a get read.
     """
@@ -40,8 +41,8 @@ def with_own_writes(commands: Sequence[Command], results: Sequence[Result | DkvE
         if isinstance(result, DkvError) or result.code is not Code.OK:
             continue
         version = command.key, result.revision
-        if command.op is Op.SET:
-            written[version] = command.value
+        if command.op in REVISING:
+            written[version] = command.value if command.op in SETS else str(result.value)
         elif command.op is Op.GET and version in written:
             completed[place] = replace(result, value=written[version])
     return completed

@@ -88,6 +88,8 @@ class Op(IntEnum):
     - ``TXN`` has an encoded transaction as its value (``transactions``).
     - ``DELETE_PREFIX`` has the prefix as its key, and gets an entry of its own (``deletions``).
     - ``RENEW`` gives a key a new time to live, and changes nothing else.
+    - ``INCR`` adds to a number, and has the amount and the bounds as its value (``counters``).
+    - ``SET_KEEPING_TTL`` is a set that leaves the key's time to live as it is.
     - ``LOCK``, ``RENEW_LOCK``, ``UNLOCK`` and ``REVOKE_LOCK`` have a lock's name as their key (``locks``). Names of
       locks are separate from keys.
     - ``SHARD`` has a step of a two-phase commit or of a move of slots between groups as its value
@@ -108,6 +110,8 @@ class Op(IntEnum):
     UNLOCK = 9
     SHARD = 10
     REVOKE_LOCK = 11
+    INCR = 12
+    SET_KEEPING_TTL = 13
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -158,6 +162,8 @@ class Code(IntEnum):
     """The command's mark is so old that the idempotency table may have forgotten its id. The command was not executed,
     but an earlier attempt may have been. This result is not stored in the table.
     """
+    NOT_AN_INTEGER = 10
+    OUT_OF_RANGE = 11
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -174,6 +180,8 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
                              revision                   found                   value
         DELETE_PREFIX        the entry's index, or 0    a key was deleted       the number of deleted keys
+        INCR                 as for a SET               as for a SET            the sum
+        OUT_OF_RANGE         the key's, or 0            the key has a value     the number that the key keeps
         TXN, a branch ran    the entry's index          ``then`` ran            the branch's results
         TXN_FAILED           that of the compared key   the key has a value     the position of the comparison
         MARK_EXPIRED         the greatest refused mark                          ``IdempotencyTable.reach_ms``

@@ -19,7 +19,8 @@ has read the row before it.
   (``id_runs``); segments of the log have a new layout. Nodes that support it tell each other their delays
   (``dkv.raft.slowness``), also while the cluster is at a lower level.
 - Level 7: a get may have an idempotency id, so that a repeated batch does not read again; asking again for a lock
-  never shortens it (``locks``).
+  never shortens it (``locks``); increments, and sets that keep the time to live. Groups count keys and list folders for
+  each other.
 
 Only the home group (group 1) stores the level. A request for another group is checked against home's level, by the node
 that takes it from the client.
@@ -52,6 +53,7 @@ SEGMENT_INDEX: Final = 6
 SLOWNESS_NOTICES: Final = 6
 REMEMBERED_READS: Final = 7
 LASTING_GRANTS: Final = 7
+COUNTS_AND_FOLDERS: Final = 7
 LATEST: Final = FEATURE_LEVEL
 """This version supports this level and all below it."""
 
@@ -103,7 +105,11 @@ def needed_by(command: Command) -> int:
 
 def require(commands: Sequence[Command], level: int) -> None:
     """Raise ``UpgradePending`` unless a cluster at ``level`` may propose all the commands."""
-    needed = max(map(needed_by, commands), default=FIRST)
+    require_level(max(map(needed_by, commands), default=FIRST), level)
+
+
+def require_level(needed: int, level: int) -> None:
+    """Raise ``UpgradePending`` if the cluster's ``level`` is below the ``needed`` one."""
     if needed > level:
         major, minor = next(since for since, spoken in _SPOKEN_SINCE if spoken == needed)
         raise UpgradePending(

@@ -78,7 +78,7 @@ class KeyOrder:
     a whole chunk at once, to save a call for each name.
     """
 
-    __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs")
+    __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs", "sorted_names")
 
     def __init__(self) -> None:
         self.fresh: list[str] = []
@@ -87,6 +87,8 @@ class KeyOrder:
         """More new keys that are not in their chunks yet, in lists that readers have sorted."""
         self.lost: list[str] = []
         """Removed keys that are not counted in ``_gone`` yet."""
+        self.sorted_names = 0
+        """How many names were sorted in chunks so far. A reader of many chunks limits its work by this."""
         self._bounds = [""]
         """The lower bound of each chunk. ``_chunks``, ``_ends`` and ``_gone`` are parallel to this list."""
         self._chunks: list[list[str]] = [[]]
@@ -129,6 +131,18 @@ class KeyOrder:
     def __len__(self) -> int:
         """The number of keys. Takes time in proportion to the number of chunks."""
         return sum(map(len, self._chunks)) - sum(self._gone) + self._waiting() - len(self.lost)
+
+    def count(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> int:
+        """The number of keys from ``first`` up to but excluding ``end``. Only the two chunks at the ends are read."""
+        self._distribute()
+        return (len(self) if end is None else self._rank(end, with_rows)) - self._rank(first, with_rows)
+
+    def _rank(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
+        """The number of keys before ``name``."""
+        place = self._place(name)
+        if self._gone[place]:
+            self._tidy(place, with_rows)
+        return sum(map(len, self._chunks[:place])) - sum(self._gone[:place]) + bisect_left(self._sort(place), name)
 
     def cut(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> KeyOrder:
         """Remove and return the names from ``first`` up to but excluding ``end``.
@@ -249,6 +263,7 @@ class KeyOrder:
                 ends.pop()
             tail = chunk[ends[-1] :]
             tail.sort()
+            self.sorted_names += len(tail)
             chunk[ends[-1] :] = tail
             ends.append(len(chunk))
 
@@ -256,6 +271,7 @@ class KeyOrder:
         chunk = self._chunks[place]
         if self._ends[place][0] < len(chunk):
             chunk.sort()
+            self.sorted_names += len(chunk) - self._ends[place][0]
             self._ends[place] = [len(chunk)]
         return chunk
 

@@ -34,6 +34,13 @@ large.
 PAGE_NAMES_MAX = 10_000
 """The most names examined for one page, whether they have a row or not. That takes some 3 ms."""
 
+PAGE_SORTED_NAMES_MAX: Final = 100_000
+"""A page of folders ends once this many names had to be sorted for it, which takes some 20 ms. Each folder may lie in
+another chunk of the index, and a chunk is sorted when it is first read.
+"""
+
+FOLDER: Final = Row("", 0)
+
 SLICE_NAMES = 256
 SLICE_NAMES_MIN: Final = 32
 """Names are fetched from the index in slices of ``SLICE_NAMES_MIN`` to ``SLICE_NAMES``. A short page fetches only about
@@ -54,8 +61,11 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
         clock_ms, visible = view.clock_ms, view.visible
     found: list[tuple[str, Row]] = []
     size_bytes, last = 0, query.after
-    for examined, name in enumerate(_names(query, rows, view)):
-        if examined == PAGE_NAMES_MAX:
+    names, examined, delimiter = _names(query, last, rows, view), 0, query.delimiter
+    sorted_max = rows.order.sorted_names + PAGE_SORTED_NAMES_MAX
+    while (name := next(names, None)) is not None:
+        examined += 1
+        if examined > PAGE_NAMES_MAX and last != _folder_of(last, query):  # The next page would skip that folder.
             return Page(found, last, clock_ms)
         if name == last:  # A duplicate: the key was removed and set again.
             continue
@@ -63,14 +73,41 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
             last = name
             continue
         record = rows.record(name) if view is None else view.record(name, rows.record(name))
-        row = None if record is None else _decode(record, keys_only=query.keys_only)
+        folder = _folder_of(name, query) if delimiter else None
+        keys_only = query.keys_only or folder is not None
+        row = None if record is None else _decode(record, keys_only=keys_only)
         if record is not None and row is not None and _is_visible(name, row, clock_ms, view):
-            size_bytes += 0 if query.keys_only else len(record)
-            if len(found) == query.limit or (found and size_bytes > PAGE_BYTES_MAX):
-                return Page(found, last, clock_ms)
+            size_bytes += 0 if keys_only else len(record)
+            is_long = size_bytes > PAGE_BYTES_MAX or rows.order.sorted_names > sorted_max
+            if len(found) == query.limit or (found and is_long):
+                return Page(found, found[-1][0] if delimiter else last, clock_ms)
+            if folder is not None:
+                name, row, names = folder, FOLDER, _names(query, folder, rows, view)
             found.append((name, row))
         last = name
     return Page(found, None, clock_ms)
+
+
+def count_keys(prefix: str, after: str, rows: Rows, clock_ms: int, visible: bytes) -> tuple[int, str | None]:
+    """Count the keys with ``prefix`` after the key ``after``. Returns a number, and None or where to go on counting.
+
+    The index gives the whole number at once. Only while slots move, or a great many keys have just expired, does each
+    key have to be examined, a page at a time.
+    """
+    count = None if visible else rows.count_between(_first(prefix, after), end_of(prefix), clock_ms)
+    if count is not None:
+        return count, None
+    page = read_page(Query(prefix, after, PAGE_NAMES_MAX, True), rows, clock_ms, None, visible)
+    return len(page.rows), page.last
+
+
+def _folder_of(key: str, query: Query) -> str | None:
+    at = key.find(query.delimiter, len(query.prefix)) if query.delimiter and key.startswith(query.prefix) else -1
+    return None if at < 0 else key[: at + len(query.delimiter)]
+
+
+def _first(prefix: str, after: str) -> str:
+    return max(prefix, f"{after}\0" if after else "")
 
 
 def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> bool:
@@ -84,9 +121,13 @@ def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> boo
     return view is None or not view.hides(key, row.revision)
 
 
-def _names(query: Query, rows: Rows, view: ReadView | None) -> Iterator[str]:
-    first, end = max(query.prefix, f"{query.after}\0" if query.after else ""), end_of(query.prefix)
-    size = min(SLICE_NAMES, max(SLICE_NAMES_MIN, query.limit + 1))
+def _names(query: Query, after: str, rows: Rows, view: ReadView | None) -> Iterator[str]:
+    """The query's names after the key ``after`` or, if that is a folder, after all its keys."""
+    first = end_of(after) if after == _folder_of(after, query) else _first(query.prefix, after)
+    if first is None:
+        return iter(())
+    end = end_of(query.prefix)
+    size = SLICE_NAMES_MIN if query.delimiter else min(SLICE_NAMES, max(SLICE_NAMES_MIN, query.limit + 1))
     names = chain.from_iterable(rows.order.slices(first, end, size))
     if view is None:
         return names

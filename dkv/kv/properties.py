@@ -56,20 +56,22 @@ class Properties(NamedTuple):
 
 # fmt: off
 PROPERTIES: Final = {
-    #                            subject              level  space          revises_key  is_urgent
-    Op.SET:           Properties(Subject.KEY,         1,     Space.TAKES,   True,        False),
-    Op.DELETE:        Properties(Subject.KEY,         1,     Space.FREES,   True,        False),
-    Op.GET:           Properties(Subject.KEY,         1,     Space.NEUTRAL, False,       False),
-    Op.CLOCK:         Properties(Subject.TIME,        1,     Space.NEUTRAL, False,       False),
-    Op.TXN:           Properties(Subject.TRANSACTION, 2,     Space.TAKES,   False,       True),
-    Op.DELETE_PREFIX: Properties(Subject.PREFIX,      2,     Space.FREES,   False,       True),
-    Op.RENEW:         Properties(Subject.KEY,         2,     Space.NEUTRAL, False,       True),
-    Op.LOCK:          Properties(Subject.LOCK,        2,     Space.TAKES,   False,       True),
-    Op.RENEW_LOCK:    Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
-    Op.UNLOCK:        Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
+    #                              subject              level  space          revises_key  is_urgent
+    Op.SET:             Properties(Subject.KEY,         1,     Space.TAKES,   True,        False),
+    Op.DELETE:          Properties(Subject.KEY,         1,     Space.FREES,   True,        False),
+    Op.GET:             Properties(Subject.KEY,         1,     Space.NEUTRAL, False,       False),
+    Op.CLOCK:           Properties(Subject.TIME,        1,     Space.NEUTRAL, False,       False),
+    Op.TXN:             Properties(Subject.TRANSACTION, 2,     Space.TAKES,   False,       True),
+    Op.DELETE_PREFIX:   Properties(Subject.PREFIX,      2,     Space.FREES,   False,       True),
+    Op.RENEW:           Properties(Subject.KEY,         2,     Space.NEUTRAL, False,       True),
+    Op.LOCK:            Properties(Subject.LOCK,        2,     Space.TAKES,   False,       True),
+    Op.RENEW_LOCK:      Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
+    Op.UNLOCK:          Properties(Subject.LOCK,        2,     Space.FREES,   False,       True),
     # Level 1, because sharding checks the level itself before it begins.
-    Op.SHARD:         Properties(Subject.STEP,        1,     Space.TAKES,   False,       True),
-    Op.REVOKE_LOCK:   Properties(Subject.LOCK,        5,     Space.FREES,   False,       True),
+    Op.SHARD:           Properties(Subject.STEP,        1,     Space.TAKES,   False,       True),
+    Op.REVOKE_LOCK:     Properties(Subject.LOCK,        5,     Space.FREES,   False,       True),
+    Op.INCR:            Properties(Subject.KEY,         7,     Space.TAKES,   True,        False),
+    Op.SET_KEEPING_TTL: Properties(Subject.KEY,       7,     Space.TAKES,   True,        False),
 }
 # fmt: on
 
@@ -87,3 +89,8 @@ REVISING: Final = _ops(lambda row: row.revises_key)
 URGENT: Final = _ops(lambda row: row.is_urgent)
 GROWING: Final = _ops(lambda row: row.space is Space.TAKES)
 FREEING: Final = _ops(lambda row: row.space is Space.FREES)
+
+SETS: Final = frozenset({Op.SET, Op.SET_KEEPING_TTL})
+"""The ops that store ``Command.value``, and answer with it."""
+IN_TRANSACTIONS: Final = SETS | {Op.DELETE, Op.GET, Op.RENEW}
+"""The ops that a transaction may have. The state machine refuses none of them, so a branch never stops half way."""

@@ -30,7 +30,7 @@ from dkv.kv.commands import Dates, Row, Value, utf8_bytes
 from dkv.kv.deferred_free import DeferredFree
 from dkv.kv.deletions import EXPIRED_KEYS_MAX, Deletion
 from dkv.kv.digest import DIGEST_BYTES, hash_row_bytes, number, sum_of
-from dkv.kv.expiries import Expiries
+from dkv.kv.expiries import SLOT_MS, Expiries
 from dkv.kv.history import DELETED, EXPIRED, History
 from dkv.kv.key_order import KeyOrder, end_of
 from dkv.kv.read_views import ReadView
@@ -403,6 +403,19 @@ class Rows:
             for key in deletion.order.take(count, self.with_rows):
                 self._delete_with_expiry(key)
         return count - expired
+
+    def count_between(self, first: str, end: str | None, clock_ms: int) -> int | None:
+        """The number of visible keys from ``first`` up to but excluding ``end``.
+
+        None if more than ``EXPIRED_KEYS_MAX`` expired rows wait to be swept, since each would have to be examined.
+        """
+        due, next_ms = self.expiries.due(clock_ms, EXPIRED_KEYS_MAX), self.expiries.next_ms()
+        if not due and next_ms is not None and next_ms <= clock_ms + SLOT_MS:
+            return None
+        expired = [
+            key for key in due if key >= first and (end is None or key < end) and self._is_expired(key, clock_ms)
+        ]
+        return self.order.count(first, end, self.with_rows) - len(expired)
 
     def clear(self, count_max: int) -> None:
         """Remove up to ``count_max`` hidden rows: the oldest deletion first, and in key order."""

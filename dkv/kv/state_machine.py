@@ -18,7 +18,7 @@ from msgspec.structs import astuple
 from mypy_extensions import mypyc_attr
 
 from dkv.errors import FatalError
-from dkv.kv import blocks, deletions, features, settings, transactions
+from dkv.kv import blocks, counters, deletions, features, settings, transactions
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.commands import (
     ANY_REVISION,
@@ -46,7 +46,7 @@ from dkv.kv.history import History
 from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of, hash_horizon
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
-from dkv.kv.pages import read_page
+from dkv.kv.pages import count_keys, read_page
 from dkv.kv.properties import ON_LOCKS
 from dkv.kv.read_views import ReadView
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
@@ -266,6 +266,8 @@ class KeyValue:
     def _change(self, command: Command) -> Result:
         if command.op is _SET:
             return self._set(command)
+        if command.op is Op.INCR or command.op is Op.SET_KEEPING_TTL:
+            return self._update(command)
         if command.op is Op.RENEW:
             return self._renew(command)
         if command.op is Op.DELETE_PREFIX:
@@ -320,6 +322,25 @@ class KeyValue:
         found = self._rows.put(command.key, command.value, self.revision, expires_ms, clock_ms)
         return self._set_results[found]
 
+    def _update(self, command: Command) -> Result:
+        """Change a key's value, and keep its time to live. The command's own applies only to a key that it makes."""
+        row = self.get(command.key)
+        revision, found = (0, False) if row is None else (row.revision, True)
+        if command.cas not in (ANY_REVISION, revision):
+            return Result(_CAS_MISMATCH, revision, found)
+        value, result = command.value, self._set_results[found]
+        if command.op is Op.INCR:
+            code, counter = counters.add(row, counters.increment_of(command))
+            if code is not _OK:
+                return Result(code, revision, found, counter)
+            value, result = str(counter), Result(_OK, self.revision, found, counter)
+        if self._rows.deletions:
+            self._rows.remove_if_hidden(command.key)
+        first_expires_ms = self.clock_ms + command.ttl_ms if command.ttl_ms else 0
+        expires_ms = first_expires_ms if row is None else row.expires_ms
+        self._rows.put(command.key, value, self.revision, expires_ms, self.clock_ms)
+        return result
+
     def _renew(self, command: Command) -> Result:
         row = self.get(command.key)
         if row is None:
@@ -373,6 +394,10 @@ class KeyValue:
     def page(self, query: Query, view: ReadView | None = None) -> Page:
         """Read a page of the current state or, if ``view`` is given, of that view. The view must not be lost."""
         return read_page(query, self._rows, self.clock_ms, view, b"" if self.shard is None else self.shard.visible)
+
+    def count_from(self, prefix: str, after: str) -> tuple[int, str | None]:
+        """See ``pages.count_keys``."""
+        return count_keys(prefix, after, self._rows, self.clock_ms, b"" if self.shard is None else self.shard.visible)
 
     def open_view(self) -> ReadView:
         """Open a read view of the current state (``read_views``). The caller must close it with ``close_view``."""

@@ -20,13 +20,15 @@ is delayed by two or three blocks.
 class Query(msgspec.Struct, frozen=True, gc=False):
     """A request for one page: up to ``limit`` keys with this prefix, after the key ``after``.
 
-    With ``keys_only`` all values are "".
+    With ``keys_only`` all values are "". With a ``delimiter``, all keys that have it after the prefix are given as
+    their *folder*: the key up to and including its first such delimiter, with a row at revision 0.
     """
 
     prefix: str
     after: str
     limit: int
     keys_only: bool
+    delimiter: str = ""
 
 
 class Page(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ from dkv.kv.commands import (
     validate_id,
     validate_key,
 )
-from dkv.kv.properties import REVISING
+from dkv.kv.properties import IN_TRANSACTIONS, REVISING
 
 TXN_OPERATIONS_MAX: Final = 128
 """The most comparisons, and the most commands in each branch, as in etcd. The node is blocked while it applies them."""
@@ -172,6 +172,11 @@ def _validate(transaction: Transaction, commands_max: int) -> None:
         written: set[str] = set()
         for command in branch:
             validate(command)
+            if command.op not in IN_TRANSACTIONS:
+                raise BadRequest(
+                    f"{command.op.name.lower()} cannot be in a transaction, because it may be refused after other "
+                    "commands have run. Nothing was changed; send it alone, or in a batch."
+                )
             if command.id or command.cas != ANY_REVISION:
                 raise BadRequest(
                     f"A command in {name} has an id or cas; a transaction has one id, and compare for that."

@@ -13,7 +13,8 @@ import msgspec
 from msgspec.structs import replace
 
 from dkv.errors import Compacted, NoLeader
-from dkv.kv.pages import PAGE_BYTES_MAX
+from dkv.kv import features
+from dkv.kv.pages import FOLDER, PAGE_BYTES_MAX
 from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.sharded.migration import with_time_left
 from dkv.kv.structs import Page, Query
@@ -23,9 +24,9 @@ from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.sharding.snapshot_reads import Freshness, SnapshotReads, Span, StateVersion, slots_under
 from dkv.sharding.tasks import Tasks, outcomes, successes, values
 from dkv.slots import SLOTS
-from dkv.store.contract import Scan, ScanReply
+from dkv.store.contract import InspectReply, Scan, ScanReply, elsewhere
 from dkv.store.cursors import NO_CUT, Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
-from dkv.store.scans import AGAIN, Scans, query_of
+from dkv.store.scans import AGAIN, Scans, next_token, query_of
 
 SPARE_KEYS: Final = 12
 """Each group is asked for 1.5 times its share of a page plus this many keys, so that a second round is rare."""
@@ -40,6 +41,13 @@ class ReadPage(GroupRequest, frozen=True):
     freshness: Freshness
     holds: bool
 
+    @property
+    def level_across_groups(self) -> Level:
+        """``NONE`` if the groups' pages need not show one moment. A page of folders spans all their keys, and would
+        have to lock every writer out for that.
+        """
+        return Level.NONE if self.query.delimiter and not self.holds else self.freshness.level
+
 
 class Paged(msgspec.Struct, frozen=True, array_like=True):
     """The answer to ``ReadPage``. The rows' ``expires_ms`` is the time that they have left.
@@ -50,6 +58,22 @@ class Paged(msgspec.Struct, frozen=True, array_like=True):
     page: Page
     mark: StateVersion
     number: int
+
+
+class CountKeys(GroupRequest, frozen=True):
+    """Asks a group for the number of its keys with ``prefix``, after the key ``after``."""
+
+    prefix: str
+    after: str
+    freshness: Freshness
+
+
+class Counted(msgspec.Struct, frozen=True, array_like=True):
+    """The answer to ``CountKeys``. Unless ``last`` is None, the keys after it are still to be counted."""
+
+    count: int
+    last: str | None
+    mark: StateVersion
 
 
 class ReadHeld(GroupRequest, frozen=True):
@@ -70,7 +94,10 @@ def merged(pages: Collection[Page], limit: int) -> Page:
     because that group's later keys are unknown.
     """
     last = min((page.last for page in pages if page.last is not None), default=None)
-    rows = sorted([pair for page in pages for pair in page.rows if last is None or pair[0] <= last], key=itemgetter(0))
+    by_key = {key: row for page in pages for key, row in page.rows}  # A folder may have keys in several groups.
+    rows = sorted([pair for pair in by_key.items() if last is None or pair[0] <= last], key=itemgetter(0))
+    if last is not None and rows and rows[-1][1] == FOLDER and last.startswith(rows[-1][0]):
+        last = rows[-1][0]  # One group has stopped inside a folder that another has listed.
     size_bytes = 0
     for place, (_, row) in enumerate(rows):
         size_bytes += len(row.value)
@@ -96,6 +123,7 @@ class ShardedScans:
             unsharded,
         )
         routing.rpc.serve(ReadPage, self._read_page)
+        routing.rpc.serve(CountKeys, self._count_keys)
         routing.rpc.serve(ReadHeld, self._read_held)
         routing.rpc.serve(LetGo, self._let_go)
 
@@ -104,23 +132,50 @@ class ShardedScans:
         if token is not None and isinstance(token.held, Held):
             return await self._unsharded.scan(scan, deadline=deadline)
         query, level = query_of(scan, token), effective(scan.level, scan.min_index)
+        if query.delimiter:
+            self._require_counts_and_folders()
         positions = token.positions if token else ()
         if token is not None and isinstance(token.held, dict):
             page, holds = await self._held_page(query, token.held, deadline), token.held
         else:
-            freshness = Freshness(level, scan.freshness_s)
-            page, seen = await self._new_page(ReadPage(0, query, freshness, scan.held), positions, deadline)
-            positions = positions or self._positions(seen, query.prefix, level)
+            asked = ReadPage(0, query, Freshness(level, scan.freshness_s), scan.held)
+            page, seen = await self._new_page(asked, positions, deadline)
+            positions = positions or self._positions(seen, query.prefix, asked.level_across_groups)
             holds = _holds_in(seen)
         if page.last is None or scan.closes:
             self._release(holds)
         start = Cursor(fingerprint(self._cluster), positions)
-        more = page.last and encode_cursor(
-            replace(start, after=page.last, prefix_chars=len(query.prefix), held=holds or None)
-        )
-        return ScanReply(
-            page, more, encode_cursor(start), 0, self._routing.home.replica.applied_index, level, query.prefix
-        )
+        more, index = next_token(start, query, page, holds or None), self._routing.home.replica.applied_index
+        return ScanReply(page, more, encode_cursor(start), 0, index, level, query.prefix, query.delimiter)
+
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        """Add up the groups' counts. Each slot is counted at exactly one group, but not all at one moment."""
+        self._require_counts_and_folders()
+        prefix, level = scan.prefix or "", effective(scan.level, scan.min_index)
+        freshness = Freshness(level, scan.freshness_s)
+
+        async def collect(spans: dict[GroupId, Span]) -> int:
+            counting = {group: self._count_in(CountKeys(group, prefix, "", freshness), deadline) for group in spans}
+            counts = values(await outcomes(counting))
+            marks = {group: each.mark for group, each in counts.items()}
+            await self._snapshot_reads.verify(spans, marks, Level.NONE, deadline)
+            return sum(each.count for each in counts.values())
+
+        total = await self._snapshot_reads.take(Span(prefix=prefix), collect, Level.NONE, deadline)
+        return InspectReply(total, self._routing.home.replica.applied_index, level)
+
+    async def _count_in(self, request: CountKeys, deadline: float) -> Counted:
+        total = await self._routing.ask(request, Counted, deadline, repeats=True, nearby=True)
+        while total.last is not None:
+            rest = replace(request, after=total.last, freshness=Freshness())
+            more = await self._routing.ask(rest, Counted, deadline, repeats=True, nearby=True)
+            if more.mark.owned != total.mark.owned:
+                raise elsewhere()
+            total = replace(more, count=total.count + more.count)
+        return total
+
+    def _require_counts_and_folders(self) -> None:
+        features.require_level(features.COUNTS_AND_FOLDERS, self._routing.home.replica.machine.feature_level)
 
     def _positions(self, seen: dict[GroupId, Paged], prefix: str, level: Level) -> tuple[Position, ...]:
         positions, slots = [Position(group, each.mark.revision) for group, each in seen.items()], slots_under(prefix)
@@ -131,7 +186,7 @@ class ShardedScans:
     async def _new_page(
         self, asked: ReadPage, floors: Iterable[Position], deadline: float
     ) -> tuple[Page, dict[GroupId, Paged]]:
-        query, level = asked.query, asked.freshness.level
+        query, level = asked.query, asked.level_across_groups
         fresh = {each.group: replace(asked.freshness, revision=each.index) for each in floors}
 
         async def collect(spans: dict[GroupId, Span]) -> tuple[Page, dict[GroupId, Paged]]:
@@ -187,6 +242,11 @@ class ShardedScans:
         number = local.held.begin(machine, self._routing.clock.now()) if request.holds else 0
         mark = self._snapshot_reads.mark(local, [row for _, row in page.rows])
         return Paged(_with_time_left(page, page.clock_ms if number else local.store.time_ms()), mark, number)
+
+    async def _count_keys(self, request: CountKeys, deadline: float) -> Counted:
+        local = await self._snapshot_reads.readable(request.group, KeySet(), request.freshness, deadline)
+        count, last = local.replica.machine.count_from(request.prefix, request.after)
+        return Counted(count, last, self._snapshot_reads.mark(local))
 
     async def _read_held(self, request: ReadHeld, deadline: float) -> Page:
         local = self._routing.hosted(request.group)

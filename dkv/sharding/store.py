@@ -316,6 +316,10 @@ class ShardedStore:
         ahead_ms = self._home.store.time_ms() - time_ms
         return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
 
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        self._revocation.check()
+        return await self._scans.count(scan, deadline=deadline)
+
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         self._revocation.check()
         return await self._scans.scan(scan, deadline=deadline)

@@ -73,6 +73,7 @@ class Scan(msgspec.Struct, frozen=True):
     min_index: int = 0
     freshness_s: float | None = None
     closes: bool = False
+    delimiter: str = ""
 
 
 class HeldElsewhere(Compacted):
@@ -90,7 +91,7 @@ class ScanReply(msgspec.Struct, frozen=True):
     - ``token``: a token for a watch, which then gets every change that came after the scan's first page.
     - ``time_ms``: the time from which the rows' times to live are counted.
     - ``index`` and ``level``: as in ``ReadReply``.
-    - ``prefix``: the scan's prefix, which may have come from a token.
+    - ``prefix`` and ``delimiter``: the scan's own, which may have come from a token.
     """
 
     page: Page
@@ -100,6 +101,7 @@ class ScanReply(msgspec.Struct, frozen=True):
     index: int
     level: Level
     prefix: str
+    delimiter: str = ""
 
 
 def elsewhere() -> SlotMoved:
@@ -210,6 +212,10 @@ class Keys(Protocol):
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         """Read a page of keys in order, from one state."""
+        ...
+
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        """Count the keys with the scan's prefix, at the scan's level."""
         ...
 
     def check_leader(self) -> None:

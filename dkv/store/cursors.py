@@ -8,6 +8,7 @@ cluster, because the same positions would mean something else in another cluster
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
 from typing import Annotated
 from zlib import crc32
 
@@ -63,8 +64,14 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
     held: Held | Annotated[dict[int, Held], msgspec.Meta(min_length=1)] | None = None
 
 
+class FolderCursor(Cursor, frozen=True, tag=2):
+    """The cursor of a scan with a ``delimiter``. It is a kind of its own, since older nodes refuse an unknown field."""
+
+    delimiter: str = ""
+
+
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Cursor).decode
+_decode: Callable[[bytes], Cursor] = msgspec.msgpack.Decoder(Cursor | FolderCursor).decode
 
 
 def fingerprint(cluster: str) -> int:

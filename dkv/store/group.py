@@ -191,6 +191,9 @@ class GroupStore:
     def locks(self) -> LockWaiters:
         return self._locks
 
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        return await self.scans.count(scan, deadline=deadline)
+
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         return await self.scans.scan(scan, deadline=deadline)
 

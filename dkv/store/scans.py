@@ -21,7 +21,7 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere, Inspector, InspectReply, Scan, ScanReply, elsewhere
-from dkv.store.cursors import Cursor, Held, Position, decode_cursor, encode_cursor, fingerprint
+from dkv.store.cursors import Cursor, FolderCursor, Held, Position, decode_cursor, encode_cursor, fingerprint
 
 HOLDS_MAX = 8
 """The most states that one ``HeldStates`` keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
@@ -183,6 +183,26 @@ class Scans:
         held = Held(self._node, begun[0]) if begun else None
         return self._reply(inspected.value, query, positions, held, inspected.index, inspected.level)
 
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        """See ``Keys.count``."""
+        total, after = 0, ""
+
+        def inspector(machine: KeyValue) -> tuple[int, str | None]:
+            if machine.shard is not None:
+                raise elsewhere()
+            return machine.count_from(scan.prefix or "", after)
+
+        level, freshness_s = scan.level, scan.freshness_s
+        while True:
+            read = await self._store.inspect(
+                inspector, level, deadline=deadline, min_index=scan.min_index, freshness_s=freshness_s
+            )
+            count, after = read.value
+            total += count
+            if after is None:
+                return InspectReply(total, read.index, scan.level)
+            level, freshness_s = Level.LINEARIZABLE, None  # Such a read takes a turn, so that other requests go on.
+
     def _next_held_page(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
         """Read a later page of a held scan. Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps its
         state.
@@ -199,19 +219,25 @@ class Scans:
     def _reply(
         self, page: Page, query: Query, positions: tuple[Position, ...], held: Held | None, index: int, level: Level
     ) -> ScanReply:
-        cluster = fingerprint(self._cluster)
-        more = None
-        if page.last is not None:
-            more = encode_cursor(Cursor(cluster, positions, page.last, len(query.prefix), held))
+        start = Cursor(fingerprint(self._cluster), positions)
         # A held scan counts times to live from the clock of its state, not from now.
         time_ms = self._store.time_ms() if held is None else page.clock_ms
-        return ScanReply(page, more, encode_cursor(Cursor(cluster, positions)), time_ms, index, level, query.prefix)
+        return ScanReply(
+            page,
+            next_token(start, query, page, held),
+            encode_cursor(start),
+            time_ms,
+            index,
+            level,
+            query.prefix,
+            query.delimiter,
+        )
 
 
 def query_of(scan: Scan, token: Cursor | None) -> Query:
     """Combine a request with its token into a query. Raises ``BadRequest`` if they contradict each other."""
     if token is None:
-        return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only)
+        return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only, scan.delimiter)
     if token.after is None:
         raise BadRequest("This token tells a watch where to begin. For the next page, send the field next as token.")
     prefix = token.after[: token.prefix_chars]
@@ -219,4 +245,15 @@ def query_of(scan: Scan, token: Cursor | None) -> Query:
         raise BadRequest("The token is of a scan without snapshot; ask for snapshot from the first page on.")
     if scan.prefix not in (None, prefix):
         raise BadRequest(f"The token is of a scan of {prefix[:100]!r}, and prefix is {scan.prefix!r:.100}.")
-    return Query(prefix, token.after, scan.limit, scan.keys_only)
+    delimiter = token.delimiter if isinstance(token, FolderCursor) else ""
+    if scan.delimiter not in ("", delimiter):
+        raise BadRequest("The token is of a scan without this delimiter; send it from the first page on.")
+    return Query(prefix, token.after, scan.limit, scan.keys_only, delimiter)
+
+
+def next_token(start: Cursor, query: Query, page: Page, held: Held | dict[GroupId, Held] | None) -> str | None:
+    """The token of the page after ``page``, or None if there is none. ``start`` is where the scan began."""
+    if page.last is None:
+        return None
+    fields = (start.cluster, start.positions, page.last, len(query.prefix), held)
+    return encode_cursor(FolderCursor(*fields, query.delimiter) if query.delimiter else Cursor(*fields))

@@ -95,6 +95,9 @@ class NotReadyStore:
     ) -> InspectReply:
         self._refuse()
 
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        self._refuse()
+
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
         self._refuse()
 

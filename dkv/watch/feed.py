@@ -20,19 +20,22 @@ from typing import TYPE_CHECKING, Protocol
 from dkv.errors import BadRequest, Busy, Compacted, DkvError, NoLeader, Outcome, Timeout
 from dkv.kv.history import History, Place
 from dkv.kv.state_machine import KeyValue
+from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host
 from dkv.slots import HOME
+from dkv.store.contract import elsewhere
 from dkv.store.cursors import NO_CUT, Cursor, Position, decode_cursor, encode_cursor, fingerprint
 from dkv.store.group import GroupStore
 from dkv.watch.contact import CUT_OFF_S, Contact, Probe
-from dkv.watch.merge import Merge, Offsets
+from dkv.watch.merge import Merge, Offsets, Track
+from dkv.watch.waits import Reading, Source
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 
-class Groups(Protocol):
+class Groups(Source, Protocol):
     """The feed's extension for a sharded cluster, implemented by ``dkv.watch.sharded_feed.ShardedFeed``."""
 
     def begin(self, places: Mapping[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
@@ -135,6 +138,7 @@ class Feed:
         self.has_admitted = False
         self._followers: list[Callable[[], None]] = []
         self._groups: Groups | None = None
+        self._on_home_news: Callable[[], None] | None = None
         self._deferred: list[Beginning] = []
         self._contact = Contact()
         host.after_turn.append(self._after_turn)
@@ -150,7 +154,31 @@ class Feed:
         self._followers.append(follower)
         self.audience = audience
 
+    async def read_key(self, key: str, deadline: float) -> Reading:
+        """See ``waits.Source``."""
+        if self._groups is not None:
+            return await self._groups.read_key(key, deadline)
+        read = await self._store.read((key,), Level.LINEARIZABLE, deadline=deadline)
+        if self._groups is not None:  # The cluster was sharded meanwhile, so the index may be no revision.
+            raise elsewhere()
+        return Reading(HOME, read.index, read.rows[0])
+
+    def open_track(
+        self, group: GroupId, revision: int, on_news: Callable[[], None]
+    ) -> tuple[Track, Callable[[], object]]:
+        """See ``waits.Source``."""
+        if self._groups is not None and group != HOME:
+            return self._groups.open_track(group, revision, on_news)
+        self._on_home_news = on_news
+        return self.home, self._close_home_track
+
+    def _close_home_track(self) -> None:
+        self._on_home_news = None
+
     def _after_turn(self) -> None:
+        if self._on_home_news is not None:
+            self._replica.attend()
+            self._on_home_news()
         if is_watched := self._followers and self.audience():
             self._replica.attend()
         if self._groups is not None:

@@ -7,24 +7,27 @@ needs no mirror, because every node has a replica of it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from dkv.errors import BadRequest, Compacted, DkvError, NoLeader, Outcome, Timeout
+from dkv.kv.commands import Row
 from dkv.kv.history import Place, last_whole_entry
 from dkv.kv.sharded.key_sets import NO_DELETION
+from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.sharding.routing import ATTEMPT_S, GroupRequest
-from dkv.sharding.snapshot_reads import Freshness, slots_under
+from dkv.sharding.snapshot_reads import Freshness, ReadKeys, Span, StateVersion, slots_under
 from dkv.sharding.tasks import values
 from dkv.sharding.wiring import Sharding
 from dkv.slots import HOME, SLOTS
 from dkv.store.cursors import NO_CUT
 from dkv.watch.contact import CUT_OFF_BEATS
 from dkv.watch.feed import Feed, ReplicaTrack, not_there_yet
-from dkv.watch.merge import START, Offsets
+from dkv.watch.merge import START, Offsets, Track
 from dkv.watch.mirrors import HistoryServer, Mirror
 from dkv.watch.resume import Outline, completed, outline_of
+from dkv.watch.waits import Reading
 
 LINGER_S: Final = 30.0
 """Mirrors are kept for at least this long after the last watcher has left, since it may come back."""
@@ -152,6 +155,27 @@ class ShardedFeed:
             self._feed.publish()
             self._news.set()
             self._news.clear()
+
+    # ---- waits for one key, which use no other group than the key's
+
+    async def read_key(self, key: str, deadline: float) -> Reading:
+        self._revocation.check()
+
+        async def collect(spans: dict[GroupId, Span]) -> Reading:
+            (group,) = spans
+            asked, answer = ReadKeys(group, [key], Freshness()), tuple[StateVersion, list[Row | None]]
+            version, (row,) = await self._routing.ask(asked, answer, deadline, repeats=True, nearby=True)
+            return Reading(group, version.revision, row)
+
+        return await self._snapshot_reads.take(Span([key]), collect, Level.LINEARIZABLE, deadline)
+
+    def open_track(
+        self, group: GroupId, revision: int, on_news: Callable[[], None]
+    ) -> tuple[Track, Callable[[], object]]:
+        mirror = Mirror(self._routing, group, on_news, is_placed=True)
+        mirror.revision = revision
+        mirror.history.begin_after(revision)
+        return mirror, self._tasks.spawn(mirror.run()).cancel
 
     # ---- where a watch begins
 

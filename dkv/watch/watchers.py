@@ -99,13 +99,14 @@ class Cohort:
     """The watchers of one prefix that are at the same place, and so are all sent the same bytes.
 
     All changes up to ``place`` were sent. ``chunk`` is the data being sent, ``left`` are the watchers that have not got
-    it yet, and ``until`` is the place after it. ``ends`` says that the chunk is the last event of these watches.
+    it yet, and ``until`` is the place after it. ``ends`` says that the chunk is the last event of these watches. If
+    ``is_exact``, they watch only the key that equals ``prefix``.
     """
 
-    __slots__ = ("chunk", "ends", "is_idle", "left", "place", "prefix", "until", "watchers")
+    __slots__ = ("chunk", "ends", "is_exact", "is_idle", "left", "place", "prefix", "until", "watchers")
 
-    def __init__(self, prefix: str, place: Offsets, watcher: Watcher) -> None:
-        self.prefix, self.place = prefix, place
+    def __init__(self, prefix: str, is_exact: bool, place: Offsets, watcher: Watcher) -> None:
+        self.prefix, self.is_exact, self.place = prefix, is_exact, place
         self.watchers = {watcher}
         self.left: list[Watcher] = []
         self.chunk, self.until = b"", place
@@ -133,10 +134,11 @@ class Watchers:
         self._source, self._wording = source, wording
         self._all: set[Watcher] = set()
         self._idle: dict[str, Cohort] = {}
+        self._idle_on_keys: dict[str, Cohort] = {}
         self._lengths: dict[int, int] = {}
         """For each prefix length, the number of idle cohorts whose prefix has that length."""
         self._ready: deque[Cohort] = deque()
-        self._early: dict[tuple[str, Offsets], Cohort] = {}
+        self._early: dict[tuple[str, bool, Offsets], Cohort] = {}
         """The cohorts that have been sent everything, and in some Raft group are ahead of what this node has
         published.
         """
@@ -160,12 +162,12 @@ class Watchers:
 
     # ---- adding and removing watchers
 
-    def add(self, watcher: Watcher, prefix: str, place: Offsets) -> None:
+    def add(self, watcher: Watcher, prefix: str, place: Offsets, *, is_exact: bool = False) -> None:
         """Add a watcher that is to get all changes after ``place``. The history must still have them."""
         if not self._all:
             self._last_published = self._source.published
         self._all.add(watcher)
-        self._ready.append(Cohort(prefix, place, watcher))
+        self._ready.append(Cohort(prefix, is_exact, place, watcher))
 
     def remove(self, watcher: Watcher) -> None:
         """Forget a watcher whose connection is closed."""
@@ -186,10 +188,10 @@ class Watchers:
             if cohort.is_idle and not cohort.watchers:
                 self._unmark_idle(cohort)
             elif not cohort.watchers and self._is_early(cohort):
-                del self._early[cohort.prefix, cohort.place]
+                del self._early[cohort.prefix, cohort.is_exact, cohort.place]
 
     def _is_early(self, cohort: Cohort) -> bool:
-        return self._early.get((cohort.prefix, cohort.place)) is cohort
+        return self._early.get((cohort.prefix, cohort.is_exact, cohort.place)) is cohort
 
     def send_away(self, why: DkvError) -> None:
         """Schedule the end of all current watches, each with the error ``why`` and its place. ``step`` does the
@@ -209,14 +211,18 @@ class Watchers:
         heard, self._last_published = self._last_published, self._source.published
         self._ready += self._early.values()
         self._early = {}
-        if self._idle and not self._source.reaches(heard):  # A snapshot was installed, which replaced the history.
-            for cohort in list(self._idle.values()):
+        has_idle = bool(self._idle or self._idle_on_keys)
+        if has_idle and not self._source.reaches(heard):  # A snapshot was installed, which replaced the history.
+            for cohort in self._all_idle():
                 self._wake(cohort, heard)
-        elif self._idle:
+        elif has_idle:
             keys, cleared = self._source.changed_behind(heard)
             for prefix in cleared:
-                for cohort in [each for each in self._idle.values() if each.prefix.startswith(prefix)]:
+                for cohort in [each for each in self._all_idle() if each.prefix.startswith(prefix)]:
                     self._wake(cohort, heard)
+            for key in keys if self._idle_on_keys else []:
+                if key in self._idle_on_keys:
+                    self._wake(self._idle_on_keys[key], heard)
             idle, lengths = self._idle, tuple(self._lengths)
             for key in keys:
                 for length in lengths:
@@ -224,6 +230,9 @@ class Watchers:
                     if cohort_or_none is not None:
                         self._wake(cohort_or_none, heard)
         return bool(self._ready)
+
+    def _all_idle(self) -> list[Cohort]:
+        return [*self._idle.values(), *self._idle_on_keys.values()]
 
     def _wake(self, cohort: Cohort, place: Offsets) -> None:
         self._unmark_idle(cohort)
@@ -233,6 +242,9 @@ class Watchers:
     def _unmark_idle(self, cohort: Cohort) -> None:
         """Take the cohort out of the index of idle cohorts."""
         cohort.is_idle = False
+        if cohort.is_exact:
+            del self._idle_on_keys[cohort.prefix]
+            return
         del self._idle[cohort.prefix]
         length = len(cohort.prefix)
         self._lengths[length] -= 1
@@ -241,13 +253,14 @@ class Watchers:
 
     def _mark_idle(self, cohort: Cohort) -> None:
         """Make a cohort that has been sent everything idle, and merge it with the idle one of its prefix, if any."""
-        other = self._idle.get(cohort.prefix)
+        idle = self._idle_on_keys if cohort.is_exact else self._idle
+        other = idle.get(cohort.prefix)
         if other is not None:
             cohort = _merged(other, cohort)
-        else:
+        elif not cohort.is_exact:
             length = len(cohort.prefix)
             self._lengths[length] = self._lengths.get(length, 0) + 1
-        self._idle[cohort.prefix] = cohort
+        idle[cohort.prefix] = cohort
         cohort.is_idle = True
 
     # ---- writing
@@ -281,6 +294,8 @@ class Watchers:
             cohort.left = list(cohort.watchers)
             return True
         changes, cohort.until = self._source.read(cohort.place, cohort.prefix, CHUNK_CHANGES)
+        if cohort.is_exact:  # What is left are the key's own changes, and deleted prefixes of it.
+            changes = [each for each in changes if cohort.prefix.startswith(each.change.key)]
         if changes:
             cohort.chunk, count = self._wording.changes(changes)
             if count < len(changes):
@@ -292,8 +307,10 @@ class Watchers:
         if cohort.place == self._last_published:
             self._mark_idle(cohort)
         elif not has_moved:
-            other = self._early.get((cohort.prefix, cohort.place))
-            self._early[cohort.prefix, cohort.place] = cohort if other is None else _merged(other, cohort)
+            other = self._early.get((cohort.prefix, cohort.is_exact, cohort.place))
+            self._early[cohort.prefix, cohort.is_exact, cohort.place] = (
+                cohort if other is None else _merged(other, cohort)
+            )
         else:
             self._ready.append(cohort)
         return False
@@ -319,9 +336,9 @@ class Watchers:
     def _write(self, watcher: Watcher, data: bytes, until: Offsets) -> None:
         self._budget -= 1
         if not watcher.write(data) and watcher.cohort is not None:
-            prefix = watcher.cohort.prefix
+            prefix, is_exact = watcher.cohort.prefix, watcher.cohort.is_exact
             self._leave_cohort(watcher)
-            Cohort(prefix, until, watcher)
+            Cohort(prefix, is_exact, until, watcher)
             self._halted[watcher] = self._beats
 
     def end(self, watcher: Watcher, words: bytes) -> None:

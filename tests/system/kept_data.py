@@ -70,8 +70,10 @@ def fill(client: Client) -> None:
         client.set(f"{part}/long", part * 5000)
         client.set(f"{part}/mortal", "for a century", ttl=3_000_000_000)
         client.renew(f"{part}/mortal", ttl=3_100_000_000)
+        client.set(f"{part}/mortal", "still for a century", keep_ttl=True)
         for number in range(3):
             client.set(f"{part}/again", str(number))
+            client.incr(f"{part}/counter", -7, ttl=3_000_000_000, max=0)
         client.txn().compare(f"{part}/text", exists=True).then(
             Set(f"{part}/txn", "both"), Delete(f"{part}/long")
         ).commit()

@@ -51,9 +51,9 @@ class Prepared:
         return record.vote
 
     def finish(self, record: Record, verdict: Verdict, results: Placed) -> None:
-        size_bytes = sum([len(result.value) for _, result in results if isinstance(result.value, str | bytes)])
-        if size_bytes > KEPT_VALUE_BYTES_MAX:
-            results = [(place, replace(result, value=None) if result.value else result) for place, result in results]
+        sizes = {place: len(result.value) for place, result in results if isinstance(result.value, str | bytes)}
+        if sum(sizes.values()) > KEPT_VALUE_BYTES_MAX:
+            results = [(place, replace(each, value=None) if sizes.get(place) else each) for place, each in results]
         self.records[record.txn] = replace(record, part=None, results=results, verdict=verdict)
         self._finished.append(record.txn)
 

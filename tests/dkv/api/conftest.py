@@ -98,9 +98,15 @@ class FakeStore:
         return InspectReply(inspector(self.machine), self.index, level)
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
+        return await self._scans().scan(scan, deadline=deadline)
+
+    async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
+        return await self._scans().count(scan, deadline=deadline)
+
+    def _scans(self) -> Scans:
         if self.scans is None:
             self.scans = Scans(self, MonotonicClock(), cluster="c1", group=1, node=self.name, first_number=1)
-        return await self.scans.scan(scan, deadline=deadline)
+        return self.scans
 
     def member(self, name: str) -> LeaderHint | None:
         return self.members.get(name)

@@ -82,6 +82,8 @@ def requests_for(key):
         ("PATCH", f"/v1/kv/{key}?ttl=5"),
         ("DELETE", f"/v1/kv/{key}"),
         ("POST", "/", [fine, put]),
+        ("POST", "/", {"cmd": "incr", "key": f"{key}n"}),
+        ("PUT", f"/v1/kv/{key}?keep_ttl", "v"),
         ("DELETE", f"/v1/kv?prefix={key}"),
         ("POST", "/v1/txn", {"then": [put]}),
         ("POST", "/v1/txn", {"then": [fine], "else": [put]}),

@@ -138,7 +138,7 @@ async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> Non
         for place, about in OPERATIONS.items():
             method, path = place.split()
             answer = await edge.ask(method, f"{re.sub('{.*', 'x', path)}?nonsense=1", b"{}" if about.body else None)
-            known = re.search("this resource knows: ([a-z, ]+)", str(answer.body))
+            known = re.search("this resource knows: ([a-z_, ]+)", str(answer.body))
             if known is not None:
                 checked += 1
                 assert set(known[1].split(", ")) == (about.parameters or {"none"}), place
@@ -147,7 +147,7 @@ async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> Non
 
 VALUES = {"id": "me", "ttl": "30", "prefix": "x"}
 """For the parameters that some route requires."""
-ASKED = [place for place, about in OPERATIONS.items() if about.parameters and "watch" not in place]
+ASKED = [place for place, about in OPERATIONS.items() if about.parameters and not re.search("watch|wait", place)]
 
 
 async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[Any, ...]:
@@ -158,7 +158,7 @@ async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[A
         text = urlencode({name: str(value).lower() for name, value in query.items()})
         examples = OPERATIONS[place].sent.values() if OPERATIONS[place].needs_body else ()
         answer = await edge.ask(method, f"{path}?{text}", next(iter(examples), None))
-    body = re.sub(r"'(request_id|waited)': [^,}]*", "", str(answer.body))
+    body = re.sub(r"('ttl': [^,}]*, )?'(request_id|waited)': [^,}]*", "", str(answer.body))
     return answer.status, body, edge.store.writes, edge.store.reads
 
 

@@ -17,11 +17,12 @@ from click.testing import CliRunner, Result
 from rich.cells import cell_len
 
 from dkv.cli.cluster import cluster_commands
-from dkv.cli.commands import commands, fit, visible
+from dkv.cli.commands import fit, visible
+from dkv.cli.keys import key_commands
 
 
 def run(*args: str, input: str | bytes | None = None, env: dict[str, str] | None = None) -> Result:
-    group = click.Group("dkv", commands=[*commands(), *cluster_commands()])
+    group = click.Group("dkv", commands=[*key_commands(), *cluster_commands()])
     return CliRunner().invoke(group, list(args), input=input, env=env, prog_name="dkv")
 
 
@@ -217,7 +218,7 @@ def test_leader(node: Any) -> None:
     assert result.stdout.splitlines()[-1].split() == ["n2", "127.0.0.1:30002"]
 
 
-@pytest.mark.parametrize("command", [*commands(), *cluster_commands()], ids=lambda command: str(command.name))
+@pytest.mark.parametrize("command", [*key_commands(), *cluster_commands()], ids=lambda command: str(command.name))
 def test_help_teaches(command: click.Command) -> None:
     result = run(str(command.name), "--help")
     assert result.exit_code == 0

@@ -25,14 +25,16 @@ class Key:
 
     def __init__(self, rng):
         self.rng, self.owner, self.revision, self.answered, self.is_flaky = rng, None, 0, {}, False
-        self.is_taken = False
+        self.is_taken, self.value, self.meanwhile = False, None, lambda: None
 
     def run(self, call, timeout_s):
         command, fate = json.loads(call.request.body), self.rng.randrange(6) if self.is_flaky else 0
+        command.setdefault("id", len(self.answered))
         if fate == 1:
             raise NoLeader("None.")
         if fate != 2 and command["id"] not in self.answered:
             self.answered[command["id"]] = self.apply(command)
+        self.meanwhile()
         if fate in (2, 3):
             raise UnknownOutcome("Lost.")
         if isinstance(answer := self.answered[command["id"]], DkvError):
@@ -49,6 +51,7 @@ class Key:
         if command["cmd"] == "renew":
             return Told(None, revision) if self.owner else ABSENT
         self.owner, self.revision = "me" if command["cmd"] == "set" else None, self.revision + 1
+        self.value = command.get("val")
         return Told(None, self.revision)
 
 
@@ -79,14 +82,43 @@ def test_a_key_that_expires_is_set_again_and_another_program_s_is_left_alone():
     lives()
 
 
+@pytest.mark.parametrize("inner", ["changing", "renewing"])
+def test_a_change_and_a_renewal_may_overlap(inner):
+    def run(name):
+        with suppress(DkvError):
+            if name == "renewing":
+                drive(registration.renewing(), key.run)
+            else:
+                drive(registration.changing(value := str(key.rng.random()), 5.0), key.run)
+                assert key.value == value
+
+    def once():
+        key.meanwhile = lambda: None
+        run(inner)
+
+    for seed in range(300):
+        key, registration = Key(random.Random(seed)), Registration("k", "v", 10.0)
+        drive(registration.registering(5.0), key.run)
+        key.is_flaky = True
+        for _ in range(8):
+            key.meanwhile, key.owner = once, key.owner if key.rng.randrange(4) else None
+            run("renewing" if inner == "changing" else "changing")
+            assert not registration.is_lost, "its own write was taken for another's"
+        key.is_flaky, key.meanwhile = False, lambda: None
+        drive(registration.changing("last", 5.0), key.run)
+        key.owner = key.value = None
+        run("renewing")
+        assert key.value == "last"
+
+
 @pytest.mark.parametrize(
     ("method", "old", "new", "finding"),
     [
-        ("_is_renewed", "cas=self.revision", "cas=None", "was touched"),
+        ("_extending", "cas=revision", "cas=None", "was touched"),
         ("removing", "cas=self.revision", "cas=None", "was touched"),
         ("renewing", "cas=0", "cas=None", "was touched"),
-        ("_settling", "error.outcome is Outcome.NOT_APPLIED and not was_in_doubt", "True", "its own write|left behind"),
-        ("_settling", " and not was_in_doubt", "", "its own write|left behind"),
+        ("_settling", "error.outcome is Outcome.NOT_APPLIED", "True", "its own write|left behind"),
+        ("_settling", "write.doubts += 1", "write.doubts = 1", "its own write|left behind"),
     ],
 )
 def test_each_rule_is_needed(method, old, new, finding):

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from dkv.kv import key_order, pages, read_views, rows, state_machine
+from dkv.kv import deletions, key_order, pages, read_views, rows, state_machine
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
@@ -36,8 +37,8 @@ def read_pages(machine: KeyValue, query: Query, hold: ReadView | None = None) ->
         yield page
         if page.last is None:
             return
-        assert page.last > query.after, "a page must get on"
-        query = Query(query.prefix, page.last, query.limit, query.keys_only)
+        assert page.last > query.after or page.rows[-1] == (page.last, pages.FOLDER), "a page must get on"
+        query = replace(query, after=page.last)
 
 
 def read_all(machine: KeyValue, query: Query, hold: ReadView | None = None) -> dict[str, Row]:
@@ -46,8 +47,22 @@ def read_all(machine: KeyValue, query: Query, hold: ReadView | None = None) -> d
     return dict(found)
 
 
+def count(machine: KeyValue, prefix: str) -> int:
+    total, after = 0, ""
+    while after is not None:
+        part, after = machine.count_from(prefix, after)
+        total += part
+    return total
+
+
 def expected(state: dict[str, Row], query: Query) -> dict[str, Row]:
     chosen = {key: row for key, row in state.items() if key.startswith(query.prefix) and key > query.after}
+    for key in list(chosen) if query.delimiter else ():
+        name, delimiter, _ = key.removeprefix(query.prefix).partition(query.delimiter)
+        if delimiter:
+            del chosen[key]
+            if (folder := query.prefix + name + delimiter) != query.after:
+                chosen[folder] = pages.FOLDER
     return {key: Row("", row.revision, row.expires_ms) for key, row in chosen.items()} if query.keys_only else chosen
 
 
@@ -65,6 +80,7 @@ QUERIES = st.builds(
     after=st.sampled_from(["", *KEYS]),
     limit=st.integers(1, 4),
     keys_only=st.booleans(),
+    delimiter=st.sampled_from(["", "", "/", "a", "/1", "\U0010ffff"]),
 )
 DELETIONS = st.builds(
     lambda prefix: Batch(0, [Command(Op.DELETE_PREFIX, prefix)]), st.sampled_from([each for each in PREFIXES if each])
@@ -105,6 +121,7 @@ def run_script(steps: list[Batch | Query | str]) -> None:
             apply(machine, *step.commands, time_ms=step.time_ms)
         elif isinstance(step, Query):
             assert read_all(machine, step) == expected(live(machine), step)
+            assert count(machine, step.prefix) == sum(key.startswith(step.prefix) for key in live(machine))
             for hold, state in held:
                 assert read_all(machine, step, hold) == expected(state, step)
         elif step == "hold":
@@ -120,6 +137,25 @@ def run_script(steps: list[Batch | Query | str]) -> None:
         assert list(read_all(machine, everything, hold).items()) == list(state.items())
     list(checkpoint)
     assert read_all(KeyValue.load(machine.freeze()), everything) == live(machine)
+
+
+def test_counts_and_folders_do_not_read_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = KeyValue()
+    apply(machine, *(put(f"{number % 10}/{number}") for number in range(5000)))
+    monkeypatch.setattr(pages, "PAGE_NAMES_MAX", 11)
+    assert (machine.count_from("", ""), machine.count_from("3/", "")) == ((5000, None), (500, None))
+    page = machine.page(Query("", "", 100, True, "/"))
+    assert (page.rows, page.last) == ([(f"{number}/", pages.FOLDER) for number in range(10)], None)
+
+
+@pytest.mark.parametrize("expired", [3, 3 * deletions.EXPIRED_KEYS_MAX])
+def test_expired_keys_are_not_counted_before_they_are_swept(monkeypatch: pytest.MonkeyPatch, expired: int) -> None:
+    monkeypatch.setattr(state_machine, "SWEEP_ROWS_MAX", 1)
+    machine = KeyValue()
+    apply(machine, put("b/kept"), *(put(f"a/{number}", ttl_ms=10) for number in range(expired)), time_ms=1)
+    apply(machine, put("b/late", ttl_ms=1), time_ms=5000)
+    assert (count(machine, ""), count(machine, "a/")) == (2, 0)
+    assert list(read_all(machine, Query("", "", 10, True, "/"))) == ["b/"]
 
 
 def test_a_page_ends_at_each_of_its_limits(monkeypatch: pytest.MonkeyPatch) -> None:

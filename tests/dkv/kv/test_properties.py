@@ -19,10 +19,11 @@ def test_each_op_has_a_row_with_a_level_that_exists():
 
 def test_an_op_that_no_release_knows_waits_for_a_level_that_none_speaks():
     released = {1: [0, 1, 2, 3, 10], 2: [4, 5, 6, 7, 8, 9], 5: [11]}
-    assert {level: [op for op in Op if PROPERTIES[op].level == level] for level in (1, 2, 3, 4, 5)} == {
+    assert {level: [op for op in Op if PROPERTIES[op].level == level] for level in range(1, 7)} == {
         **released,
         3: [],
         4: [],
+        6: [],
     }
 
 
@@ -35,7 +36,7 @@ def test_an_op_that_no_release_knows_waits_for_a_level_that_none_speaks():
         (Command(Op.SHARD, "", b"step"), features.FIRST),
         (Command(Op.REVOKE_LOCK, "lock"), features.REVOCABLE_LOCKS),
         (Command(Op.GET, "k", id="a"), features.REMEMBERED_READS),
-        (command_of(Transaction([], [], [Command(Op.REVOKE_LOCK, "lock")])), features.REVOCABLE_LOCKS),
+        (command_of(Transaction([], [], [Command(Op.SET_KEEPING_TTL, "k")])), 7),
     ],
 )
 def test_the_level_that_a_command_needs(command, level):

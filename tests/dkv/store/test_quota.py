@@ -39,7 +39,11 @@ async def write(inside: Inside, *commands: Command) -> Any:
         (WAIT, False),
         (command_of(Transaction([], [DELETE], [Command(Op.GET, "k")])), False),
         (Command(Op.SET, "\0member/n4", "v"), False),
-        *((Command(op, "k"), False) for op in Op if op not in (Op.SET, Op.TXN, Op.LOCK, Op.SHARD)),
+        *(
+            (Command(op, "k"), op in (Op.SET, Op.SET_KEEPING_TTL, Op.INCR))
+            for op in Op
+            if op not in (Op.TXN, Op.LOCK, Op.SHARD)
+        ),
         *(
             (
                 steps.command_of(steps.Prepare(steps.TxnId("n1", 1, 1), [1, 2], steps.Part(then=[(0, each)]))),

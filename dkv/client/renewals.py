@@ -1,0 +1,247 @@
+"""Renews all locks and ephemeral keys of one client, with threads and connections that do not grow with their number.
+
+One thread finds what is due, and puts it into a queue. Each queue has its own workers, so that nothing which blocks
+delays another renewal: one queue for each Raft group's keys, one for the locks, and one for the programs' ``on_lost``.
+A group's keys are renewed in batches. The asyncio client uses these threads too, because a task would be late whenever
+another one blocks the event loop. No thread runs while there is nothing to renew.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+from collections import deque
+from collections.abc import Callable, Generator, Hashable, Iterator
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol
+
+from dkv.client import calls
+from dkv.client.calls import Call
+from dkv.errors import BadRequest, DkvError, Forbidden, NoSpace, TooLarge
+
+CLOCK_POLL_S: Final = 1.0
+"""How often the clock is checked. A thread's timers stop while the machine is suspended, so after a wake-up a holder
+learns within this time that its lock has expired.
+"""
+
+WORKERS_MAX: Final = 8
+"""The threads that renew locks, each with one request at a time, and likewise those that call ``on_lost``. With commits
+of 5 ms they renew 1,600 locks a second.
+"""
+
+BATCH_COMMANDS_MAX: Final = 1000
+BATCH_BYTES_MAX: Final = 1024 * 1024
+"""Both are within a node's limits for a batch."""
+
+_OF_ONE_COMMAND: Final = (BadRequest, Forbidden, NoSpace, TooLarge)
+"""The errors by which one command can make a node refuse its whole batch."""
+
+Run = Callable[[Call[Any], float], Any]
+"""Carries out a call with a timeout in seconds, and blocks until it has ended."""
+
+Steps = Generator[tuple[Call[Any] | None, float], Any, None]
+"""A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
+Its driver runs each call, and sends the result into the generator, or throws the error there.
+"""
+
+
+class Runner(NamedTuple):
+    """The blocking client that sends the renewals. ``group_of`` gives a key's Raft group."""
+
+    run: Run
+    close: Callable[[], None] = lambda: None
+    group_of: Callable[[str], int] = lambda key: 0
+
+
+class Lease(Protocol):
+    """A lock or an ephemeral key. ``key`` is None for a lock. All times are on the clock of ``Renewals``."""
+
+    key: str | None
+
+    def renewing(self) -> Steps: ...
+
+    def next_at(self, now: float, error: DkvError | None) -> float:
+        """Return when to renew next, after a renewal that has ended with ``error``."""
+        ...
+
+    def ends_at(self) -> float:
+        """Return when the lease is lost unless it is renewed. That is in the past once it is lost."""
+        ...
+
+    def report_loss(self) -> None: ...
+
+
+class _Queue:
+    """Leases that wait for ``work``, which takes all of them at once if ``is_batched``, and else one."""
+
+    def __init__(self, work: Callable[[list[Lease]], None], *, is_batched: bool) -> None:
+        self.work, self.is_batched = work, is_batched
+        self.leases: deque[Lease] = deque()
+        self.workers = 0
+
+
+class Renewals:
+    """The leases of one client. ``open_runner`` is called for the first lease, and its runner closed after the last."""
+
+    def __init__(self, open_runner: Callable[[], Runner], clock: Callable[[], float]) -> None:
+        self._open_runner, self._clock = open_runner, clock
+        self._reset()
+
+    def _reset(self) -> None:
+        self._pid = os.getpid()
+        self._lock = threading.RLock()
+        self._alarm = threading.Lock()
+        """Released to wake the scheduler. An ``Event`` can deadlock in a signal handler."""
+        self._wake_at = math.inf
+        self._runner: Runner | None = None
+        self._due: dict[Lease, float] = {}
+        self._renewing: set[Lease] = set()
+        self._refused: set[Lease] = set()
+        """The keys that a node has refused. They have queues of their own, lest they split the others' batches."""
+        self._queues: dict[Hashable, _Queue] = {}
+
+    def add(self, lease: Lease) -> None:
+        if self._pid != os.getpid():  # A forked child has neither the threads nor the leases of its parent.
+            self._reset()
+        with self._lock:
+            if self._runner is None:
+                runner = self._open_runner()
+                threading.Thread(target=self._schedule, args=(runner,), name="dkv-renewals", daemon=True).start()
+                self._runner = runner
+            self._set_due(lease, lease.next_at(self._clock(), None))
+
+    def discard(self, lease: Lease) -> None:
+        """Stop renewing the lease and reporting its loss. This does not wait for a renewal that is under way."""
+        with self._lock:
+            self._due.pop(lease, None)
+            self._refused.discard(lease)
+            if not self._due:
+                self._wake()
+
+    def _set_due(self, lease: Lease, at: float) -> None:
+        self._due[lease] = at
+        if at < self._wake_at:
+            self._wake_at = at
+            self._wake()
+
+    def _wake(self) -> None:
+        with suppress(RuntimeError):  # It is released already.
+            self._alarm.release()
+
+    # The scheduler
+
+    def _schedule(self, runner: Runner) -> None:
+        pid = self._pid
+        while pid == os.getpid():  # A greenlet lives on in a forked child.
+            with self._lock:
+                if not self._due:
+                    self._runner = None
+                    break
+                now = self._clock()
+                for lease in [lease for lease, at in self._due.items() if at <= now]:
+                    self._enqueue(lease, runner, now)
+                self._start_workers()
+                self._wake_at = min(now + CLOCK_POLL_S, *self._due.values())
+            self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self._clock(), CLOCK_POLL_S)))
+        runner.close()
+
+    def _enqueue(self, lease: Lease, runner: Runner, now: float) -> None:
+        self._due[lease] = ends_at = lease.ends_at()  # So a loss is noticed on time, however long the renewal takes.
+        if ends_at <= now:
+            self._due[lease] = math.inf
+            self._renewing.discard(lease)
+            self._queue("losses", self._report, is_batched=False).leases.append(lease)
+        elif lease not in self._renewing:
+            self._renewing.add(lease)
+            name = "locks" if lease.key is None else (runner.group_of(lease.key), lease in self._refused)
+            self._queue(name, self._renew, is_batched=lease.key is not None).leases.append(lease)
+
+    def _queue(self, name: Hashable, work: Callable[[list[Lease]], None], *, is_batched: bool) -> _Queue:
+        if name not in self._queues:
+            self._queues[name] = _Queue(work, is_batched=is_batched)
+        return self._queues[name]
+
+    def _start_workers(self) -> None:
+        with suppress(RuntimeError):  # The system has no thread left. The next round tries again.
+            for queue in self._queues.values():
+                for _ in range(min(len(queue.leases), (1 if queue.is_batched else WORKERS_MAX) - queue.workers)):
+                    threading.Thread(target=self._work, args=(queue,), name="dkv-renewal", daemon=True).start()
+                    queue.workers += 1
+
+    # The workers
+
+    def _work(self, queue: _Queue) -> None:
+        try:
+            while queue.leases:
+                with self._lock:
+                    count = len(queue.leases) if queue.is_batched else min(1, len(queue.leases))
+                    taken = [queue.leases.popleft() for _ in range(count)]
+                queue.work(taken)
+        finally:
+            with self._lock:
+                queue.workers -= 1
+                self._start_workers()
+
+    def _report(self, leases: list[Lease]) -> None:
+        for lease in leases:
+            if lease in self._due:
+                self.discard(lease)
+                lease.report_loss()
+
+    def _renew(self, leases: list[Lease]) -> None:
+        with self._lock:
+            self._renewing.difference_update([lease for lease in leases if lease not in self._due])
+            leases, runner = [lease for lease in leases if lease in self._renewing], self._runner
+        for lease, error in renew_together(leases, runner.run) if runner is not None else ():
+            with self._lock:
+                if lease in self._renewing and lease in self._due:
+                    (self._refused.add if isinstance(error, _OF_ONE_COMMAND) else self._refused.discard)(lease)
+                    self._set_due(lease, min(lease.next_at(self._clock(), error), lease.ends_at()))
+                self._renewing.discard(lease)
+
+
+def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvError | None]]:
+    """Renew the leases in step, with their calls in batches. Yields each lease when it is done, with its error."""
+    # Rights go by prefix, so in the order of keys a batch with forbidden keys is split only a few times.
+    steps = {lease: lease.renewing() for lease in sorted(leases, key=lambda lease: lease.key or "")}
+    results: dict[Lease, Any] = dict.fromkeys(steps)
+    while results:
+        asked: dict[Lease, Call[Any]] = {}
+        timeout_s = math.inf
+        for lease, result in results.items():
+            try:
+                call, own_s = steps[lease].throw(result) if isinstance(result, DkvError) else steps[lease].send(result)
+            except StopIteration:
+                yield lease, None
+            except DkvError as error:
+                yield lease, error
+            else:
+                assert call is not None, "a renewal asks for a pause"
+                asked[lease], timeout_s = call, min(timeout_s, own_s)
+        results = dict(zip(asked, _results_of(list(asked.values()), run, timeout_s), strict=True))
+
+
+def _results_of(asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]:
+    """Return the result or the error of each call. A batch that is too large, or refused for one command, is halved."""
+    results: list[Any] = [None] * len(asked)
+    spans = deque([(0, len(asked))] if asked else [])
+    while spans:
+        start, end = spans.popleft()
+        ends = _results_in_one_request(asked[start:end], run, timeout_s)
+        if ends is None:
+            spans += (start, (start + end) // 2), ((start + end) // 2, end)
+        else:
+            results[start:end] = ends
+    return results
+
+
+def _results_in_one_request(asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any] | None:
+    try:
+        if len(asked) == 1:
+            return [run(asked[0], timeout_s)]
+        if len(asked) > BATCH_COMMANDS_MAX or sum(len(call.request.body) for call in asked) > BATCH_BYTES_MAX:
+            return None
+        return list(run(calls.together(asked), timeout_s))
+    except DkvError as error:
+        return None if len(asked) > 1 and isinstance(error, _OF_ONE_COMMAND) else [error] * len(asked)

@@ -1,0 +1,61 @@
+"""Counters: keys whose value is a signed 64-bit integer in decimal text, and the arithmetic of ``Op.INCR``."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from dkv.errors import BadRequest
+from dkv.kv.commands import Code, Command, Row, Value
+
+LEAST: Final = -(2**63)
+MOST: Final = 2**63 - 1
+
+_DECIMAL: Final = re.compile(r"0|-?[1-9][0-9]{0,18}")
+"""Only the form that ``INCR`` itself writes. "007" or " 7" is more likely a code or a text than a counter."""
+
+
+class Increment(NamedTuple):
+    """Add ``by``, unless the sum would be outside ``least`` to ``most``."""
+
+    by: int
+    least: int
+    most: int
+
+
+def number_in(value: Value) -> int | None:
+    """Return the counter that the value stands for, or None if it is none."""
+    if not isinstance(value, str) or _DECIMAL.fullmatch(value) is None:
+        return None
+    number = int(value)
+    return number if LEAST <= number <= MOST else None
+
+
+def encode(by: int | str | None, least: int | str | None, most: int | str | None) -> str:
+    """Validate a caller's fields, and return them as the value of an ``INCR``. Raises ``BadRequest``."""
+    increment = Increment(_field("by", by, 1), _field("min", least, LEAST), _field("max", most, MOST))
+    if increment.least > increment.most:
+        raise BadRequest(f"min is {least} and max is {most}, so no sum could be accepted. Nothing was changed.")
+    return str(increment.by) if least is None and most is None else " ".join(map(str, increment))
+
+
+def increment_of(command: Command) -> Increment:
+    by, *bounds = map(int, command.value.split())
+    return Increment(by, *(bounds or (LEAST, MOST)))
+
+
+def add(row: Row | None, increment: Increment) -> tuple[Code, int]:
+    """Return how the increment of this row ends, and the counter after it. A missing key counts as 0."""
+    number = 0 if row is None else number_in(row.value)
+    if number is None:
+        return Code.NOT_AN_INTEGER, 0
+    if not increment.least <= number + increment.by <= increment.most:
+        return Code.OUT_OF_RANGE, number
+    return Code.OK, number + increment.by
+
+
+def _field(name: str, given: int | str | None, default: int) -> int:
+    number = default if given is None else number_in(given) if isinstance(given, str) else given
+    if number is None or not LEAST <= number <= MOST:
+        raise BadRequest(f"{name} must be a whole number from {LEAST} to {MOST}. Nothing was changed.")
+    return number

@@ -1,0 +1,106 @@
+"""``GET /v1/wait/{key}`` and the watch of one key, over a real store."""
+
+import asyncio
+
+import pytest
+import pytest_asyncio
+
+from dkv.kv import features
+from dkv.kv.commands import Command, Op
+from dkv.watch import waits
+from tests.dkv.api.test_guard import ROOT, policy, shop
+from tests.dkv.api.test_watches import Watched, eventually, listening
+
+pytestmark = pytest.mark.asyncio
+
+SET, DELETE = Command(Op.SET, "r/k", "new"), Command(Op.DELETE, "r/k")
+
+
+@pytest_asyncio.fixture
+async def watched(inside, monkeypatch):
+    monkeypatch.setattr(waits, "CHECK_S", 3600.0)  # Only the history may end a wait.
+    await inside.store.write([Command(Op.SET, features.KEY, str(features.LATEST))], deadline=inside.soon())
+    return Watched(inside)
+
+
+async def waiting(edge, query="", **headers):
+    task = asyncio.create_task(edge.ask("GET", f"/v1/wait/r/k?timeout=3600&{query}", **headers))
+    await eventually(lambda: edge.server._waits._groups or task.done())
+    return task
+
+
+async def write(watched, *commands):
+    return await watched.inside.store.write(commands, deadline=watched.inside.soon())
+
+
+@pytest.mark.parametrize(
+    ("exists", "query", "commands", "value"),
+    [
+        (False, "until=exists", [SET], "new"),
+        (False, "revision=0", [SET, DELETE], "new"),
+        (True, "until=gone", [DELETE], None),
+        (True, "until=gone", [DELETE, SET], None),
+        (True, "until=gone", [Command(Op.DELETE_PREFIX, "r/")], None),
+        (True, "until=gone", [Command(Op.RENEW, "r/k", ttl_ms=10)], None),
+        (True, "revision={}", [SET], "new"),
+        (True, "revision={}", [DELETE], None),
+    ],
+)
+async def test_a_wait_ends_with_its_state_however_brief(start_edge, watched, exists, query, commands, value):
+    [before] = await write(watched, Command(Op.SET, "r/k" if exists else "other", "old"))
+    async with start_edge(watched) as edge:
+        task = await waiting(edge, query.format(before.revision))
+        await watched.set("r/", "r/k2")
+        await write(watched, Command(Op.DELETE_PREFIX, "r/k2"))
+        assert not task.done()
+        await write(watched, *commands)
+        answer = await task
+        assert (answer.status, answer.body["val"], answer.body["found"]) == (200, value, value is not None)
+        assert not edge.server._waits._groups
+
+
+async def test_what_is_answered_without_a_change(start_edge, watched):
+    await watched.set("k")
+    codes = {"": None, "revision=0": None, "until=gone&timeout=0": "WAIT_TIMEOUT"}
+    codes["until=gone&timeout=20ms"] = "WAIT_TIMEOUT"
+    codes |= dict.fromkeys(["until=changed", "until=gone&revision=1", "until=x", "timeout=3601"], "BAD_REQUEST")
+    async with start_edge(watched) as edge:
+        assert {query: (await edge.ask("GET", f"/v1/wait/k?{query}")).body.get("code") for query in codes} == codes
+
+
+async def test_waits_are_limited_and_end_when_the_node_stops(start_edge, watched, monkeypatch):
+    monkeypatch.setattr(waits, "WAITS_MAX", 1)
+    async with start_edge(watched) as edge:
+        task = await waiting(edge)
+        assert (await edge.ask("GET", "/v1/wait/other")).body["code"] == "BUSY"
+        edge.server.drain()
+        assert (await task).body["code"] == "SHUTTING_DOWN"
+
+
+async def test_a_caller_that_hangs_up_gives_its_place_back(start_edge, watched, monkeypatch):
+    monkeypatch.setattr(waits, "CHECK_S", 0.01)
+    async with start_edge(watched) as edge:
+        (await waiting(edge)).cancel()
+        await eventually(lambda: len(edge.server._waits) == 0)
+
+
+async def test_a_wait_needs_its_right_until_it_ends(start_edge, watched):
+    async with start_edge(watched, policy=policy()) as edge:
+        headers = await shop(edge)
+        for target in ("/v1/wait/x", "/v1/watch?key=x", "/v1/count", "/v1/kv?delimiter=/"):
+            assert (await edge.ask("GET", target, **headers)).status == 403
+        assert (await edge.ask("GET", "/v1/count?prefix=r/", **headers)).body["count"] == 0
+        task = await waiting(edge, **headers)
+        await edge.ask("DELETE", "/v1/tokens/shop", **ROOT)
+        await write(watched, SET)
+        assert (await task).status == 401
+
+
+async def test_a_watch_of_one_key_beside_one_of_its_prefix(start_edge, watched):
+    async with start_edge(watched) as edge, listening(edge, "?key=ab") as one, listening(edge, "?prefix=ab") as many:
+        await watched.set("abc", "ab")
+        for prefix in ("abc", "a"):
+            await write(watched, Command(Op.DELETE_PREFIX, prefix))
+        assert await one.hear(2) == ["ab", "a"]
+        assert await many.hear(4) == ["abc", "ab", "abc", "a"]
+        assert (await edge.ask("GET", "/v1/watch?key=a&prefix=a")).status == 400
