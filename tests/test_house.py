@@ -100,7 +100,8 @@ def swallows_or_unpickles(name: str, text: str) -> Iterator[str]:
         if isinstance(node, ast.ExceptHandler) and name not in BROAD_EXCEPT:
             caught = ast.unparse(node.type) if node.type else ""
             raises = any(isinstance(inner, ast.Raise) for inner in ast.walk(node))
-            if caught in ("", "Exception", "BaseException") and not raises:
+            ends_connection = re.search(rf"(end_connection\(.*, |\.fail\(){node.name}\)", ast.unparse(node))
+            if caught in ("", "Exception", "BaseException") and not raises and not ends_connection:
                 yield f"line {node.lineno} swallows every error"
         if isinstance(node, ast.Import | ast.ImportFrom):
             names = [alias.name for alias in node.names] + [getattr(node, "module", None) or ""]

@@ -12,6 +12,9 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from dkv.runtime.connection_errors import contained, end_connection
 
 DESCRIPTORS_RESERVED: Final = 256
 """The number of file descriptors that client connections cannot use. They are kept for the Raft log, checkpoints and
@@ -60,8 +63,34 @@ def pass_eof_on(transport: asyncio.Transport) -> None:
         transport.close()
 
 
-class Connection(web.RequestHandler):
-    """aiohttp's protocol for one connection, with two changes.
+class ContainedHandler(web.RequestHandler):
+    """aiohttp's protocol for one connection, whose unexpected errors go to ``end_connection``."""
+
+    __slots__ = ()
+
+    async def start(self) -> None:
+        with contained(self.transport):
+            await super().start()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Show every loss as a reset. aiohttp raises it where a body is read, and an error of TLS is no bug there."""
+        super().connection_lost(exc and ConnectionResetError(str(exc)))
+
+    async def _handle_request(self, request: web.BaseRequest, *rest: Any) -> tuple[web.StreamResponse, bool]:
+        """Tell a body of a loss that came just before its request's task began. aiohttp tells only a running one."""
+        if self.transport is None and not request.content.is_eof():
+            request.content.set_exception(ConnectionResetError("the connection ended before the body did"))
+        return await super()._handle_request(request, *rest)
+
+    def log_exception(self, *args: Any, **fields: Any) -> None:
+        """Report an error that aiohttp has caught, unless it is a malformed request. That is the client's fault."""
+        error = fields.get("exc_info") or RuntimeError(*args)
+        if not isinstance(error, web.RequestPayloadError | HttpProcessingError):
+            end_connection(self.transport, error)
+
+
+class Connection(ContainedHandler):
+    """The protocol for one connection of the REST port, with two more changes.
 
     A malformed request is answered with dkv's JSON error, and logs no traceback. A client that half-closes the
     connection (``has_ended``) still gets its replies, whereas aiohttp would close at once.
@@ -117,13 +146,8 @@ class Connection(web.RequestHandler):
     ) -> web.StreamResponse:
         """Answer input that is not a valid HTTP request (400) with dkv's error.
 
-        aiohttp calls this with another status only for a bug in dkv, which is left to aiohttp's own handling.
+        aiohttp calls this with another status only for a bug in dkv, which it passes to ``log_exception``.
         """
         if status != web.HTTPBadRequest.status_code:
             return super().handle_error(request, status, exc, message)
         return self._on_malformed(request, exc, message or str(exc) or "unreadable")
-
-    def log_exception(self, *args: Any, **fields: Any) -> None:
-        """Do not log a malformed body that is noticed after the reply. That is the client's fault."""
-        if not isinstance(fields.get("exc_info"), web.RequestPayloadError):
-            super().log_exception(*args, **fields)

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
+from dkv.api.connection import ContainedHandler
 from dkv.errors import BadRequest, DkvError, MethodNotAllowed, RouteNotFound, StartupError, TooLarge
 from dkv.faults.state import Faults
 
@@ -32,12 +33,17 @@ _log = logging.getLogger("dkv.api")
 _encode: Final = msgspec.json.Encoder().encode
 
 
+class _Server(web.Server):
+    def __call__(self) -> web.RequestHandler:
+        return ContainedHandler(self, loop=self._loop, **self._kwargs)
+
+
 class FaultPort:
     """The HTTP server of the fault port."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
-        self._runner = web.ServerRunner(web.Server(self._handle, access_log=None), shutdown_timeout=SHUTDOWN_S)
+        self._runner = web.ServerRunner(_Server(self._handle, access_log=None), shutdown_timeout=SHUTDOWN_S)
 
     async def start(self, port: int) -> int:
         """Listen on ``port``, or on a free one for 0, and return the port. Raises ``StartupError``."""
@@ -70,7 +76,7 @@ class FaultPort:
         return web.Response(status=status, body=_encode(document), headers=headers, content_type="application/json")
 
     async def _answer(self, request: web.BaseRequest) -> dict[str, Any]:
-        if (request.url.host or "") not in _LOCAL:
+        if request.host.partition(":")[0].lower() not in _LOCAL:
             raise BadRequest("The Host of a request to the fault port must be 127.0.0.1 or localhost.")
         if request.path == "/faults":
             if request.method == "DELETE":
@@ -98,5 +104,5 @@ async def _body(request: web.BaseRequest) -> Any:
         raise TooLarge(f"A body of more than {BODY_BYTES_MAX} bytes. No fault was changed.")
     try:
         return msgspec.json.decode(content)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(f"The body is not JSON: {error}. No fault was changed.") from None

@@ -23,7 +23,6 @@ from dkv.api.response import Response
 from dkv.errors import (
     BadRequest,
     DkvError,
-    FatalError,
     Forbidden,
     InternalError,
     NotLeader,
@@ -35,37 +34,10 @@ from dkv.errors import (
 )
 from dkv.kv.commands import BeyondCeiling
 from dkv.runtime.clock import Clock
-
-LINES_PER_SECOND: Final = 10
+from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant
+from dkv.runtime.logs import Complaints
 
 _logger = logging.getLogger("dkv.api")
-
-
-class Complaints:
-    """A rate-limited log for slow, failed (5xx) and denied requests, with at most ``LINES_PER_SECOND`` lines a second.
-
-    An election under load causes thousands of 503s per second, and logging each would prolong the election. The next
-    line that is written says how many were suppressed. The metrics count all requests.
-    """
-
-    def __init__(self) -> None:
-        self._second = 0
-        self._written = 0
-        self._suppressed = 0
-
-    def note(self, now: float, level: int, event: str, error: Exception | None = None, **fields: object) -> None:
-        """Log a line with these ``fields`` and the traceback of ``error``, unless this second has had enough lines."""
-        if int(now) != self._second:
-            self._second, self._written = int(now), 0
-        if self._written >= LINES_PER_SECOND:
-            self._suppressed += 1
-            return
-        self._written += 1
-        if self._suppressed:
-            fields["suppressed"] = self._suppressed
-            self._suppressed = 0
-        _logger.log(level, event, exc_info=error, extra=fields)
-
 
 _REQUEST_ID: Final = re.compile(rf"[!-~]{{1,{REQUEST_ID_CHARS_MAX}}}", re.ASCII)
 
@@ -90,6 +62,7 @@ class Handling:
         clock: Clock,
         *,
         on_fatal: Callable[[BaseException], None],
+        errors: ConnectionErrors,
         on_follower: OnFollower,
         cors: Cors,
         value_bytes_max: Callable[[], int],
@@ -103,7 +76,8 @@ class Handling:
         self._on_follower = on_follower
         self._cors = cors
         self._value_bytes_max = value_bytes_max
-        self._complaints = Complaints()
+        self._complaints = Complaints(_logger)
+        self._errors = errors
         self._request_count = 0
         self._request_prefix = f"{secrets.token_hex(4)}-"
 
@@ -148,7 +122,7 @@ class Handling:
             return self._envelope.error(exchange, error.with_limit(self._value_bytes_max()))
         if isinstance(error, DkvError):
             return self._envelope.error(exchange, error)
-        if isinstance(error, FatalError | AssertionError):
+        if is_broken_invariant(error):
             _logger.critical("broken invariant", exc_info=error, extra={"request_id": exchange.request_id})
             self._on_fatal(error)
             return self._envelope.error(exchange, InternalError("This node found itself broken, and stops."))
@@ -185,12 +159,11 @@ class Handling:
         )
 
     def _bug(self, exchange: Exchange, error: Exception) -> Response:
-        now = self._clock.now()
-        self._complaints.note(
-            now, logging.ERROR, "internal error", error, request_id=exchange.request_id, route=exchange.meter.template
-        )
+        self._errors.note(self._clock.now(), error, request_id=exchange.request_id, route=exchange.meter.template)
         message = "This node met an error of its own; its log has the details under this request_id."
-        return self._envelope.error(exchange, InternalError(message))
+        response = self._envelope.error(exchange, InternalError(message))
+        response.closes = True
+        return response
 
     def _complain(self, exchange: Exchange, response: Response, now: float) -> None:
         self._complaints.note(

@@ -56,6 +56,10 @@ class LaneConnection(Protocol):
         """Called when a request of the pipeline has its reply, or was taken back."""
         ...
 
+    def fail(self, error: Exception) -> None:
+        """End the connection for an unexpected error. Raft's turn completes the tickets, and would end the node."""
+        ...
+
     def hand_over(self, request: Pipelined) -> None:
         """Pass a request that the lane cannot serve to aiohttp. The request has had no effect so far."""
         ...
@@ -93,10 +97,16 @@ class HotExchange(Pipelined):
         return self.connection.client()
 
     def complete(self, value: Any) -> None:
-        self._hot.answer(self, value)
+        try:
+            self._hot.answer(self, value)
+        except Exception as error:
+            self.connection.fail(error)
 
     def fail(self, error: DkvError) -> None:
-        self._hot.refuse(self, error)
+        try:
+            self._hot.refuse(self, error)
+        except Exception as unexpected:
+            self.connection.fail(unexpected)
 
 
 class HotRoutes:
@@ -227,7 +237,10 @@ class HotRoutes:
         except Exception as error:
             response = self._handling.explain(exchange, error)
         del self._tasks[exchange]
-        self._reply(exchange, response)
+        try:
+            self._reply(exchange, response)
+        except Exception as error:
+            exchange.connection.fail(error)
 
     def close(self) -> None:
         """Cancel the running tasks. The node is stopping, and has waited long enough for them."""

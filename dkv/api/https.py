@@ -8,10 +8,9 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from dkv.api.handling import Complaints
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
-from dkv.runtime.logs import Reminders
+from dkv.runtime.logs import Complaints, Reminders
 from dkv.runtime.tls import Pacer, TlsLayer
 
 
@@ -20,7 +19,8 @@ class Https:
 
     def __init__(self, certificates: Certificates, clock: Clock) -> None:
         self._certificates, self._clock = certificates, clock
-        self._pacer, self._reminders, self._complaints = Pacer(), Reminders(), Complaints()
+        self._pacer, self._reminders = Pacer(), Reminders()
+        self._complaints = Complaints(logging.getLogger("dkv.api"))
 
     def wrap(self, protocol: asyncio.Protocol) -> asyncio.Protocol:
         """Wrap a new connection's protocol in TLS, with the newest certificate."""

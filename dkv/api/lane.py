@@ -24,6 +24,7 @@ from dkv.api.limits import Limits
 from dkv.api.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
 from dkv.protocol import pipelining
+from dkv.runtime.connection_errors import contained, end_connection
 from dkv.runtime.tls import HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
@@ -102,13 +103,19 @@ class Lanes:
     def flush(self) -> None:
         due, self._due = self._due, []
         for lane in due:
-            lane.send()
+            try:
+                lane.send()
+            except Exception as error:
+                lane.fail(error)
 
     def _sweep(self) -> None:
         self._timer = None
         self.now = self._loop.time()
         for lane in list(self.open):
-            lane.check_timeouts(self.now)
+            try:
+                lane.check_timeouts(self.now)
+            except Exception as error:
+                lane.fail(error)
         if self.open:
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
@@ -174,13 +181,14 @@ class Lane(asyncio.Protocol):
         The refusal is sent before any request is read, so the client knows that nothing was done.
         """
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
-        if not self._lanes.places.take():
-            self._transport.write(self._lanes.turn_away())
-            self._transport.close()
-            return
-        self._transport.set_write_buffer_limits(high=UNREAD_BYTES_MAX)
-        self._lanes.begin(self)
-        self._since = self._lanes.now
+        with contained(self._transport):
+            if not self._lanes.places.take():
+                self._transport.write(self._lanes.turn_away())
+                self._transport.close()
+                return
+            self._transport.set_write_buffer_limits(high=UNREAD_BYTES_MAX)
+            self._lanes.begin(self)
+            self._since = self._lanes.now
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Stop counting the connection. A request in flight continues, and its reply is dropped."""
@@ -293,7 +301,7 @@ class Lane(asyncio.Protocol):
         if self._is_over:
             return
         self._since = self._lanes.now
-        if response.closes and not self._pipeline.is_empty:  # The node is stopping: close after the last reply.
+        if response.closes and not self._pipeline.is_empty:  # The requests in flight still get their replies.
             response.closes = False
         if head.asks_for_pipelining and head.keep_alive and not response.closes:
             response.head += _ANNOUNCEMENT
@@ -339,6 +347,11 @@ class Lane(asyncio.Protocol):
         self._is_over, self._buffer, self._at = True, b"", 0
         self._pipeline.waiting.clear()
 
+    def fail(self, error: Exception) -> None:
+        """End this connection for an unexpected error. The event loop does so itself for what the transport calls."""
+        self._end()
+        end_connection(self._transport, error)
+
     def _close_after(self, response: Response) -> None:
         self._write()
         self._end()
@@ -360,13 +373,14 @@ class Lane(asyncio.Protocol):
     def hand_over(self, request: Pipelined) -> None:
         """Hand the connection to aiohttp, beginning with ``request``, which is the only one in flight."""
         self._pipeline.forget(request)
-        if not self._transport.is_closing():
-            self._become_full(request.raw)
+        self._become_full(request.raw)
 
     def _become_full(self, first: bytes) -> None:
         unanswered = b"".join([first, *[each.raw for each in self._pipeline.waiting], self._buffer[self._at :]])
         self._write()
         self._end()
+        if self._transport.is_closing():  # Even the write above may find the client gone. aiohttp needs it open.
+            return
         self._lanes.open.discard(self)
         full = self._lanes.full()
         self._transport.set_protocol(full)

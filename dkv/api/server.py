@@ -185,6 +185,7 @@ class ApiServer:
             self._limits,
             self._clock,
             on_fatal=on_fatal,
+            errors=metrics.connection_errors,
             on_follower=on_follower,
             cors=self._cors,
             value_bytes_max=lambda: value_bytes_max(store.keys.system()),

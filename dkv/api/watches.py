@@ -35,6 +35,7 @@ from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
 from dkv.runtime import linux
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import contained, end_connection
 from dkv.slots import HOME
 from dkv.store.store import Store
 from dkv.watch.feed import Feed
@@ -66,14 +67,18 @@ class Stream(asyncio.Protocol):
         self.cohort: Cohort | None = None
 
     def write(self, data: bytes) -> bool:
-        if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
-            self._transport.write(data)
+        try:
+            if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
+                self._transport.write(data)
+        except Exception as error:
+            end_connection(self._transport, error)
         return self._is_writable
 
     def end(self, data: bytes) -> None:
         if not self._transport.is_closing():
-            self._transport.write(data)
-            self._transport.close()
+            with contained(self._transport):
+                self._transport.write(data)
+                self._transport.close()
 
     def abort(self) -> None:
         self._transport.abort()
@@ -162,6 +167,9 @@ class Streams:
         except DkvError as error:
             stream.end(end_event(error, retryable=error.retryable or isinstance(error, Compacted)))
         except TimeoutError:
+            stream.abort()
+        except Exception as error:
+            end_connection(None, error)
             stream.abort()
         else:
             del self._relayed[stream]

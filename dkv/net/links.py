@@ -24,6 +24,7 @@ from dkv.net.handshake import Acceptor, Dialler, HandshakeRefused, Refusal
 from dkv.net.options import Options
 from dkv.runtime import linux
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import end_connection
 
 OnFrame = Callable[[str, int, bytes], None]
 
@@ -101,7 +102,15 @@ class Link(asyncio.Protocol):
 
     def writer(self) -> Callable[[bytes], None]:
         """Return the function that writes to the transport. Links with injected faults override this."""
-        return self._transport.write
+        return self._write_if_open
+
+    def _write_if_open(self, data: bytes) -> None:
+        """Write, and never raise: the callers are Raft's turn and the timer that pings all links."""
+        try:
+            if not self._transport.is_closing():
+                self._transport.write(data)
+        except Exception as error:
+            end_connection(self._transport, error)
 
     def data_received(self, data: bytes) -> None:
         if self.ended is not None:
@@ -211,7 +220,7 @@ class Outbound(Link):
         if self._transport.get_write_buffer_size() + len(data) > self._options.send_queue_bytes_max:
             self.abort(f"its send queue exceeded {self._options.send_queue_bytes_max} bytes")
             return False
-        self._transport.write(data)
+        self._write_if_open(data)
         self.sent_bytes += len(data)
         self.sent_frames += len(frames)
         return True

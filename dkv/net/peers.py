@@ -29,6 +29,7 @@ from dkv.net.shaped import ShapedOutbound
 from dkv.protocol.addresses import loopback_source
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import contained
 from dkv.runtime.tls import NoTls, TlsRefused, between_nodes
 
 if TYPE_CHECKING:
@@ -117,7 +118,8 @@ class Sender:
             await asyncio.wait(after)
         try:
             while not self._retired:
-                await self._dial()
+                with contained(None):
+                    await self._dial()
                 self.state = LinkState.WAITING
                 await self._wait(self._backoff.delay_s())
         finally:

@@ -26,6 +26,7 @@ from dkv.net.handshake import Acceptor, Dialler
 from dkv.net.links import ACK, PING, Inbound, Link, OnFrame, Outbound, Owner
 from dkv.net.options import Options
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import contained
 
 READ_AHEAD_BYTES = 8 * 1024 * 1024
 """How many bytes a slow receiving lane may hold before reading pauses and TCP holds the rest. It equals Raft's default
@@ -97,12 +98,13 @@ class _Shaped(Link):
             self._update_reading()
 
     def _take_out(self, call: Callable[[], object]) -> None:
-        call()
+        with contained(self._transport):
+            call()
         self._update_reading()
 
     def _wire(self, data: bytes) -> None:
-        if not self._gone and not self._finished and not self._transport.is_closing():
-            self._transport.write(data)
+        if not self._gone and not self._finished:
+            self._write_if_open(data)
 
     def writer(self) -> Callable[[bytes], None]:
         return self._write_stream

@@ -17,6 +17,7 @@ from dkv.net.handshake import MESSAGE_BYTES_MAX, NONCE_BYTES, Acceptor, Dialler,
 from dkv.net.peers import split_address
 from dkv.runtime import transports
 from dkv.runtime.certificates import Certificates
+from dkv.runtime.connection_errors import contained
 from dkv.runtime.tls import NoTls, between_nodes
 
 HELLO_S = 1.0
@@ -41,19 +42,18 @@ async def callers(listener: socket.socket, me: str, tls: Certificates | None = N
 
 async def _hello(caller: socket.socket, me: str, tls: Certificates | None) -> tuple[str, str]:
     caller.setblocking(False)
-    reader, writer = await _open(tls, dials=False, sock=caller)
     # No cluster's id is empty, so every caller that speaks the protocol is refused with WRONG_CLUSTER.
     handshake = Acceptor("", None, me, secrets.token_bytes(NONCE_BYTES))
-    try:
-        async with asyncio.timeout(HELLO_S):
-            while data := await reader.read(MESSAGE_BYTES_MAX):
-                handshake.feed(data)
-    except HandshakeRefused as refused:
-        with suppress(ConnectionResetError):
+    with contained(None), suppress(OSError):  # This includes the timeout.
+        reader, writer = await _open(tls, dials=False, sock=caller)
+        try:
+            async with asyncio.timeout(HELLO_S):
+                while data := await reader.read(MESSAGE_BYTES_MAX):
+                    handshake.feed(data)
+        except HandshakeRefused as refused:
             transports.write(writer, refused.reply)
-    except (OSError, TimeoutError):
-        pass
-    writer.close()
+        finally:
+            writer.close()
     return handshake.claimed, handshake.claimed_cluster
 
 

@@ -63,6 +63,7 @@ from dkv.node.listeners import Listeners, listen
 from dkv.node.mending import Mending, former_self
 from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
 from dkv.node.status import DAMAGED, Components, NodeOperations
+from dkv.node.unhandled import handle_unhandled
 from dkv.node.wiring import Wiring
 from dkv.protocol import cluster_header
 from dkv.protocol.addresses import Address, loopback_source, parse_address
@@ -187,7 +188,9 @@ class Node:
 
         Returns True if a new ``Node`` with the same configuration is to follow, to mend itself or join another cluster.
         """
-        self._stopped = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(partial(handle_unhandled, self._metrics.connection_errors, die))
+        self._stopped = loop.create_future()
         self._handle_signals()
         try:
             await self._open_fault_port()

@@ -9,13 +9,12 @@ import os
 import resource
 import socket
 from contextlib import suppress
-from typing import Any
 
 import uvloop
 
 from dkv.cluster import set_aside
 from dkv.config import Config
-from dkv.errors import FatalError, StartupError, die
+from dkv.errors import StartupError
 from dkv.net.door import LISTEN_BACKLOG, bind
 from dkv.raft.data_directory import check_access
 from dkv.runtime import logs
@@ -81,21 +80,8 @@ async def _node(config: Config, raft: socket.socket | None) -> None:
 
     gc.freeze()
     gc.enable()
-    asyncio.get_running_loop().set_exception_handler(_unhandled)
     node = Node(config, raft)
     while await node.run():
         node = Node(config, before=node)
         gc.unfreeze()  # The previous node's frozen state is garbage now.
         gc.collect()
-
-
-def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    # Errors in callbacks and unawaited tasks would otherwise go unnoticed. A broken invariant ends the node here too.
-    error = context.get("exception")
-    if isinstance(error, FatalError | AssertionError):
-        die(error)
-    if isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":
-        # A peer died during one of our HTTPS requests. The request itself fails too, so logging is enough.
-        logging.getLogger(__name__).info("a connection broke: %s", error)
-        return
-    logging.getLogger(__name__).error("unhandled: %s", context.get("message", error), exc_info=error)

@@ -33,6 +33,8 @@ REMIND_S_MAX: Final = 3600.0
 REMINDERS_MAX: Final = 256
 """How many conditions ``Reminders`` tracks before it forgets the oldest. Outside traffic can cause any number."""
 
+LINES_PER_SECOND: Final = 10
+
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "dropped", "taskName"}
 """The attributes of every log record. Any other came from ``extra``, and becomes a field."""
 
@@ -54,6 +56,33 @@ class Reminders:
             del self._schedule[next(iter(self._schedule))]
         self._schedule[what] = (now + pause_s, min(2 * pause_s, REMIND_S_MAX))
         return True
+
+
+class Complaints:
+    """A rate-limited log for slow, failed (5xx) and denied requests, with at most ``LINES_PER_SECOND`` lines a second.
+
+    An election under load causes thousands of 503s per second, and logging each would prolong the election. The next
+    line that is written says how many were suppressed. The metrics count all requests.
+    """
+
+    def __init__(self, logger: logging.Logger) -> None:
+        self._logger = logger
+        self._second = 0
+        self._written = 0
+        self._suppressed = 0
+
+    def note(self, now: float, level: int, event: str, error: BaseException | None = None, **fields: object) -> None:
+        """Log a line with these ``fields`` and the traceback of ``error``, unless this second has had enough lines."""
+        if int(now) != self._second:
+            self._second, self._written = int(now), 0
+        if self._written >= LINES_PER_SECOND:
+            self._suppressed += 1
+            return
+        self._written += 1
+        if self._suppressed:
+            fields["suppressed"] = self._suppressed
+            self._suppressed = 0
+        self._logger.log(level, event, exc_info=error, extra=fields)
 
 
 class LineFormatter:

@@ -26,6 +26,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from dkv.runtime.connection_errors import ConnectionErrors
 from dkv.runtime.counters import Distribution, RouteMeter
 
 
@@ -221,6 +222,7 @@ class Metrics:
         self.eventloop_lag = Distribution()
         self.refused_connections = 0
         """The number of refused client connections. The code that refuses one increments it."""
+        self.connection_errors = ConnectionErrors()
         self.anonymous_requests = 0
         self.plain_requests = 0
         self._build = {"version": version, "python": platform.python_version()}
@@ -319,6 +321,11 @@ class Metrics:
             "dkv_http_connections_refused",
             "Clients turned away because the node had as many connections as it can hold.",
             value=self.refused_connections,
+        )
+        yield CounterMetricFamily(
+            "dkv_connection_errors",
+            "Unexpected exceptions that ended a connection, on any port. Each is a bug.",
+            value=self.connection_errors.count,
         )
         yield from _of(self, (), _OPEN_DOOR_COUNTERS)
         yield GaugeMetricFamily(

@@ -24,6 +24,7 @@ from typing import Any, Final, cast
 from mypy_extensions import mypyc_attr
 
 from dkv.runtime.certificates import Certificates, explain
+from dkv.runtime.connection_errors import end_connection
 
 HELLO: Final = b"\x16"
 """The first byte of every TLS connection (RFC 8446 §5.1). Neither HTTP nor dkv's peer protocol begins with it."""
@@ -89,17 +90,15 @@ class Pacer:
     def _read(self) -> None:
         readers, self._readers = self._readers, []
         for layer in readers:
-            layer.decrypt()
-        self._deliver(readers)
-
-    def _deliver(self, readers: list[TlsLayer]) -> None:
-        for place, layer in enumerate(readers):
+            try:
+                layer.decrypt()
+            except Exception as error:
+                layer.fail(error)
+        for layer in readers:
             try:
                 layer.deliver()
-            except Exception:  # As in the event loop itself, a protocol's error closes only its own connection.
-                layer.abort()
-                asyncio.get_running_loop().call_soon(self._deliver, readers[place + 1 :])
-                raise
+            except Exception as error:
+                layer.fail(error)
 
     def add(self, step: Callable[[], None]) -> None:
         self._waiting.append(step)
@@ -153,6 +152,12 @@ class TlsLayer(asyncio.Protocol):
             self._handshake()
 
     def data_received(self, data: bytes) -> None:
+        try:
+            self._receive(data)
+        except Exception as error:
+            self.fail(error)
+
+    def _receive(self, data: bytes) -> None:
         if self._is_secure:
             if self._pacer is None or self._received or len(data) > RECORD_BYTES:
                 self._received += data
@@ -205,8 +210,11 @@ class TlsLayer(asyncio.Protocol):
 
     def _take_turn(self) -> None:
         if not self._raw.is_closing():
-            self._raw.resume_reading()
-            self._handshake()
+            try:
+                self._raw.resume_reading()
+                self._handshake()
+            except Exception as error:
+                self.fail(error)
 
     def _handshake(self) -> None:
         self._buffers.feed(self._received)
@@ -268,6 +276,12 @@ class TlsLayer(asyncio.Protocol):
             if not self._raw.is_closing():
                 with suppress(RuntimeError):  # Nothing can be written after ``write_eof``.
                     self._raw.write(data)
+
+    def fail(self, error: Exception) -> None:
+        """End this connection for an unexpected error, and leave nothing of it in the buffers that others share."""
+        self._buffers.take_back()
+        self._buffers.drain()
+        end_connection(cast(asyncio.Transport, self), error)
 
     def _refuse(self, error: TlsRefused) -> None:
         self._error = error

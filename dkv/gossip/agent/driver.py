@@ -24,6 +24,7 @@ from dkv.gossip.wire.packets import Envelope
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.streams import StreamMessage
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import contained
 
 TIMER_SLACK_S: Final = 0.0015
 """The time added to each timer, because uvloop rounds to milliseconds and may fire up to 1.5 ms early. Without it, a
@@ -148,7 +149,8 @@ class Driver:
             self._links.receive(self._take_and_wake, data, source)
 
     def _take(self, data: bytes, source: Address) -> None:
-        self._kernel.receive_packet(data, source, self._clock.now())
+        with contained(None):
+            self._kernel.receive_packet(data, source, self._clock.now())
 
     def _take_and_wake(self, data: bytes, source: Address) -> None:
         if not self._closed:
@@ -173,5 +175,6 @@ class Driver:
             report: Callable[[float], None] = partial(self._kernel.stream_failed, request.stream, str(error))
         else:
             report = partial(self._kernel.stream_done, request.stream, answer)
-        report(self._clock.now())
+        with contained(None):
+            report(self._clock.now())
         self.wake()

@@ -19,6 +19,7 @@ from dkv.gossip.rpc.subscriptions import LogLine, LogTail
 from dkv.gossip.wire.particulars import Address
 from dkv.runtime import transports
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import contained, end_connection
 
 SESSIONS_MAX: Final = 64
 """The most connections at a time. ``serf monitor`` keeps one for days, other commands for milliseconds."""
@@ -88,13 +89,15 @@ class RpcPort:
     def deliver(self, event: KernelEvent, now: float) -> None:
         """Pass a kernel event to every session."""
         for connection in self._connections:
-            connection.session.deliver(event, now)
+            with contained(connection.transport):
+                connection.session.deliver(event, now)
             connection.news.set()
 
     def log(self, line: LogLine) -> None:
         """Pass a log line to every session, for ``serf monitor``."""
         for connection in self._connections:
-            connection.session.log(line)
+            with contained(connection.transport):
+                connection.session.log(line)
             connection.news.set()
 
     def _arrive(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -102,18 +105,21 @@ class RpcPort:
             self._tally.refused["rpc busy"] += 1
             writer.transport.abort()
             return
-        session = RpcSession(
-            self._kernel, log_tail=self._log_tail, stats=self._stats, token=self._token, own_tags=self._own_tags()
-        )
-        connection = _Connection(session, reader, writer)
-        self._connections.add(connection)
-        self._spawn(self._serve(connection))
+        with contained(writer.transport):
+            session = RpcSession(
+                self._kernel, log_tail=self._log_tail, stats=self._stats, token=self._token, own_tags=self._own_tags()
+            )
+            connection = _Connection(session, reader, writer)
+            self._connections.add(connection)
+            self._spawn(self._serve(connection))
 
     async def _serve(self, connection: _Connection) -> None:
         try:
             await connection.serve(lambda data: self._take(connection, data))
         except* OSError:
             pass  # the client went away
+        except* Exception as errors:
+            end_connection(connection.transport, errors)
         finally:
             self._connections.discard(connection)
             connection.abort()
@@ -126,12 +132,13 @@ class RpcPort:
 
     async def _resolve_join(self, connection: _Connection, pending_join: PendingJoin) -> None:
         addresses, failures = list[Address](), dict[str, str]()
-        for place in pending_join.places:
-            try:
-                addresses += await look_up(place, DEFAULT_PORT)
-            except NotFound as error:
-                failures[place] = str(error)
-        connection.session.looked_up(pending_join, addresses, failures, self._clock.now())
+        with contained(connection.transport):
+            for place in pending_join.places:
+                try:
+                    addresses += await look_up(place, DEFAULT_PORT)
+                except NotFound as error:
+                    failures[place] = str(error)
+            connection.session.looked_up(pending_join, addresses, failures, self._clock.now())
         connection.news.set()
         self._wake()
 
@@ -141,7 +148,7 @@ class _Connection:
 
     def __init__(self, session: RpcSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.session, self.news, self.over = session, asyncio.Event(), asyncio.Event()
-        self._reader, self._writer = reader, writer
+        self._reader, self._writer, self.transport = reader, writer, writer.transport
         self._written = asyncio.Event()
         writer.transport.set_write_buffer_limits(0)
 
@@ -152,7 +159,7 @@ class _Connection:
 
     def abort(self) -> None:
         """Close the connection at once."""
-        self._writer.transport.abort()
+        self.transport.abort()
         self.over.set()
 
     async def serve(self, take: Callable[[bytes], None]) -> None:

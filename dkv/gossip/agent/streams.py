@@ -20,6 +20,7 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.streams import StreamMessage, encode_stream
 from dkv.protocol.addresses import is_wildcard
 from dkv.runtime import transports
+from dkv.runtime.connection_errors import end_connection
 
 DIALS_MAX: Final = 64
 """The maximum number of outgoing connections at a time; others wait within their deadlines. It equals the number of
@@ -66,6 +67,9 @@ class Dialling:
             raise NoAnswer(f"its answer was not understood: {bad}") from None
         except TooLarge as error:
             raise NoAnswer(str(error)) from None
+        except Exception as error:
+            end_connection(None, error)
+            raise NoAnswer("this node met an error of its own") from None
 
     async def _exchange(self, request: StreamRequest) -> StreamMessage:
         envelope = self._get_envelope()
@@ -153,6 +157,8 @@ class Listening:
             self._refused("answer", source, str(error))
         except OSError:
             self._tally.refused["connection"] += 1
+        except Exception as error:
+            end_connection(writer.transport, error)
         finally:
             self._writers.pop(writer, None)
             if not writer.is_closing():

@@ -8,6 +8,7 @@ import pytest
 
 from dkv import errors
 from dkv.errors import LeaderHint, Outcome
+from dkv.kv.state_machine import KeyValue
 
 pytestmark = pytest.mark.asyncio
 
@@ -107,6 +108,7 @@ async def test_allow_lists_the_methods(start_edge: Any) -> None:
         assert (await edge.ask("POST", "/v1/kv/a")).headers["Allow"] == "DELETE, GET, HEAD, PATCH, PUT"
 
 
+@pytest.mark.breaks_connections
 async def test_a_bug_is_a_500_of_unknown_outcome_and_is_logged(
     start_edge: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -123,7 +125,13 @@ async def test_a_bug_is_a_500_of_unknown_outcome_and_is_logged(
     assert vars(logged[0])["request_id"] == written.body["request_id"]
 
 
-@pytest.mark.parametrize("error", [AssertionError("two leaders"), errors.FatalError("disk lied")])
+def failed_assertion_of_the_state() -> AssertionError:
+    with pytest.raises(AssertionError) as caught:
+        KeyValue().apply(0, b"")
+    return caught.value
+
+
+@pytest.mark.parametrize("error", [failed_assertion_of_the_state(), errors.FatalError("disk lied")])
 async def test_a_broken_invariant_ends_the_process(
     start_edge: Any, error: BaseException, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -1,0 +1,38 @@
+"""The exception handler of a node's event loop, which decides whether an error ends a connection or the process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant, modules_of
+
+_SERVING: Final = ("aiohttp.", "asyncio.streams", "dkv.api.", "dkv.net.links", "dkv.net.shaped", "dkv.runtime.tls")
+"""The modules whose timers and tasks work for connections. The loop names no transport with their errors."""
+
+log = logging.getLogger(__name__)
+
+
+def handle_unhandled(
+    errors: ConnectionErrors,
+    on_fatal: Callable[[BaseException], None],
+    loop: asyncio.AbstractEventLoop,
+    context: dict[str, Any],
+) -> None:
+    """Handle an error of a callback, of a task that nobody awaits, or from ``end_connection``."""
+    error, transport = context.get("exception"), context.get("transport")
+    if error is not None and is_broken_invariant(error):
+        on_fatal(error)
+    elif isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":
+        # A peer died during one of our HTTPS requests. The request itself fails too, so logging is enough.
+        log.info("a connection broke: %s", error)
+    elif error is not None and ("transport" in context or any(name.startswith(_SERVING) for name in modules_of(error))):
+        errors.note(loop.time(), error)
+        if transport is not None:
+            transport.abort()
+    elif isinstance(error, AssertionError):
+        on_fatal(error)
+    else:
+        log.error("unhandled: %s", context.get("message", error), exc_info=error)

@@ -1,0 +1,74 @@
+"""What a node does with an exception that no code expects while it serves a connection: it ends that connection.
+
+Code that works for one connection passes such an exception to ``end_connection``, which tells the event loop's
+exception handler. The node's handler (``dkv.node.unhandled``) counts and logs it. A hang-up or a malformed request is
+expected, and is not counted.
+
+Invariant: a broken invariant of Raft, pysyncobj, the log or the state ends the process, also beneath a request. The
+traceback shows whose assertion has failed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from dkv.errors import FatalError
+from dkv.runtime.logs import Complaints
+
+MESSAGE: Final = "an error has ended a connection"
+
+_OURS: Final = ("dkv.", "pysyncobj.")
+_WITHOUT_DATA: Final = ("dkv.api.", "dkv.net.", "dkv.gossip.", "dkv.faults.", "dkv.protocol.", "dkv.runtime.")
+"""The packages that hold nothing of the log or the state. An assertion of any other, also of a new one, is fatal."""
+
+
+def modules_of(error: BaseException) -> list[str]:
+    """Return the names of the modules that ``error`` has passed through, compiled ones included."""
+    return [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+
+
+def is_broken_invariant(error: BaseException) -> bool:
+    """Whether an error that was caught at a connection leaves the node's data in doubt, so that the node must end."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_broken_invariant, error.exceptions))
+    if isinstance(error, AssertionError):
+        return any(name.startswith(_OURS) and not name.startswith(_WITHOUT_DATA) for name in modules_of(error))
+    return isinstance(error, FatalError)
+
+
+def end_connection(transport: asyncio.WriteTransport | None, error: BaseException) -> None:
+    """Report an unexpected error and abort its connection. ``transport`` is None if there is none to abort."""
+    if not isinstance(error, ConnectionError):
+        context = {"message": MESSAGE, "exception": error, "transport": transport}
+        asyncio.get_running_loop().call_exception_handler(context)
+    if transport is not None:
+        transport.abort()
+
+
+@contextmanager
+def contained(transport: asyncio.WriteTransport | None) -> Iterator[None]:
+    """Pass any error of the block to ``end_connection``. Code that runs for each request uses the cheaper ``try``."""
+    try:
+        yield
+    except Exception as error:
+        end_connection(transport, error)
+
+
+class ConnectionErrors:
+    """Counts a node's unexpected errors of connections, and logs them at a bounded rate.
+
+    The rate is their own, so that a flood of other lines cannot hide the first one.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._complaints = Complaints(logging.getLogger("dkv.connections"))
+
+    def note(self, now: float, error: BaseException, **fields: object) -> None:
+        self.count += 1
+        self._complaints.note(now, logging.ERROR, "internal error", error, connection_errors=self.count, **fields)
