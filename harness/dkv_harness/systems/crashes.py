@@ -25,6 +25,8 @@ They stand for a clean exit, SIGTERM before its handler was installed, SIGKILL a
 after SIGTERM.
 """
 ASSERTION = "AssertionError"
+CONNECTION_ERROR = '"connection_errors":'
+"""Marks the line that dkv logs when ``dkv_connection_errors_total`` rises. Unlike the metric, it outlives a kill."""
 DAMAGE, REPLACED = "damage", "replaced"
 DISK_ERRORS = "disk errors"
 """A cause for ``Armed``: a failed or full disk, in a system whose reaction is unknown. Any exit is then accepted."""
@@ -115,7 +117,9 @@ def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits:
         yield f"{life.node} {ending}"
     for line in log[life.start : life.end].decode(errors="replace").splitlines():
         wrong = sign(line)
-        if wrong is not None and not (("disk" in by or may_end) and ASSERTION not in wrong):
+        if wrong is not None and not (
+            ("disk" in by or may_end) and ASSERTION not in wrong and CONNECTION_ERROR not in line
+        ):
             yield f"{life.node} logged: {wrong}"
             return
 
