@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, settings
 
 import dkv
 from tests import loopback
+from tests.connection_errors import connection_errors, node_logs  # noqa: F401 - fixtures of every test
 
 ONE_WORKER = "slow"
 """The xdist group of the slow tests where the workers share their ports: two clusters must not meet on a port."""

@@ -1,6 +1,7 @@
 """Tokens, and a client's hold on its cluster, on every route and both ways through HTTP."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -52,6 +53,7 @@ async def test_every_route_asks_for_a_token(start_edge, header, guards_probes):
 
 async def test_the_cluster_itself_is_for_admins(start_edge):
     async with start_edge(policy=policy()) as edge:
+        edge.server.serve_watches(Mock(**{"begin.side_effect": NoLeader("This store has no changes to watch.")}))
         made = await edge.ask("PUT", "/v1/tokens/all", {"write": [""]}, **ROOT)
         assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
             *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),
