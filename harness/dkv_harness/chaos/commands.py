@@ -151,6 +151,8 @@ def _lines(progress: Progress) -> Any:
 
 
 NODES = 5
+ROUGH = "rough"
+"""The word of ``--faults`` for rough callers. They are clients for the whole run, and so no kind of fault."""
 REFUSED_SETTING = "--setting names something that the nodes refuse"
 REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
 """Matches the log line in which etcd, NATS, PostgreSQL or Redis refuses a setting."""
@@ -340,12 +342,15 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     if adapter is not None:
         registry.check_count(system, adapter, nodes)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS)
-    is_everything = EVERYTHING in map(str.strip, options["faults"].split(","))
+    words = [word.strip() for word in options["faults"].split(",")]
+    if ROUGH in words and adapter is not None:
+        raise UsageError(f"--faults {ROUGH}: rough callers speak dkv's HTTP API, which {system} does not")
+    is_everything, faults = EVERYTHING in words, ",".join(word for word in words if word != ROUGH)
     return draw(
         seed=seed,
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=_means(system, setting).kinds(options["faults"], nodes, setting.layout, seed),
+        kinds=_means(system, setting).kinds(faults, nodes, setting.layout, seed),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
@@ -354,6 +359,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         every_s=options["every_s"],
         lasting_s=options.get("lasting_s"),
         default_clients=adapter is None and is_everything and is_plain(options["workload"]),
+        rough_callers=adapter is None and (is_everything or ROUGH in words),
         without=lacking(adapter, options["workload"]) if adapter else (),
     )
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -22,6 +23,7 @@ from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
+from dkv_harness.experiment.means import clocks_of
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import Target
@@ -29,7 +31,7 @@ from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.faults.shards import AddGroup
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import pair
-from dkv_harness.history.records import Assumption, Validity, Verdict
+from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import Plan, PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown
@@ -87,6 +89,14 @@ class Controller(Protocol):
         """Called when all faults are healed. The clients stop when this returns or the plan's duration is over."""
 
 
+def wrong_clock_spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -> list[tuple[float, float]]:
+    """Return when a monotonic clock may have been wrong: from each such fault's planned start until it was over."""
+    over = (each for each in records if each.phase is Phase.HEAL or (each.phase, each.fired) == (Phase.INJECT, False))
+    ends_s = {record.fault: record.ended_s for record in over}
+    wrong = (fault for fault in faults if "monotonic" in clocks_of([fault.kind]))
+    return [(fault.start_s, ends_s.get(fault.number, math.inf)) for fault in wrong]
+
+
 class Run:
     """Executes one plan against a target and produces the verdict.
 
@@ -121,7 +131,7 @@ class Run:
         recorder.listeners = (*recorder.listeners, self._last_write)
         self._nemesis = Nemesis(world, plan.seed, clock, experiment.record_fault)
         self._clients = Clients(recorder, plan.model, target.client, plan.timeout_s, plan.duration_s, experiment.known)
-        self._clients.own_client = self._default_client
+        self._clients.own_client = self._own_client
         self._default_clients: DefaultClients | None = None
         self._assumptions: list[Assumption] = []
         self._readers: set[asyncio.Task[list[str]]] = set()
@@ -137,8 +147,11 @@ class Run:
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
         if target.shards and (target.shards.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
-            self._audit = audit = ShardAudit(target.shards, files.path, clock, plan.duration_s)
-            experiment.order.by_key, experiment.own_violations = True, lambda: audit.violations
+            self._audit = ShardAudit(target.shards, files.path, clock, plan.duration_s)
+            experiment.order.by_key = True
+        experiment.own_violations = self._own_violations
+        if target.leases is not None:
+            target.leases.clock = clock
         self._backups: BackupTaker | None = None
         if backups and target.backups is not None:
             self._backups = BackupTaker(target.backups, world, plan, backups, files.path, clock)
@@ -211,7 +224,17 @@ class Run:
         await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
         nemesis.cancel()
 
-    def _default_client(self, number: int) -> Client | None:
+    def _own_violations(self) -> list[Check]:
+        return [*(self._audit.violations if self._audit else ()), *self._lease_checks()]
+
+    def _lease_checks(self) -> list[Check]:
+        if self._target.leases is None:
+            return []
+        return [self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults))]
+
+    def _own_client(self, number: int) -> Client | None:
+        if self._target.rough_client is not None and self._plan.is_rough(number):
+            return self._target.rough_client(self._plan.timeout_s, f"dkv-rough {self._plan.seed} {number}")
         if self._target.default_clients is None or not self._plan.has_defaults(number):
             return None
         self._default_clients = self._default_clients or self._target.default_clients()
@@ -257,7 +280,7 @@ class Run:
             self._assumptions.append(assumptions.pace(planned, len(due)))
         for record in assumptions.not_begun(due):
             experiment.record_fault(record)
-        own = self._audit.checks() if self._audit else []
+        own = [*(self._audit.checks() if self._audit else ()), *self._lease_checks()]
         if self._pipelines is not None:
             own.append(self._pipelines.check())
         # A stopped run has found a violation already, and was too short to inject all its faults.

@@ -130,7 +130,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     default="all",
     show_default=True,
     help="Families and kinds, with commas; see `doctor`. `everything` adds the families `clients`, `resets` and "
-    "`slow` to `all`, and for another system its disks, links and clocks.",
+    "`slow` to `all`, for dkv `rough` callers, and for another system its disks, links and clocks.",
 )
 @click.option(
     "--workload",

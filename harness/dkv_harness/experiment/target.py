@@ -7,10 +7,12 @@ import math
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import cast
 
+from dkv_harness.checker.leases import Leases
 from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
@@ -31,9 +33,10 @@ from dkv_harness.systems.adapted_watch import AdaptedWatches
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
-from dkv_harness.systems.dkv_client import DkvClient, MakeClient
+from dkv_harness.systems.dkv_client import MakeClient
 from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
+from dkv_harness.systems.dkv_rough import RoughClient, RoughLockClient, RoughTxnClient
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.maelstrom import Maelstrom
 from dkv_harness.systems.maelstrom_links import CarriedLinks
@@ -81,6 +84,9 @@ class Target:
     packet_effects: Callable[[Link], int] | None = None
     kernel: Kernel | None = None
     default_clients: Callable[[], DefaultClients] | None = None
+    rough_client: Callable[[float, str], Client] | None = None
+    """Makes a client of the workload that is a rough caller, from a timeout in seconds and a seed."""
+    leases: Leases | None = None
     own_system: AdaptedSystem | None = None
     """The same object as ``system``, if its adapter is the user's own. The verdict then suggests adapter settings."""
     for_workload: Callable[[Client], Client] = lambda client: client
@@ -160,8 +166,8 @@ def build(
             layout=layout,
             fuse=fuse,
         )
-        dkv.make_client, dkv.writeback_s = _maker(workload), writeback_s or math.inf
-        return dkv_target(dkv)
+        dkv.writeback_s = writeback_s or math.inf
+        return _dkv_target_for(workload, dkv)
     if layout != ONE_GROUP:
         raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
     if tls or tokens:
@@ -244,13 +250,26 @@ def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
 
 def is_plain(workload: str) -> bool:
     """Whether dkv's clients do this workload by get, set and delete alone."""
-    return _maker(workload) is DkvClient
+    return workload not in ("lock", "store", *BY_TRANSACTIONS)
 
 
-def _maker(workload: str) -> MakeClient:
+def _dkv_target_for(workload: str, system: DkvSystem) -> Target:
+    """Make the ``Target`` of a dkv cluster with the workload's kinds of clients."""
+    rough: MakeClient = RoughClient
+    leases = None
     if workload == "lock":
-        return partial(LockClient, FencedRegisters())
-    return TxnClient if workload in ("store", *BY_TRANSACTIONS) else DkvClient
+        registers = FencedRegisters()
+        system.make_client, rough = partial(LockClient, registers), partial(RoughLockClient, registers)
+        leases = registers.leases
+    elif not is_plain(workload):
+        system.make_client, rough = TxnClient, RoughTxnClient
+
+    def rough_client(timeout_s: float, seed: str) -> Client:
+        client = cast(RoughClient, system.client(timeout_s, rough))
+        client.rng.seed(seed)
+        return client
+
+    return replace(dkv_target(system), rough_client=rough_client, leases=leases)
 
 
 def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:

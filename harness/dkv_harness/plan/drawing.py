@@ -24,7 +24,7 @@ from dkv_harness.faults.process import Pause
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
-from dkv_harness.plan.plan import DEFAULTS_EVERY, Plan, PlannedOperation, described
+from dkv_harness.plan.plan import DEFAULTS_EVERY, ROUGH_EVERY, Plan, PlannedOperation, described
 
 if TYPE_CHECKING:
     import random
@@ -71,6 +71,10 @@ STRANDED_S, STRANDED_CHAOS_S_MIN = 24.0, 40.0
 """A run with watchers begins with a follower cut off for STRANDED_S, if its faults span at least STRANDED_CHAOS_S_MIN.
 
 A watcher may lag for 15 s before that counts as a violation, and no other fault lasts so long.
+"""
+OUTLASTING_S, OUTLASTING_EVERY_S = 3.5, 20
+"""In the lock workload dkv's leader is paused for OUTLASTING_S at this interval. That outlasts an election and a lock,
+which few drawn pauses do, and leaves room for total outages in between.
 """
 
 
@@ -299,13 +303,14 @@ def draw(
     without: Collection[str] = (),
     lasting_s: float | None = None,
     default_clients: bool = False,
+    rough_callers: bool = False,
 ) -> tuple[Plan, list[PlannedOperation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
     ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings`` replace
     the nodes' drawn settings, ``every_s`` the drawn pace of faults, and ``lasting_s`` their drawn durations.
     ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
-    settings of dkv's Python clients.
+    settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.
@@ -317,10 +322,7 @@ def draw(
     chaos_s = milli(duration_s - quiet_s)
     if every_s is None:
         faults_mix = draw_mix(for_faults, kinds, chaos_s)
-        fixed = _stranding(workload, kinds, chaos_s)
-        faults = schedule(for_faults, faults_mix, ClusterShape(nodes), chaos_s, fixed, lasting_s)
-        if system != "dkv" and lasting_s is None:  # The drawn durations outlast only dkv's fast elections.
-            faults = until_failovers(faults, chaos_s)
+        faults = _mixed(for_faults, faults_mix, ClusterShape(nodes), chaos_s, lasting_s, system, workload, kinds)
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
         faults = steady_schedule(for_faults, kinds, ClusterShape(nodes), chaos_s, every_s, lasting_s)
@@ -328,6 +330,7 @@ def draw(
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
     pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}
     pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
+    pace |= {ROUGH_EVERY: 4} if rough_callers else {}
     plan = Plan(
         seed=seed,
         system=system,
@@ -344,6 +347,27 @@ def draw(
         operations=described(drawn),
     )
     return plan, drawn
+
+
+def _mixed(
+    rng: random.Random,
+    mix: Mix,
+    cluster: ClusterShape,
+    chaos_s: float,
+    lasting_s: float | None,
+    system: str,
+    workload: str,
+    kinds: Sequence[str],
+) -> tuple[Fault, ...]:
+    """Schedule the faults of ``mix`` around those that the workload needs."""
+    fixed = _stranding(workload, kinds, chaos_s)
+    if (system, workload) == ("dkv", "lock") and Pause.name in kinds and cluster.spare and lasting_s is None:
+        starts_s = range(1, int(chaos_s - OUTLASTING_S), OUTLASTING_EVERY_S)
+        fixed += [_placed(Draft(OUTLASTING_S, ("leader",)), Pause.name, 1, float(at), OUTLASTING_S) for at in starts_s]
+    faults = schedule(rng, mix, cluster, chaos_s, fixed, lasting_s)
+    if system != "dkv" and lasting_s is None:  # The drawn durations outlast only dkv's fast elections.
+        return until_failovers(faults, chaos_s)
+    return faults
 
 
 def _stranding(workload: str, kinds: Sequence[str], chaos_s: float) -> list[Fault]:

@@ -66,6 +66,7 @@ WORKLOADS: dict[str, Workload] = {
             "read": (0.1, 0.3),
             "scan": (0.1, 0.2),
             "delete-prefix": (0.02, 0.08),
+            "batch": (0.15, 0.3),
         },
         keys=(3, 6),
         operations=(60, STORE_OPERATIONS_MAX),
@@ -161,7 +162,7 @@ def _take(rng: random.Random, slots: list[_Slot], fresh: Callable[[], _Slot]) ->
 def _value(f: str, number: int) -> str | int | None:
     if f == "increment":
         return 1 + number % 3
-    return f"v{number}" if f in ("write", "cas", "append", "add", "txn", "transfer") else None
+    return f"v{number}" if f in ("write", "cas", "append", "add", "txn", "batch", "transfer") else None
 
 
 def clients_for(rate: float) -> int:

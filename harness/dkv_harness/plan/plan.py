@@ -21,6 +21,8 @@ FORMAT = "dkv-plan"
 VERSION = 1
 DEFAULTS_EVERY = "default_clients_every"
 """The key in ``Plan.mix`` whose value ``n`` means that every n-th client has default settings (``has_defaults``)."""
+ROUGH_EVERY = "rough_callers_every"
+"""The same for rough callers (``is_rough``). A plan without it has none."""
 
 
 class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):
@@ -86,6 +88,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def has_defaults(self, client: int) -> bool:
         """Whether the client of this number uses dkv's Python clients with their default settings."""
         every = 1 if self.workload == "client" else self.mix.get(DEFAULTS_EVERY)
+        return every is not None and client % int(every) == 0
+
+    def is_rough(self, client: int) -> bool:
+        """Whether the client of this number is a rough caller, which speaks plain HTTP and breaks connections off."""
+        every = self.mix.get(ROUGH_EVERY)
         return every is not None and client % int(every) == 0
 
 

@@ -2,16 +2,20 @@
 
 A change takes the lock named after its register, reads the register, pauses, and then writes based on what it read. As
 long as one client at a time holds the lock, the history is linearizable. If two held it at once, one would overwrite a
-value that it has not seen, and the checker would find no valid order.
+value that it has not seen, and the checker would find no valid order. Holders rarely meet in so short a pause, so
+``dkv_harness.checker.leases`` also compares the times that dkv has promised them.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
 
-from dkv.client import DkvError, LockLost
+from dkv.client import DkvError, LockLost, locks
+from dkv_harness.checker.leases import Lease, Leases
 from dkv_harness.system import Mismatch, NotApplied, Version
 from dkv_harness.systems.dkv_client import DkvClient, as_outcome
 
@@ -30,6 +34,8 @@ class FencedRegisters:
     def __init__(self) -> None:
         self._registers: dict[str, Version] = {}
         self._tokens = count(1)
+        self.leases = Leases()
+        """What the holders of the registers' locks were promised."""
 
     def get(self, key: str) -> Version:
         return self._registers.get(key, ABSENT)
@@ -69,13 +75,10 @@ class LockClient(DkvClient):
         """
         done: tuple[Version, Version] | None = None
         try:
-            async with (
-                asyncio.timeout(self._timeout_s),
-                self._client.lock(f"of {key}", ttl=TTL_S, timeout=self._timeout_s) as lock,
-            ):
+            async with self._holding(f"of {key}") as check:
                 seen = self._registers.get(key)
                 await asyncio.sleep(WORK_S)
-                lock.check()
+                check()
                 if token is not None and token != seen.token:
                     raise Mismatch("LOCK_MISMATCH", self.node)
                 done = seen, self._registers.put(key, value)
@@ -88,3 +91,17 @@ class LockClient(DkvClient):
                 raise NotApplied(code, self.node) from error
         assert done is not None, "a change neither succeeded nor failed"
         return done
+
+    @asynccontextmanager
+    async def _holding(self, name: str) -> AsyncIterator[Callable[[], None]]:
+        """Hold a lock, and record its promise. Yields a function that raises if the lock is no longer held."""
+        holder, sent_s, leases = locks.random_id(), locks.now(), self._registers.leases
+        async with (
+            asyncio.timeout(self._timeout_s),
+            self._client.lock(name, ttl=TTL_S, timeout=self._timeout_s) as lock,
+        ):
+            leases.grant(Lease(name, holder, lock.token, sent_s, locks.now(), lock.held_until))
+            try:
+                yield lock.check
+            finally:
+                leases.release(name, holder)

@@ -1,6 +1,6 @@
 """A client for dkv's transactions and scans, for the workloads ``store`` and ``txn``.
 
-``store`` uses transactions and scans directly. ``txn`` uses registers that are each stored in three keys. Every write
+``store`` uses them and batches directly. ``txn`` uses registers that are each stored in three keys. Every write
 sets the three keys to one value in one transaction. A read takes them from one page of a scan, or from one batch. So
 the testbed's checks of registers also check transactions: if a transaction took effect in part, or a page mixed two
 states, a read would see different values. It then returns them joined, which is a value that was never written.
@@ -12,7 +12,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, TypeVar
 
-from dkv.client import Answer, Delete, DkvError, Get, Item, Set, TxnFailed
+from dkv.client import Answer, Delete, DkvError, Get, Set, TxnFailed
+from dkv.client.txn import Txn
 from dkv_harness.history.requests import LOST
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Conflict, Transaction
@@ -43,28 +44,46 @@ class TxnClient(DkvClient):
         """Read ``keys``, which lie under ``prefix``, atomically. Calls alternate between a scan's page and a batch."""
         if next(self._turns) % 2:
             return await self.versions(keys)
-        self.node = None  # a page does not say which node served it
-        items = await self._do(self._scan(prefix))
-        return [Version(str(items[key].value), items[key].revision) if key in items else ABSENT for key in keys]
+        found = dict(await self.page(prefix))
+        return [found.get(key, ABSENT) for key in keys]
 
     async def versions(self, keys: Sequence[str]) -> list[Version]:
         """Read these keys in one batch."""
 
         async def ask() -> list[Version]:
-            return [_version(answer) for answer in await self._client.batch([Get(key) for key in keys])]
+            return [_version(answer) for answer in await self._batch([Get(key) for key in keys])]
 
         return await self._do(ask())
 
-    async def _scan(self, prefix: str) -> dict[str, Item]:
-        return {item.key: item async for item in self._client.scan(prefix)}
+    async def batch(self, commands: Sequence[Sequence[str]]) -> list[list[Any]]:
+        """Send gets and writes as one batch, and return them with their results, both in the history's format.
+
+        A get whose answer was lost has no result, since it does not even say whether the key had a value.
+        """
+        self.node, results = None, list[list[Any]]()
+        answers = await self._do(self._batch([*map(_command, commands)]))
+        for (f, key, *value), answer in zip(commands, answers, strict=True):
+            if isinstance(answer, DkvError) and f != "r":
+                raise Unknown(answer.code, self.node)
+            if f == "w" or isinstance(answer, DkvError) or answer.is_lost:
+                results.append([f, key, *value])
+            else:
+                results.append([f, key, answer.val if f == "r" else answer.found])
+        return results
+
+    async def _batch(self, commands: Sequence[dict[str, Any]]) -> Sequence[Answer | DkvError]:
+        return await self._client.batch(commands)
+
+    def _txn(self) -> Txn[Any]:
+        return self._client.txn()
 
     async def write(self, key: str, value: str) -> Version:
-        done = await self._do(self._client.txn().then(*_sets(key, value)).commit())
+        done = await self._do(self._txn().then(*_sets(key, value)).commit())
         return Version(value, done.answers[0].revision)
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
         first = parts_of(key)[0]
-        txn = self._client.txn().compare(first, revision=expected.token)
+        txn = self._txn().compare(first, revision=expected.token)
         done = await self._do(txn.then(*_sets(key, value)).otherwise(Get(first)).commit())
         if not done:
             raise Mismatch(CAS_MISMATCH, self.node)
@@ -72,9 +91,9 @@ class TxnClient(DkvClient):
 
     async def delete(self, key: str) -> bool | None:
         parts = parts_of(key)
-        txn = self._client.txn().compare(parts[-1], exists=True)
+        txn = self._txn().compare(parts[-1], exists=True)
         done = await self._do(txn.then(*map(Delete, parts)).otherwise(Get(parts[0])).commit())
-        return done.succeeded
+        return bool(done)
 
     async def page(self, prefix: str, after: str = "", limit: int = PAGE_KEYS) -> list[tuple[str, Version]]:
         """Return the first page of a scan, which shows one state of the store."""
@@ -111,7 +130,7 @@ class TxnClient(DkvClient):
         return result
 
     async def _transact(self, asked: Mapping[str, Any], revisions: Mapping[str, int]) -> Transacted:
-        txn = self._client.txn().then(*map(_command, asked["then"]))
+        txn = self._txn().then(*map(_command, asked["then"]))
         if "else" in asked:
             txn = txn.otherwise(*map(_command, asked["else"]))
         for key, relation, value in asked.get("compare", ()):

@@ -132,6 +132,8 @@ def _store_call(operation: PlannedOperation, client: Client, known: Known) -> tu
                 known.order.acknowledged(before[key], key, version.token, client.node)
         return answer
 
+    if operation.f == "batch":
+        return f, Call(asked, lambda: client.batch(asked))
     if f == "scan":
         return f, Call(asked, scan, effect=False)
     return f, Call(asked, transact if f == "txn" else lambda: client.delete_prefix(asked))

@@ -1,4 +1,4 @@
-"""Draws the store workload's requests: transactions, scans and prefix deletions.
+"""Draws the store workload's requests: transactions, batches, scans and prefix deletions.
 
 Each key of the plan stands for four keys of the store (``NAMES``). The keys and commands of a request are seeded by the
 planned operation, so a replay sends the same ones. What a comparison expects depends on the run: it is the version that
@@ -34,6 +34,8 @@ def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str,
         return "scan", {"prefix": prefix, "after": after, "limit": rng.randint(1, 3)}, {}
     if operation.f == "delete-prefix":
         return "delete-prefix", root + rng.choice(PREFIXES), {}
+    if operation.f == "batch":  # Unless a command fails, a batch takes effect as a transaction without comparisons.
+        return "txn", _batch(rng, keys, str(operation.value)), {}
     if operation.f == "write":
         return "txn", {"then": [["w", key, operation.value] for key in rng.sample(keys, rng.randint(1, 3))]}, {}
     compare, revisions = [], {}
@@ -51,6 +53,15 @@ def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str,
     if rng.random() < 0.8:
         asked["else"] = _branch(rng, keys, f"{operation.value}e")
     return "txn", asked, revisions
+
+
+def _batch(rng: random.Random, keys: list[str], value: str) -> list[list[Any]]:
+    """Draw a batch that reads the keys which it changes. If a repetition reads anew, it finds its own writes."""
+    changed = rng.sample(keys, rng.randint(1, 2))
+    commands = [["d", key] if rng.random() < 0.3 else ["w", key, value] for key in changed]
+    commands += [["r", key] for key in (*changed, rng.choice(keys))]
+    rng.shuffle(commands)
+    return commands
 
 
 def _branch(rng: random.Random, keys: list[str], value: str) -> list[list[Any]]:

@@ -15,6 +15,8 @@ pytestmark = pytest.mark.asyncio
 class FakeClient:
     """``holds``: whether its locks keep anybody out. ``lost``: whether the holder loses them."""
 
+    token, held_until = 1, float("inf")
+
     def __init__(self, lock=None, lost=False, refuses=False):
         self.guard, self.lost, self.refuses = lock, lost, refuses
 
@@ -56,6 +58,7 @@ async def test_two_holders_at_once_are_seen(holds):
     both = [client(registers, lock=guard).cas("k", first, value) for value in "bc"]
     outcomes = await asyncio.gather(*both, return_exceptions=True)
     assert sum(isinstance(each, Version) for each in outcomes) == (1 if holds else 2)
+    assert registers.leases.check(()).validity == ("valid" if holds else "invalid")
 
 
 async def test_without_the_lock_nothing_is_changed():

@@ -1,0 +1,88 @@
+"""Checks that the times for which a lock was promised to two holders never overlap.
+
+An answer promises the lock until the time of sending plus its ``ttl`` and ``waited``, or until its holder sends the
+release. The promise begins with the grant, whose time no client sees. But fencing tokens tell the order of the grants.
+So it is also an overlap if an answer still promises time after a later grant was answered.
+
+Fencing tokens alone do not show this fault: they stay in order when a lock passes on too early.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from dkv_harness.history.records import Check, Validity
+
+NAME = "one holder at a time"
+ROUNDING_S = 0.003
+"""The end of a promise that is not judged. A node rounds three times to milliseconds between a grant and its expiry."""
+
+
+class Lease(NamedTuple):
+    """What one answer promised. All times are on one clock, which runs on while the testbed is suspended."""
+
+    lock: str
+    holder: str
+    token: int
+    sent_s: float
+    answered_s: float
+    until_s: float
+    node: str | None = None
+
+
+class Overlap(NamedTuple):
+    """A violation that was seen at ``time_s``, of requests that were sent from ``since_s`` on (the run's clock)."""
+
+    since_s: float
+    time_s: float
+    sentence: str
+
+
+class Leases:
+    """Hears of every grant, renewal and release when it happens. ``clock`` is the run's, and only dates overlaps."""
+
+    def __init__(self) -> None:
+        self.clock: Callable[[], float] = float
+        self._open: dict[str, dict[str, Lease]] = {}
+        self._newest: dict[str, Lease] = {}
+        self._overlaps: list[Overlap] = []
+        self._count = 0
+
+    def grant(self, lease: Lease) -> None:
+        """Judge an answer that has just arrived."""
+        now_s = lease.answered_s + ROUNDING_S
+        if lease.until_s <= now_s:
+            return
+        self._count += 1
+        holders, newest = self._open.setdefault(lease.lock, {}), self._newest.get(lease.lock, lease)
+        for other in holders.values():
+            if other.holder != lease.holder and other.until_s > now_s:
+                self._note(lease, other, f"was promised it for {other.until_s - lease.answered_s:.3f} s more")
+        if newest.token <= lease.token:
+            self._newest[lease.lock] = lease
+        elif newest.holder != lease.holder:
+            self._note(lease, newest, f"had got it {lease.answered_s - newest.answered_s:.3f} s before")
+        holders[lease.holder] = max(lease, holders.get(lease.holder, lease), key=lambda each: each.until_s)
+
+    def release(self, lock: str, holder: str) -> None:
+        """End a holder's promise. Call it before the release is sent."""
+        self._open.get(lock, {}).pop(holder, None)
+
+    def check(self, excused: Sequence[tuple[float, float]]) -> Check:
+        """Return the result so far. ``excused`` has the spans of time in which some node's clock was wrong."""
+        for overlap in self._overlaps:
+            if not any(start_s <= overlap.time_s and overlap.since_s <= end_s for start_s, end_s in excused):
+                return Check(name=NAME, validity=Validity.INVALID, sentence=overlap.sentence, time_s=overlap.time_s)
+        if not self._count:
+            return Check(name=NAME, validity=Validity.UNKNOWN, sentence="no lock was granted")
+        detail = {"promises": self._count, "overlaps_under_clock_faults": len(self._overlaps)}
+        return Check(name=NAME, validity=Validity.VALID, detail=detail)
+
+    def _note(self, lease: Lease, other: Lease, what: str) -> None:
+        sentence = (
+            f"{lease.node or 'a node'} promised lock {lease.lock!r} to token {lease.token} for the next "
+            f"{lease.until_s - lease.answered_s:.3f} s, although another holder, with token {other.token}, {what}"
+        )
+        time_s, span_s = self.clock(), lease.answered_s - min(lease.sent_s, other.sent_s)
+        self._overlaps.append(Overlap(time_s - span_s, time_s, sentence))

@@ -1,0 +1,126 @@
+"""``RoughCaller`` gets one request answered over rough connections, and asks again as the manual says.
+
+It knows dkv only from the manual, and believes every answer. So a request counts as not applied if each attempt was
+refused as ``not_applied`` or was never sent whole. If it takes effect all the same, the history shows that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from dkv.client import locks
+from dkv.client.protocol import Request
+from dkv_harness.cluster.exchange import Credentials
+from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, Conversation, Script, draw_script
+
+ROUGH_SHARE = 0.3
+"""The share of connections that break off."""
+HASTY_SHARE = 0.15
+"""The share of attempts that give the node its shortest timeout, which a commit often exceeds."""
+WITHOUT_ID_SHARE = 0.05
+"""The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
+ATTEMPTS_MAX = 8
+"""With this many attempts, hardly any request to a healthy cluster stays without an answer."""
+CONNECT_S = 0.5
+"""How long a caller tries to connect before it turns to another node."""
+PAUSE_S = 0.02
+"""The pause after a refusal, so that a cluster without a leader is not flooded."""
+RESULTS = frozenset(
+    {"KEY_NOT_FOUND", "CAS_MISMATCH", "PRECONDITION_FAILED", "TXN_FAILED", "LOCKED", "LOCK_LOST", "ANSWER_LOST"}
+)
+"""The errors that are a request's result. A repetition gets them too, so they end all doubt."""
+
+
+class Result(NamedTuple):
+    """An answer. ``code`` is one of ``RESULTS``, or empty for a success. ``sent_s`` is on the clock of locks."""
+
+    code: str
+    body: Any
+    node: str
+    sent_s: float
+
+
+class RoughCaller:
+    """Sends requests one after the other, to the leader and through followers."""
+
+    def __init__(
+        self, rng: random.Random, addresses: Sequence[str], name_of: Callable[[str], str], credentials: Credentials
+    ) -> None:
+        self._rng, self._addresses, self._name_of = rng, [*addresses], name_of
+        self._headers, self._tls = credentials.headers, credentials.context()
+        self._leader, self._mark = "", 0
+        self._connections: set[asyncio.Task[None]] = set()
+        """The open connections, each of which ends within seconds."""
+
+    async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False) -> Result:
+        """Return the answer to a request. Raises ``NotApplied`` or ``Unknown``.
+
+        Beside it, one connection with only fillers breaks off at some node. That costs the history no unknown outcome.
+        """
+        rng, headers, give_up = self._rng, dict(request.headers), locks.now() + timeout_s
+        is_repeatable, is_in_doubt = request.method == "GET", False
+        if not is_repeatable and (needs_id or rng.random() >= WITHOUT_ID_SHARE):
+            is_repeatable = True
+            headers["Idempotency-Key"] = locks.random_id()
+            if self._mark:
+                headers["X-DKV-Mark"] = str(self._mark)
+        self._begin(rng.choice(self._addresses), draw_script(rng, rng.choice(FILLERS), self._headers, 1.0), timeout_s)
+        for _ in range(ATTEMPTS_MAX):
+            address = self._leader if self._leader and rng.random() < 0.7 else rng.choice(self._addresses)
+            node, sent_s = self._name_of(address), locks.now()
+            body = await self._attempt(address, self._varied(request, headers), give_up - sent_s)
+            code = body.get("code", "") if isinstance(body, dict) else ""
+            if not code or code in RESULTS:
+                return Result(code, body, node, sent_s)
+            is_in_doubt |= body["outcome"] != "not_applied"
+            if "error" in body and code != "NOT_LEADER":
+                await asyncio.sleep(PAUSE_S)
+                if not is_in_doubt and not needs_id:  # A repetition that succeeds would hide a false refusal.
+                    break
+            if (is_in_doubt and not is_repeatable) or locks.now() >= give_up:
+                break
+        raise Unknown(code, node) if is_in_doubt else NotApplied(code, node)
+
+    async def close(self) -> None:
+        for task in self._connections:
+            task.cancel()
+        await asyncio.gather(*self._connections, return_exceptions=True)
+
+    def _begin(self, address: str, script: Script, timeout_s: float) -> tuple[Conversation, asyncio.Task[None]]:
+        conversation = Conversation(script)
+        task = asyncio.create_task(conversation.run(address, self._tls, CONNECT_S, timeout_s))
+        self._connections.add(task)
+        task.add_done_callback(self._connections.discard)
+        return conversation, task
+
+    def _varied(self, request: Request, headers: dict[str, str]) -> Request:
+        path = f"{request.path}{'&' if '?' in request.path else '?'}forward={self._rng.choice('011')}"
+        haste = {"X-DKV-Timeout": "0.01"} if self._rng.random() < HASTY_SHARE else {}
+        return Request(request.method, path, request.body, headers | haste)
+
+    async def _attempt(self, address: str, request: Request, timeout_s: float) -> Any:
+        """Return the reply's JSON, or without a reply a ``code`` and an ``outcome``.
+
+        A stalled connection is left to itself, so its request may arrive after the repetition.
+        """
+        script = draw_script(self._rng, request, self._headers, ROUGH_SHARE)
+        conversation, task = self._begin(address, script, timeout_s)
+        await (asyncio.sleep(MOMENT_S) if script.stalls else task)
+        if (reply := conversation.reply) is None:
+            if conversation.may_arrive:
+                return {"code": "NO_REPLY", "outcome": "unknown"}
+            return {"code": "NOT_SENT", "outcome": "not_applied"}
+        body = json.loads(reply.body)
+        self._mark = max(self._mark, int(reply.headers.get("x-dkv-mark", 0)))
+        if reply.status == 307:
+            self._leader = body["leader"]["rest"]
+            if self._leader not in self._addresses:
+                self._addresses.append(self._leader)
+        elif reply.headers.get("x-dkv-leader") == self._name_of(address):
+            self._leader = address
+        return body
