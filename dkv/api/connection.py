@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
+from yarl import URL
 
 from dkv.runtime.connection_errors import contained, end_connection
 
@@ -61,6 +62,13 @@ def pass_eof_on(transport: asyncio.Transport) -> None:
     """
     if not transport.is_closing() and not cast(asyncio.Protocol, transport.get_protocol()).eof_received():
         transport.close()
+
+
+def new_request(message: Any, payload: Any, protocol: Any, writer: Any, task: asyncio.Task[None]) -> web.BaseRequest:
+    """Make aiohttp's request. Its parser lets a ``CONNECT`` without a target pass, at which its own factory fails."""
+    if message.url is None:
+        message = message._replace(path="", url=URL(), should_close=True)
+    return web.BaseRequest(message, payload, protocol, writer, task, task.get_loop())
 
 
 class ContainedHandler(web.RequestHandler):

@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from dkv.api.connection import ContainedHandler
+from dkv.api.connection import ContainedHandler, new_request
 from dkv.errors import BadRequest, DkvError, MethodNotAllowed, RouteNotFound, StartupError, TooLarge
 from dkv.faults.state import Faults
 
@@ -43,7 +43,8 @@ class FaultPort:
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
-        self._runner = web.ServerRunner(_Server(self._handle, access_log=None), shutdown_timeout=SHUTDOWN_S)
+        server = _Server(self._handle, request_factory=new_request, access_log=None)
+        self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_S)
 
     async def start(self, port: int) -> int:
         """Listen on ``port``, or on a free one for 0, and return the port. Raises ``StartupError``."""

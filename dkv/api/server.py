@@ -22,7 +22,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from dkv.api.admin import AdminRoutes
 from dkv.api.backups import BackupRoutes
-from dkv.api.connection import Connection, Places, pass_eof_on
+from dkv.api.connection import Connection, Places, new_request, pass_eof_on
 from dkv.api.cors import Cors, is_preflight
 from dkv.api.docs_page import DocsRoutes
 from dkv.api.envelope import Envelope
@@ -235,7 +235,7 @@ class ApiServer:
                 "only %d clients can be connected at once: allow this process more open files (ulimit -n, LimitNOFILE)"
             )
             _logger.warning(text, places.limit)
-        server = self._server = web.Server(self._handle, access_log=None)
+        server = self._server = web.Server(self._handle, request_factory=new_request, access_log=None)
 
         def full() -> Connection:
             return Connection(
