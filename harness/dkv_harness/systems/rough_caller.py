@@ -20,8 +20,10 @@ from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, Conversation, Scri
 
 ROUGH_SHARE = 0.3
 """The share of connections that break off."""
-HASTY_SHARE = 0.15
-"""The share of attempts that give the node its shortest timeout, which a commit often exceeds."""
+HASTY_SHARE, HASTY_S = 0.3, (0.01, 0.018)
+"""The share of attempts to write that give a follower a timeout from HASTY_S, which a commit often exceeds."""
+LEADER_SHARE = 0.7
+"""The share of the other attempts that go straight to the leader."""
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 ATTEMPTS_MAX = 8
@@ -71,9 +73,9 @@ class RoughCaller:
                 headers["X-DKV-Mark"] = str(self._mark)
         self._begin(rng.choice(self._addresses), draw_script(rng, rng.choice(FILLERS), self._headers, 1.0), timeout_s)
         for _ in range(ATTEMPTS_MAX):
-            address = self._leader if self._leader and rng.random() < 0.7 else rng.choice(self._addresses)
+            address, routed = self._routed(request, headers)
             node, sent_s = self._name_of(address), locks.now()
-            body = await self._attempt(address, self._varied(request, headers), give_up - sent_s)
+            body = await self._attempt(address, routed, give_up - sent_s)
             code = body.get("code", "") if isinstance(body, dict) else ""
             if not code or code in RESULTS:
                 return Result(code, body, node, sent_s)
@@ -98,10 +100,16 @@ class RoughCaller:
         task.add_done_callback(self._connections.discard)
         return conversation, task
 
-    def _varied(self, request: Request, headers: dict[str, str]) -> Request:
-        path = f"{request.path}{'&' if '?' in request.path else '?'}forward={self._rng.choice('011')}"
-        haste = {"X-DKV-Timeout": "0.01"} if self._rng.random() < HASTY_SHARE else {}
-        return Request(request.method, path, request.body, headers | haste)
+    def _routed(self, request: Request, headers: dict[str, str]) -> tuple[str, Request]:
+        """Draw the node of one attempt, and whether it is to forward the request and to give up early."""
+        rng, path = self._rng, f"{request.path}{'&' if '?' in request.path else '?'}forward="
+        address, forward = rng.choice(self._addresses), rng.choice("011")
+        if request.method != "GET" and rng.random() < HASTY_SHARE:
+            address = rng.choice([each for each in self._addresses if each != self._leader] or self._addresses)
+            forward, headers = "1", headers | {"X-DKV-Timeout": f"{rng.uniform(*HASTY_S):.3f}"}
+        elif self._leader and rng.random() < LEADER_SHARE:
+            address = self._leader
+        return address, Request(request.method, path + forward, request.body, headers)
 
     async def _attempt(self, address: str, request: Request, timeout_s: float) -> Any:
         """Return the reply's JSON, or without a reply a ``code`` and an ``outcome``.

@@ -83,7 +83,7 @@ def draw_script(rng: random.Random, request: Request, headers: Mapping[str, str]
     for each in (*before, request, *after):
         head, body = _framed(rng, each, headers)
         if b"\r\nExpect:" in head:  # Like curl, it sends the body after a while also without an invitation.
-            pauses_s[len(data) + len(head)] = _moment_s(rng)
+            pauses_s[len(data) + len(head)] = rng.uniform(0.001, MOMENT_S / 3)
         data += head + body
         ends.append(len(data))
     ending = rng.choice((Ending.HALF_CLOSE, Ending.HANG_UP, Ending.HANG_UP, Ending.RESET)) if is_rough else Ending.WAIT
@@ -105,7 +105,7 @@ def _moment_s(rng: random.Random) -> float:
 def _framed(rng: random.Random, request: Request, shared: Mapping[str, str]) -> tuple[bytes, bytes]:
     """Return a request's head and body, in one of the ways that HTTP/1.1 has to send them."""
     headers, body = {"Host": "localhost", **shared, **request.headers}, request.body
-    if body and rng.random() < 0.2:
+    if body and rng.random() < 0.35:
         headers["Expect"] = "100-continue"
     if body and rng.random() < 0.2:
         headers["Transfer-Encoding"] = "chunked"
