@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.zoo.backups import BACKUPS
+from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.serving import SERVING
@@ -10,4 +11,7 @@ from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
 from tests.zoo.watches import WATCHES
 
-MUTANTS = {mutant.name: mutant for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS)}
+MUTANTS = {
+    mutant.name: mutant
+    for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS)
+}

@@ -26,8 +26,16 @@ from tests.zoo.trials import ROOT, Laboratory, Outcome, Trial
 NODE = (sys.executable, "-m", "tests.zoo.node")
 PATIENCE_S = 60.0
 SEED = 0
-RARE = {"Waiter.expire", "PartialCheckpoint.finish", "LogBuffer.truncate_from"}
-"""Not met in so short a life: a time-out, a checkpoint, logs that differ. That they are met, the zoo's runs say."""
+RARE = {
+    "Waiter.expire",
+    "PartialCheckpoint.finish",
+    "LogBuffer.truncate_from",
+    "LockRoutes._claim",
+    "Forwarder.forward",
+}
+"""Not met in so short a life: a time-out, a checkpoint, logs that differ, a wait for a lock, a follower. That they
+are met, the zoo's runs say.
+"""
 
 
 REQUESTS = (
@@ -209,3 +217,18 @@ def test_pipelines_are_out_of_order_only_with_a_mutant(which: tuple[str, ...], w
     node = shlex.join([*NODE, *which, "serve"])
     code, told = chaos(tmp_path / "run", *options, "--workload", "pipeline", "--node-command", node)
     assert (code, wrong in told["sentence"]) == (1 if wrong else 0, True), told
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.breaks_connections
+@pytest.mark.parametrize(
+    ("name", "check"), [("closed-connection-handed-over", "crashes"), ("resent-batch-reads-anew", "linearizability")]
+)
+def test_rough_callers_find_it(name: str, check: str, tmp_path: Path) -> None:
+    """Each is found within seconds, which ends the run."""
+    options = ("--nodes", "1", "--time", "90", "--rate", "60", "--clients", "2", "--seed", "1", "--backups", "0")
+    node = shlex.join([*NODE, "--mutant", name, "serve"])
+    asked = ("--faults", "rough", "--workload", MUTANTS[name].workload, "--node-command", node)
+    code, told = chaos(tmp_path / "run", *options, *asked)
+    assert (code, told["sentence"].partition(":")[0]) == (1, check), told

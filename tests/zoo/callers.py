@@ -1,0 +1,48 @@
+"""Mutants that only a caller shows which hangs up, gives up early or asks again."""
+
+from __future__ import annotations
+
+from dkv.api.forwarding import Forwarder
+from dkv.api.kv import KeyValueRoutes
+from dkv.api.lane import Lane
+from dkv.api.locks import LockRoutes
+from tests.zoo.mutant import Mutant, edit
+
+CALLERS = (
+    Mutant(
+        "closed-connection-handed-over",
+        "The lane hands aiohttp a connection whose client has hung up: an assertion fails inside aiohttp.",
+        (edit(Lane, "_become_full", ("if self._transport.is_closing():", "if False:")),),
+        faults="rough",
+    ),
+    Mutant(
+        "pause-counts-as-waited",
+        "A grant's `waited` includes a pause of the leader that its `ttl` does not: it promises a lock that has "
+        "expired and passed on.",
+        (edit(LockRoutes, "_held", ("token, ttl_s, waited_s", "token, self._left_s(lock), now - exchange.started")),),
+        faults="rough,pause",
+        workload="lock",
+    ),
+    Mutant(
+        "abandoned-wait-releases",
+        "A wait whose client has hung up releases the lock, though that client has asked again and is told that it "
+        "holds it.",
+        (edit(LockRoutes, "_claim", ("overlap.begun == 1", "(name, id) not in self._store.keys.locks()._waiting")),),
+        faults="rough",
+        workload="lock",
+    ),
+    Mutant(
+        "resent-batch-reads-anew",
+        "The gets of a batch that is sent again are carried out again, and find the batch's own writes.",
+        (edit(KeyValueRoutes, "_allowed", ("batch_reads.identified(plan.commands)", "plan.commands")),),
+        faults="rough",
+        workload="store",
+    ),
+    Mutant(
+        "forwarded-write-told-as-refusal",
+        "A follower that has forwarded a write with `Expect` and gets no answer says `not_applied`: the write takes "
+        "effect all the same.",
+        (edit(Forwarder, "forward", ("is_submitted |= is_unseen", "is_submitted |= False")),),
+        faults="rough,pause-blink",
+    ),
+)
