@@ -40,3 +40,17 @@ def test_a_socket_left_open_fails_its_own_file(tmp_path: Path) -> None:
     ).stdout
     assert re.search("test_leak (ERROR|FAILED)", output), output
     assert "test_innocent PASSED" in output
+
+
+def test_an_error_of_a_connection_fails_its_test_or_for_a_process_its_file(tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    imports = "from dkv.runtime import connection_errors as errors\n"
+    (tmp_path / "test_1.py").write_text(f"{imports}def test_inside(): errors.ConnectionErrors().note(0, KeyError())\n")
+    logged = "(tmp_path / 'n1.log').write_text('\"connection_errors\":1')"
+    (tmp_path / "test_2.py").write_text(f"def test_process(tmp_path): {logged}\n")
+    (tmp_path / "test_3.py").write_text("def test_innocent(): pass\n")
+    command = [sys.executable, "-m", "pytest", "-v", "--basetemp", "data"]  # This file's own search skips that name.
+    output = subprocess.run(
+        command, cwd=tmp_path, env=os.environ | VARIABLES, text=True, capture_output=True, check=False
+    ).stdout
+    assert re.findall(r"::(\w+) ERROR", output) == ["test_inside", "test_process"], output

@@ -114,15 +114,15 @@ class Soak:
     """One running node, and the rough connections that it has had."""
 
     def __init__(self, node: Process, credentials: Credentials, seed: int) -> None:
-        self.node, self._credentials, self._seed, self._tls = node, credentials, seed, credentials.context()
-        self._addresses = {**node.ready, "fault_port": f"127.0.0.1:{node.ready['fault_port']}"}
+        self.node, self.credentials, self._seed, self._tls = node, credentials, seed, credentials.context()
+        self.addresses = {**node.ready, "fault_port": f"127.0.0.1:{node.ready['fault_port']}"}
         self._messages = first_messages(node.ready["cluster"])
         self.connections = self.answered = 0
         self._idle_sockets = max(self._sockets() for _ in range(3))  # A file may be opened between the two counts.
         self._resuming = credentials.ca and _resuming(node.ready["rest"], credentials.ca)
 
     def client(self) -> Client:
-        return Client(self._addresses["rest"], PATIENCE_S, token=self._credentials.token, ca=self._credentials.ca)
+        return Client(self.addresses["rest"], PATIENCE_S, token=self.credentials.token, ca=self.credentials.ca)
 
     def send(self, count: int) -> None:
         """Make the next ``count`` connections, unless the node ends first."""
@@ -142,8 +142,12 @@ class Soak:
 
     def at_rest(self) -> Sample:
         """Wait until the node has let go of every socket and request, which may take the 10 s that a body has."""
-        eventually(lambda: (max(0, self._sockets() - self._idle_sockets), self.sample().in_flight), (0, 0))
+        eventually(lambda: self.sample().in_flight, 0)
+        self.wait_for_sockets()
         return self.sample()
+
+    def wait_for_sockets(self) -> None:
+        eventually(lambda: max(0, self._sockets() - self._idle_sockets), 0)
 
     def _sockets(self) -> int:
         """Count descriptors without a file: a socket that was reset is no longer listed as a connection."""
@@ -153,7 +157,7 @@ class Soak:
     def sample(self) -> Sample:
         process = psutil.Process(self.node.child.pid)
         descriptors, memory_bytes = process.num_fds(), process.memory_info().rss
-        with closing(self._credentials.connection(self._addresses["rest"], PATIENCE_S)) as connection:
+        with closing(self.credentials.connection(self.addresses["rest"], PATIENCE_S)) as connection:
             connection.request("GET", "/metrics")
             metrics = dict(re.findall(r"(?m)^(\w+) (\d+)\.0$", connection.getresponse().read().decode()))
         in_flight, errors = int(metrics["dkv_http_requests_in_flight"]), int(metrics["dkv_connection_errors_total"])
@@ -161,7 +165,7 @@ class Soak:
 
     async def _connect(self, rng: random.Random) -> None:
         port, tls, kind = "rest", self._resuming if rng.random() < RESUMED_SHARE else self._tls, rng.random()
-        script = draw_script(rng, rng.choice(REQUESTS), self._credentials.headers, rough_share=0.9)
+        script = draw_script(rng, rng.choice(REQUESTS), self.credentials.headers, rough_share=0.9)
         if kind < 0.1:
             port, tls = rng.choice([*self._messages]), None
             script = _broken_off(rng, self._messages[port])
@@ -173,14 +177,14 @@ class Soak:
                     await self._break_tls(rng, tls, script.pieces[0][0])
             return
         conversation = Conversation(script)
-        await conversation.run(self._addresses[port], tls, PATIENCE_S, REPLY_S)
+        await conversation.run(self.addresses[port], tls, PATIENCE_S, REPLY_S)
         self.answered += conversation.reply is not None
 
     async def _break_tls(self, rng: random.Random, context: ssl.SSLContext, data: bytes) -> None:
         """Garble the first or the second flight of the handshake, or a record in the middle of the requests."""
         incoming, outgoing, flights = ssl.MemoryBIO(), ssl.MemoryBIO(), rng.randint(1, 3)
         tls = context.wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
-        reader, writer = await asyncio.open_connection(*self._addresses["rest"].split(":"))
+        reader, writer = await asyncio.open_connection(*self.addresses["rest"].split(":"))
         with closing(writer), suppress(RuntimeError):  # uvloop raises it for a write after a reset.
             with suppress(ssl.SSLWantReadError):
                 tls.do_handshake()

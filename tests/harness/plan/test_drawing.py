@@ -233,3 +233,17 @@ def test_watchers_meet_a_cut_that_outlasts_their_bound(
     plan, _ = draw(seed=1, duration_s=duration_s, nodes=3, kinds=kinds, workload=workload, clients=4, rate=5.0)
     assert any(fault.kind == "isolate-follower" and fault.duration_s > BEHIND_S for fault in plan.faults) == strands
     assert len(lost_at(plan.faults, ClusterShape(3), 10.0)) <= 1
+
+
+def test_rough_callers_change_nothing_else_of_a_plan_and_a_plan_without_them_has_none() -> None:
+    load = {"seed": 1, "duration_s": 20, "nodes": 3, "kinds": ["kill"], "workload": "write", "clients": 10, "rate": 5}
+    without, rough = (from_json(to_json(draw(**load, rough_callers=each)[0])) for each in (False, True))
+    assert [[*filter(plan.is_rough, range(10))] for plan in (without, rough)] == [[], [0, 4, 8]]
+    assert msgspec.structs.replace(rough, mix=without.mix) == without
+
+
+@pytest.mark.parametrize(("kinds", "starts_s"), [(["kill", "pause"], [1, 21, 41]), (["kill"], [])])
+def test_the_lock_workload_pauses_the_leader_for_longer_than_a_lock(kinds: list[str], starts_s: list[int]) -> None:
+    plan, _ = draw(seed=1, duration_s=60, nodes=3, kinds=kinds, workload="lock", clients=1, rate=1)
+    long = ("pause", ("leader",), drawing.OUTLASTING_S)
+    assert [each.start_s for each in plan.faults if (each.kind, each.targets, each.duration_s) == long] == starts_s

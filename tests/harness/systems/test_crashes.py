@@ -158,3 +158,9 @@ def test_a_leave_excuses_no_earlier_exit(start: int, is_excused: bool) -> None:
     life, armed = Life("n1", start, start + 10, 0), [Armed("n1", 15, crashes.LEAVING)]
     found = list(crashes.sentences(life, b"", armed, crashes.dkv_sign))
     assert found == ([] if is_excused else ["n1 ended with exit code 0 by itself"])
+
+
+def test_a_disk_fault_does_not_excuse_an_error_of_a_connection() -> None:
+    log = json.dumps({"event": "internal error", "connection_errors": 1, "traceback": "KeyError: 1"}).encode()
+    found = crashes.sentences(Life("n1", 0), log, [Armed("n1", 0, "disk")], crashes.dkv_sign)
+    assert [*found] == ["n1 logged: internal error: KeyError: 1"]

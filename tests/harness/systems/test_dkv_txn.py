@@ -1,11 +1,14 @@
 """Registers of three keys each, over a client that answers as it is told."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from dkv_harness.system import Mismatch, Version
 from dkv_harness.systems.dkv_txn import TxnClient
 
 from dkv.client import Answer, Item, TxnResult
 from dkv.client.txn import Txn
+from dkv.errors import AnswerLost
 
 pytestmark = pytest.mark.asyncio
 
@@ -19,7 +22,7 @@ class FakeClient:
     async def batch(self, commands):
         return [Answer(value, 7 if value else 0) for value in self.values]
 
-    async def scan(self, prefix):
+    async def scan(self, prefix, **page):
         for part, value in zip("abc", self.values, strict=True):
             if value:
                 yield Item(f"{prefix}{part}", value, 7)
@@ -68,3 +71,11 @@ async def test_a_comparison_that_fails_is_an_observation():
     with pytest.raises(Mismatch):
         await writer.cas("k", Version(None, 0), "v")
     assert not await writer.delete("k")
+
+
+async def test_a_get_of_a_batch_whose_answer_was_lost_has_no_result():
+    sender = client()
+    answers = [Answer("old", 1), AnswerLost("gone"), Answer(None, 1, is_lost=True), Answer("new", 2), Answer(None, 2)]
+    sender._client.batch = AsyncMock(return_value=answers)
+    results = await sender.batch([["r", "a"], ["r", "b"], ["r", "c"], ["w", "a", "new"], ["d", "b"]])
+    assert results == [["r", "a", "old"], ["r", "b"], ["r", "c"], ["w", "a", "new"], ["d", "b", True]]

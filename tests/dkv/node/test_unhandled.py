@@ -1,0 +1,53 @@
+"""Which errors end the node, and which only a connection."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from dkv.errors import FatalError
+from dkv.node.unhandled import handle_unhandled
+from dkv.runtime.connection_errors import ConnectionErrors
+from dkv.runtime.logs import LINES_PER_SECOND
+
+pytestmark = pytest.mark.breaks_connections
+
+
+def raised(error, *modules):
+    """``error`` with a traceback through these modules."""
+    for module in reversed(modules):
+        with pytest.raises(type(error)):
+            exec("raise error", {"__name__": module, "error": error})
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "has_transport", "ends"),
+    [
+        (raised(AssertionError(), "aiohttp.web_protocol"), False, "connection"),
+        (raised(AssertionError(), "dkv.api.lane", "dkv.api.pipeline"), True, "connection"),
+        (raised(AssertionError(), "dkv.gossip.kernel"), True, "connection"),
+        (raised(KeyError(), "dkv.net.links"), True, "connection"),
+        (raised(ConnectionResetError(), "dkv.api.lane"), True, "nothing"),
+        (raised(KeyError(), "dkv.node.status"), False, "nothing"),
+        (raised(AssertionError(), "dkv.gossip.kernel"), False, "node"),
+        (raised(AssertionError(), "dkv.net.links", "dkv.raft.host"), True, "node"),
+        (raised(AssertionError(), "dkv.api.hot", "dkv.raft.journal", "dkv.runtime.files"), True, "node"),
+        (raised(AssertionError(), "dkv.api.hot", "pysyncobj.syncobj"), True, "node"),
+        (raised(FatalError(), "dkv.api.hot"), True, "node"),
+        (ExceptionGroup("", [KeyError(), raised(AssertionError(), "dkv.kv.rows")]), True, "node"),
+    ],
+)
+def test_the_traceback_decides_what_an_error_ends(error, has_transport, ends):
+    errors, fatal, transport = ConnectionErrors(), [], Mock()
+    context = {"exception": error} | ({"transport": transport} if has_transport else {})
+    handle_unhandled(errors, fatal.append, Mock(time=float), context)
+    assert (len(fatal), errors.count) == (ends == "node", ends == "connection")
+    assert transport.abort.called == (has_transport and ends == "connection")
+
+
+def test_all_errors_are_counted_and_a_few_a_second_are_logged(caplog):
+    errors = ConnectionErrors()
+    for now in [1.0] * 100 + [2.0]:
+        errors.note(now, KeyError())
+    assert len(caplog.records) == LINES_PER_SECOND + 1
+    assert (errors.count, caplog.records[-1].suppressed) == (101, 100 - LINES_PER_SECOND)
