@@ -26,6 +26,7 @@ from dkv.api.watches import WatchRoutes
 from dkv.errors import Busy, Compacted, DkvError, LeadershipLost, Misdirected, NotLeader, Outcome, SlotMoved
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import is_broken_invariant
 from dkv.runtime.counters import RouteMeter
 from dkv.runtime.metrics import Metrics
 from dkv.store.store import Store
@@ -153,7 +154,7 @@ class HotRoutes:
         return self.serve(exchange)
 
     def serve(self, exchange: HotExchange) -> bool:
-        """Begin a request, or return False if it has to wait for earlier ones. Never raises."""
+        """Begin a request, or return False if it has to wait for earlier ones. Raises only a broken invariant."""
         pipeline = exchange.pipeline
         if pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
             return True
@@ -186,8 +187,10 @@ class HotRoutes:
                 exchange.is_behind = True
             else:
                 return False
-        except Exception:  # The error is raised again, and reported, when the request is served alone.
-            return False
+        except Exception as error:
+            if is_broken_invariant(error):
+                raise
+            return False  # The error is raised again, and reported, when the request is served alone.
         pipeline.begin(exchange, way, queue.group)
         try:
             self._kv.begin_in(queue, exchange, plan, way, exchange)

@@ -29,12 +29,14 @@ if dkv.FORM != "compiled":
         "dkv.runtime.tls:TlsLayer._handshake": "rest",
         "dkv.runtime.tls:TlsLayer.decrypt": "rest",
     }
+RETRIED = () if dkv.FORM == "compiled" else ("dkv.api.kv:KeyValueRoutes.queue_of",)
+"""After any other error here, the lane serves the request alone."""
 OF_THE_STATE = "state"
 """The file's text for an assertion that fails in the state machine, beneath the function."""
 
 
 def plant(directory: str) -> None:
-    for place in PLACES:
+    for place in (*PLACES, *RETRIED):
         owner, _, name = place.rpartition(".")
         _plant(pkgutil.resolve_name(owner), name, Path(directory, place))
 

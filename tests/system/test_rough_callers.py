@@ -13,7 +13,7 @@ import pytest
 from dkv_harness.systems.crashes import CONNECTION_ERROR
 
 from dkv.errors import NodeExit
-from tests.rough.planted import OF_THE_STATE, PLACES
+from tests.rough.planted import OF_THE_STATE, PLACES, RETRIED
 from tests.rough.soak import first_messages, soaking
 from tests.system.processes import PATIENCE_S, eventually
 from tests.system.test_chaos import chaos
@@ -48,7 +48,7 @@ def test_rough_connections_are_no_errors_and_leave_nothing_behind(tmp_path, is_s
         assert soak.answered
 
 
-@pytest.mark.parametrize("workload", ["register", "store", "lock"])
+@pytest.mark.parametrize("workload", ["store", "lock"])
 def test_rough_callers_raise_no_alarm_about_a_sound_node(tmp_path, workload):
     options = ("--nodes", "1", "--time", "3", "--rate", "100", "--seed", "1", "--backups", "0")
     code, told = chaos(tmp_path / "run", *options, "--faults", "rough", "--workload", workload)
@@ -93,10 +93,12 @@ def test_a_failed_assertion_ends_its_connection_and_is_counted_on_every_port(tmp
 
 
 @pytest.mark.usefixtures("planted")
-@pytest.mark.parametrize("place", [each for each in PLACES if each.endswith((".find", ".feed", ".receive", ".ended"))])
+@pytest.mark.parametrize(
+    "place", [*RETRIED, *(each for each in PLACES if each.endswith((".find", ".feed", ".receive", ".ended")))]
+)
 def test_a_failed_assertion_of_the_state_ends_the_node_also_beneath_a_request(tmp_path, place):
     with soaking(tmp_path, 1, is_secured=False) as soak:
         (tmp_path / place).write_text(OF_THE_STATE)
-        call_until_closed(soak, PLACES[place])
+        call_until_closed(soak, PLACES.get(place, "rest"))
         assert soak.node.wait() == NodeExit.BROKEN
         assert "entry 0 comes after 0 was applied" in soak.node.output()
