@@ -26,6 +26,7 @@ from dkv.api.watches import WatchRoutes
 from dkv.errors import Busy, Compacted, DkvError, LeadershipLost, Misdirected, NotLeader, Outcome, SlotMoved
 from dkv.protocol.levels import Level
 from dkv.runtime.clock import Clock
+from dkv.runtime.connection_errors import is_broken_invariant
 from dkv.runtime.counters import RouteMeter
 from dkv.runtime.metrics import Metrics
 from dkv.store.store import Store
@@ -54,6 +55,10 @@ class LaneConnection(Protocol):
 
     def ended(self) -> None:
         """Called when a request of the pipeline has its reply, or was taken back."""
+        ...
+
+    def fail(self, error: Exception) -> None:
+        """End the connection for an unexpected error. Raft's turn completes the tickets, and would end the node."""
         ...
 
     def hand_over(self, request: Pipelined) -> None:
@@ -93,10 +98,16 @@ class HotExchange(Pipelined):
         return self.connection.client()
 
     def complete(self, value: Any) -> None:
-        self._hot.answer(self, value)
+        try:
+            self._hot.answer(self, value)
+        except Exception as error:
+            self.connection.fail(error)
 
     def fail(self, error: DkvError) -> None:
-        self._hot.refuse(self, error)
+        try:
+            self._hot.refuse(self, error)
+        except Exception as unexpected:
+            self.connection.fail(unexpected)
 
 
 class HotRoutes:
@@ -143,7 +154,7 @@ class HotRoutes:
         return self.serve(exchange)
 
     def serve(self, exchange: HotExchange) -> bool:
-        """Begin a request, or return False if it has to wait for earlier ones. Never raises."""
+        """Begin a request, or return False if it has to wait for earlier ones. Raises only a broken invariant."""
         pipeline = exchange.pipeline
         if pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
             return True
@@ -176,8 +187,10 @@ class HotRoutes:
                 exchange.is_behind = True
             else:
                 return False
-        except Exception:  # The error is raised again, and reported, when the request is served alone.
-            return False
+        except Exception as error:
+            if is_broken_invariant(error):
+                raise
+            return False  # The error is raised again, and reported, when the request is served alone.
         pipeline.begin(exchange, way, queue.group)
         try:
             self._kv.begin_in(queue, exchange, plan, way, exchange)
@@ -227,7 +240,10 @@ class HotRoutes:
         except Exception as error:
             response = self._handling.explain(exchange, error)
         del self._tasks[exchange]
-        self._reply(exchange, response)
+        try:
+            self._reply(exchange, response)
+        except Exception as error:
+            exchange.connection.fail(error)
 
     def close(self) -> None:
         """Cancel the running tasks. The node is stopping, and has waited long enough for them."""
