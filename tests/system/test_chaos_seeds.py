@@ -21,6 +21,13 @@ SECURED = 138
 """This one runs with TLS and tokens, which the nodes that it adds need too."""
 
 
+def test_each_increment_counts_once_through_kills_and_moves(tmp_path: Path) -> None:
+    options = ("--nodes", "3", "--groups", "3", "--time", "12", "--rate", "60", "--seed", "1")
+    code, told = chaos(tmp_path / "run", *options, "--workload", "incr", "--faults", "kill-leader,move-slots,rough")
+    assert (code, told["validity"]) == (0, "valid"), told["sentence"]
+    assert told["statistics"]["ok"] >= 100
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: Path) -> None:
     workload, faults = SEEDS[seed]

@@ -159,7 +159,7 @@ def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, grou
         agree_on("/hashkv", "digest")
 
     dkv("backup", tmp_path / "file", "-n", addresses[0], "--timeout", PATIENCE_S)
-    dkv("restore", tmp_path / "file", "--data-dir", tmp_path / "restored")
+    dkv("restore", tmp_path / "file", "--data-dir", tmp_path / "restored", "--id", "restored")
     restored = start("restored", "--groups", "1")
     with Client(restored.ready["rest"], timeout=PATIENCE_S) as client:
         repeat_all(restored, client, applied, keys)

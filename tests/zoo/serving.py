@@ -166,6 +166,13 @@ DATA = (
         workload="append",
     ),
     Mutant(
+        "increment-counts-twice",
+        "An increment's id is not looked up: one that is sent again after a lost answer is added again.",
+        (edit(KeyValue, "execute", ("id else self._change", "id and command.op is not Op.INCR else self._change")),),
+        faults="rough,kill",
+        workload="incr",
+    ),
+    Mutant(
         "timeout-told-as-refusal",
         "A write that ran out of time is reported as certainly not done, though it is in the log: it takes effect "
         "behind the user's back.",

@@ -223,7 +223,12 @@ def test_pipelines_are_out_of_order_only_with_a_mutant(which: tuple[str, ...], w
 @pytest.mark.timeout(300)
 @pytest.mark.breaks_connections
 @pytest.mark.parametrize(
-    ("name", "check"), [("closed-connection-handed-over", "crashes"), ("resent-batch-reads-anew", "linearizability")]
+    ("name", "check"),
+    [
+        ("closed-connection-handed-over", "crashes"),
+        ("resent-batch-reads-anew", "linearizability"),
+        ("increment-counts-twice", "linearizability"),
+    ],
 )
 def test_rough_callers_find_it(name: str, check: str, tmp_path: Path) -> None:
     """Each is found within seconds, which ends the run."""

@@ -35,7 +35,7 @@ PLANNED = (
 """The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
 WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
-    *("watch", "pipeline", "client", "lock", "append", "set", "counter"),
+    *("watch", "pipeline", "client", "lock", "append", "set", "counter", "incr"),
 )
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1

@@ -35,8 +35,9 @@ from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.systems.dkv_backups import DkvBackups
 from dkv_harness.systems.dkv_client import MakeClient
 from dkv_harness.systems.dkv_default_clients import DefaultClients
+from dkv_harness.systems.dkv_incr import IncrClient
 from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
-from dkv_harness.systems.dkv_rough import RoughClient, RoughLockClient, RoughTxnClient
+from dkv_harness.systems.dkv_rough import RoughClient, RoughIncrClient, RoughLockClient, RoughTxnClient
 from dkv_harness.systems.dkv_txn import TxnClient
 from dkv_harness.systems.maelstrom import Maelstrom
 from dkv_harness.systems.maelstrom_links import CarriedLinks
@@ -50,7 +51,7 @@ BY_TRANSACTIONS = ("txn", "bank", "list-append")
 NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
 NEEDS |= {"watch": "watch", "lock": "lock"}
 """For each workload, the operation that an adapter must support in addition to read and write."""
-DKV_ONLY = ("store", "pipeline", "client")
+DKV_ONLY = ("store", "pipeline", "client", "incr")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 
@@ -250,7 +251,7 @@ def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
 
 def is_plain(workload: str) -> bool:
     """Whether dkv's clients do this workload by get, set and delete alone."""
-    return workload not in ("lock", "store", *BY_TRANSACTIONS)
+    return workload not in ("lock", "store", "incr", *BY_TRANSACTIONS)
 
 
 def _dkv_target_for(workload: str, system: DkvSystem) -> Target:
@@ -261,6 +262,8 @@ def _dkv_target_for(workload: str, system: DkvSystem) -> Target:
         registers = FencedRegisters()
         system.make_client, rough = partial(LockClient, registers), partial(RoughLockClient, registers)
         leases = registers.leases
+    elif workload == "incr":
+        system.make_client, rough = IncrClient, RoughIncrClient
     elif not is_plain(workload):
         system.make_client, rough = TxnClient, RoughTxnClient
 

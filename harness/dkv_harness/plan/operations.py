@@ -83,6 +83,8 @@ WORKLOADS: dict[str, Workload] = {
     "set": Workload({"add": (0.5, 0.8), "read": (0.1, 0.3)}, keys=(2, 6), operations=(40, LIST_OPERATIONS_MAX)),
     "counter": Workload({"increment": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(2, 6), operations=(40, 400)),
 }
+WORKLOADS["incr"] = WORKLOADS["counter"]
+"""The counter workload, by dkv's own command instead of cas."""
 WORKLOADS["watch"] = WORKLOADS["register"]
 """The register workload, to which the run adds watchers."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]

@@ -82,6 +82,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """The name of the checker's model that judges the workload."""
         if self.workload == "list-append":
             return "transactions"
+        if self.workload == "incr":
+            return "counter"
         on_registers = ("write", "txn", "lock", "watch", "pipeline", "client")
         return "register" if self.workload in on_registers else self.workload
 

@@ -26,6 +26,7 @@ class DkvClient:
         credentials: Credentials = ANONYMOUS,
     ) -> None:
         self.node: str | None = None
+        self._revision = 0
         self._name_of = name_of
         self._client = AsyncClient(
             addresses, timeout=timeout_s, history=self._hear, token=credentials.token, ca=credentials.ca
@@ -56,6 +57,7 @@ class DkvClient:
     def _hear(self, event: Event) -> None:
         """Record which node answered, from an event of the client's history. An invocation event names no node."""
         self.node = None if event.node is None else self._name_of(event.node)
+        self._revision = event.revision
 
 
 MakeClient = Callable[[Sequence[str], float, Callable[[str], str], Credentials], DkvClient]

@@ -10,13 +10,14 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from dkv.client import Answer, TxnFailed, TxnResult, locks
+from dkv.client import Answer, Incr, TxnFailed, TxnResult, locks
 from dkv.client.protocol import Request
 from dkv.client.txn import Txn
 from dkv_harness.checker.leases import Lease
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.dkv_client import DkvClient
+from dkv_harness.systems.dkv_incr import IncrClient
 from dkv_harness.systems.dkv_lock import TTL_S, LockClient
 from dkv_harness.systems.dkv_txn import ABSENT, PAGE_KEYS, TxnClient
 from dkv_harness.systems.rough_caller import Result, RoughCaller
@@ -73,6 +74,14 @@ class RoughClient(DkvClient):
         result = await self._caller.ask(self.rng.choice(alternatives), self._timeout_s)
         self.node = result.node
         return result
+
+
+class RoughIncrClient(RoughClient, IncrClient):
+    """An ``IncrClient`` that is a rough caller."""
+
+    async def increment(self, key: str, by: int) -> int:
+        body = (await self._ask(_post("/", Incr(key, by)), _post("/", [Incr(key, by)]))).body
+        return int((body[0] if isinstance(body, list) else body)["revision"])
 
 
 class RoughTxnClient(TxnClient, RoughClient):

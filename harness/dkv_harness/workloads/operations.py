@@ -1,7 +1,7 @@
 """``perform`` runs one operation with a system's client and records it. All of the testbed's own clients call it.
 
 Append, add and increment are implemented as loops of a read and a cas (compare-and-set). The history records such a
-loop as one operation, without its reads.
+loop as one operation, without its reads. Only an ``IncrClient`` increments by one request.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any, Final
 from dkv_harness.history.events import EventType
 from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.dkv_incr import IncrClient
 from dkv_harness.systems.dkv_txn import PARTS, TxnClient
 from dkv_harness.workloads import bank, list_append, transactions
 from dkv_harness.workloads.recorder import Actor
@@ -91,6 +92,8 @@ def _call(f: str, operation: PlannedOperation, workload: str, client: Client, kn
     if f == "cas":
         expected = known.versions.get(key, ABSENT)
         return Call([expected.value, value], lambda: _cas(client, key, expected, str(value), known))
+    if isinstance(client, IncrClient):
+        return Call(value, lambda: _increment(client, key, int(str(value)), known))
     change = _CHANGES[f]
     return Call(value, lambda: _loop(client, key, value, change, known))
 
@@ -180,6 +183,13 @@ async def _delete(client: Client, key: str, known: Known) -> Any:
     there = await client.delete(key)
     known.versions[key] = ABSENT
     return there
+
+
+async def _increment(client: IncrClient, key: str, by: int, known: Known) -> Any:
+    before = known.order.before(key)
+    revision = await client.increment(key, by)
+    known.order.acknowledged(before, key, revision, client.node)
+    return by
 
 
 async def _loop(client: Client, key: str, value: Any, change: Callable[[str | None, Any], str], known: Known) -> Any:
