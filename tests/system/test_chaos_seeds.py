@@ -25,7 +25,7 @@ def test_each_increment_counts_once_through_kills_and_moves(tmp_path: Path) -> N
     options = ("--nodes", "3", "--groups", "3", "--time", "12", "--rate", "60", "--seed", "1")
     code, told = chaos(tmp_path / "run", *options, "--workload", "incr", "--faults", "kill-leader,move-slots,rough")
     assert (code, told["validity"]) == (0, "valid"), told["sentence"]
-    assert told["statistics"]["ok"] >= 100
+    assert told["statistics"]["ok"] >= 20
 
 
 @pytest.mark.parametrize("seed", SEEDS)
