@@ -44,8 +44,18 @@ class End(msgspec.Struct, gc=False):
     retryable: bool = True
 
 
-_encode: Final = msgspec.json.Encoder().encode
+_to_json: Final = msgspec.json.Encoder().encode
+_LINE_ENDS: Final = {chr(code).encode(): b"\\u%04x" % code for code in (0x85, 0x2028, 0x2029)}
+"""JSON allows these characters in a string, but ``requests`` and httpx end a line at them."""
 _REMOVAL_KINDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
+
+
+def _encode(event: Event | End) -> bytes:
+    line = _to_json(event)
+    if not line.isascii():
+        for character, escape in _LINE_ENDS.items():
+            line = line.replace(character, escape)
+    return line
 
 
 class EventStream:

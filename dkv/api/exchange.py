@@ -169,6 +169,11 @@ class Exchange:
         return self.content
 
     @property
+    def takes_chunks(self) -> bool:
+        """Whether the reply may be chunked. HTTP/1.0, which nginx speaks by default, has no chunks."""
+        return False
+
+    @property
     def loses_token(self) -> bool:
         """Whether following a redirect would get this client a 401.
 
@@ -212,6 +217,10 @@ class StreamedExchange(Exchange):
         self.scheme = scheme_of(request.transport)
         self._limits = limits
         self._admission = admission
+
+    @property
+    def takes_chunks(self) -> bool:
+        return self.request.version >= HttpVersion11
 
     @property
     def is_read(self) -> bool:

@@ -66,6 +66,10 @@ class Pipelined(Exchange):
         self.response: Response | None = None
         self.refusal: DkvError | None = None
 
+    @property
+    def takes_chunks(self) -> bool:
+        return self.head.minor_version > 0
+
 
 class Pipeline:
     """The requests of one connection that are in flight or waiting.

@@ -14,7 +14,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
 from dkv.api.connection import Places
@@ -55,13 +55,20 @@ HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
 # Connections
 
 
+class Caller(NamedTuple):
+    """What a stream keeps of its request. Without chunks, ``requests`` waits until it has filled its buffer."""
+
+    authorization: str
+    takes_chunks: bool
+
+
 class Stream(asyncio.Protocol):
     """One watcher's connection. Implements ``dkv.watch.watchers.Watcher``."""
 
-    __slots__ = ("_is_writable", "_streams", "_transport", "authorization", "cohort", "plan")
+    __slots__ = ("_is_chunked", "_is_writable", "_streams", "_transport", "authorization", "cohort", "plan")
 
-    def __init__(self, streams: Streams, transport: asyncio.Transport, plan: WatchPlan, authorization: str) -> None:
-        self.plan, self.authorization = plan, authorization
+    def __init__(self, streams: Streams, transport: asyncio.Transport, plan: WatchPlan, caller: Caller) -> None:
+        self.plan, self.authorization, self._is_chunked = plan, caller.authorization, caller.takes_chunks
         self._streams, self._transport = streams, transport
         self._is_writable = True
         self.cohort: Cohort | None = None
@@ -69,7 +76,7 @@ class Stream(asyncio.Protocol):
     def write(self, data: bytes) -> bool:
         try:
             if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
-                self._transport.write(data)
+                self._transport.write(self._framed(data))
         except Exception as error:
             end_connection(self._transport, error)
         return self._is_writable
@@ -77,8 +84,11 @@ class Stream(asyncio.Protocol):
     def end(self, data: bytes) -> None:
         if not self._transport.is_closing():
             with contained(self._transport):
-                self._transport.write(data)
+                self._transport.write(self._framed(data) + (b"0\r\n\r\n" if self._is_chunked else b""))
                 self._transport.close()
+
+    def _framed(self, data: bytes) -> bytes:
+        return b"%x\r\n%b\r\n" % (len(data), data) if self._is_chunked and data else data
 
     def abort(self) -> None:
         self._transport.abort()
@@ -131,11 +141,9 @@ class Streams:
                 retry_after_s=1.0,
             )
 
-    def begin(
-        self, feed: Feed, plan: WatchPlan, place: Offsets, authorization: str, transport: asyncio.Transport
-    ) -> None:
+    def begin(self, feed: Feed, plan: WatchPlan, place: Offsets, caller: Caller, transport: asyncio.Transport) -> None:
         """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""
-        if (stream := self._take(plan, authorization, transport)) is not None:
+        if (stream := self._take(plan, caller, transport)) is not None:
             self._serve(stream, feed, place)
 
     def relay(
@@ -144,14 +152,14 @@ class Streams:
         plan: WatchPlan,
         relay: Relay,
         locate: Callable[[str], Awaitable[Offsets]],
-        authorization: str,
+        caller: Caller,
         transport: asyncio.Transport,
     ) -> None:
         """Like ``begin``, but ``relay`` fetches the first changes from another node.
 
         Once this node's history has the rest, ``locate`` turns the last relayed token into the place to continue from.
         """
-        if (stream := self._take(plan, authorization, transport)) is not None:
+        if (stream := self._take(plan, caller, transport)) is not None:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
 
     async def _relay(
@@ -183,9 +191,9 @@ class Streams:
         async with asyncio.timeout(STUCK_S):
             await reads.wait()
 
-    def _take(self, plan: WatchPlan, authorization: str, transport: asyncio.Transport) -> Stream | None:
+    def _take(self, plan: WatchPlan, caller: Caller, transport: asyncio.Transport) -> Stream | None:
         """Turn the connection into a stream. Returns None if it has already ended, or the node is stopping."""
-        stream = Stream(self, transport, plan, authorization)
+        stream = Stream(self, transport, plan, caller)
         transport.set_protocol(stream)
         self._open.add(stream)
         self.places.watching += 1
@@ -343,11 +351,12 @@ class WatchRoutes:
         self.streams.check_room()
         return self._stream(exchange, partial(self.streams.begin, self.ready_feed(), plan, place))
 
-    def _stream(self, exchange: Exchange, begin: Callable[[str, asyncio.Transport], None]) -> Response:
+    def _stream(self, exchange: Exchange, begin: Callable[[Caller, asyncio.Transport], None]) -> Response:
         extra = f"X-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
-        reply = self._envelope.reply(exchange, b"", content_type=EVENTS, extra=extra)
-        head = reply.head.replace("Content-Length: 0\r\n", "")
-        return StreamedResponse(head, partial(begin, exchange.headers.get(AUTHORIZATION, "")))
+        reply = self._envelope.reply(exchange, b"", content_type=f"{EVENTS}; charset=utf-8", extra=extra)
+        caller = Caller(exchange.headers.get(AUTHORIZATION, ""), exchange.takes_chunks)
+        head = reply.head.replace("Content-Length: 0\r\n", "Transfer-Encoding: chunked\r\n" * caller.takes_chunks)
+        return StreamedResponse(head, partial(begin, caller))
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(WATCH.parameters)

@@ -10,7 +10,7 @@ from dkv.api.handling import OnFollower
 from dkv.api.openapi_operations import OPERATIONS
 from dkv.client import AsyncClient, WrongCluster
 from dkv.client.retry import Retry
-from dkv.errors import LeaderHint, NoLeader, NotLeader
+from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
@@ -53,7 +53,9 @@ async def test_every_route_asks_for_a_token(start_edge, header, guards_probes):
 
 async def test_the_cluster_itself_is_for_admins(start_edge):
     async with start_edge(policy=policy()) as edge:
-        edge.server.serve_watches(Mock(**{"begin.side_effect": NoLeader("This store has no changes to watch.")}))
+        edge.server.serve_watches(
+            Mock(**dict.fromkeys(("begin.side_effect", "read_key.side_effect"), BadRequest("Let in.")))
+        )
         made = await edge.ask("PUT", "/v1/tokens/all", {"write": [""]}, **ROOT)
         assert await places_with(403, edge, Authorization=f"bearer {made.body['token']}") == {
             *("POST /join", "POST /leave", "POST /leader", "DELETE /nodes/{name}", "GET /v1/backup"),

@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+import requests
 
+from dkv.api import watches as watches_module
 from dkv.api.handling import OnFollower
 from dkv.api.limits import Limits
 from dkv.api.response import EVENTS
@@ -60,12 +62,17 @@ class Listener:
     async def hear(self, count: int) -> list[str]:
         """The keys of all events so far, once there are ``count``; or all until the stream ends."""
         async with asyncio.timeout(20):
-            while len(self.events) < count and (data := await self._reader.read(65536)):
+            while len(self.events) < count and (data := await self._chunk()):
                 self.all += data
                 for token, event in self._stream.feed(data):
                     self.token = token
                     self.events += [] if event is None else [event]
         return [event.key for event in self.events]
+
+    async def _chunk(self) -> bytes:
+        if not (size := await self._reader.readline()):
+            return b""
+        return (await self._reader.readexactly(int(size, 16) + 2))[:-2]
 
     def close(self) -> None:
         self._writer.close()
@@ -368,3 +375,20 @@ async def test_a_relay_that_breaks_ends_behind_a_whole_event(
         assert await listener.hear(2) == (["k0"] if status == 200 else [])
         assert listener.all.count(b"event: end") == 1
         assert listener.all.endswith(b'"code":"NOT_READY","retryable":true}\n\n')
+
+
+@pytest.mark.asyncio
+async def test_ordinary_libraries_get_each_event_at_once_and_whole(start_edge, watched, monkeypatch) -> None:
+    monkeypatch.setattr(watches_module, "BEAT_S", 3600.0)  # No heartbeat pushes an event through a buffer.
+    text = "grün\x85\u2028\u2029绿"
+    async with start_edge(watched) as edge:
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        writer.write(b"GET /v1/watch HTTP/1.0\r\n\r\n")
+        assert b"chunked" not in await reader.readuntil(b"\r\n\r\nretry:")
+        writer.close()
+        with requests.Session() as session:
+            session.trust_env = False
+            with await asyncio.to_thread(session.get, f"http://{edge.rest}/v1/watch", stream=True, timeout=20) as reply:
+                await watched.set("k", value=text)
+                events = (line[5:] for line in reply.iter_lines(decode_unicode=True) if line.startswith("data:"))
+                assert json.loads(await asyncio.to_thread(next, events))["val"] == text
