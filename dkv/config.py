@@ -20,6 +20,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+from dkv.config_addresses import address_setting, advertised_address, advertised_host, rpc_address
 from dkv.config_files import (
     data_directory,
     decode_text,
@@ -38,9 +39,7 @@ from dkv.protocol.addresses import (
     Address,
     host_in,
     is_loopback,
-    is_name,
     is_wildcard,
-    parse_address,
     parse_host,
     parse_origin,
 )
@@ -51,8 +50,6 @@ from dkv.runtime.user_files import expand_home
 T = TypeVar("T")
 
 NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
-HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
-"""A host name needs a character besides digits, dots and hyphens, or it is probably a mistyped IP address."""
 
 LABEL_BYTES_MAX = 255
 """The limit of memberlist's wire format, which stores the label's length in one byte."""
@@ -67,6 +64,9 @@ STATE_BYTES_LEAST: Final = 1024 * 1024
 
 SECONDS_MAX = 100.0 * 365 * 86_400
 """The largest duration in a setting: a hundred years, the longest that the event loop can wait."""
+
+SHUTDOWN_DELAY_S_MAX: Final = 600
+"""Longer than load balancers take to notice a failed check. A greater number is probably meant as milliseconds."""
 
 COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
@@ -164,6 +164,8 @@ class Config:
     secret_file: Path | None = None
     secret: bytes | None = field(default=None, repr=False)
     on_follower: str = "redirect"
+    shutdown_delay: float = 0.0
+    """For how many seconds a node that is to stop or leave fails ``/readyz``, and still serves."""
     on_damage: str = "mend"
     """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
@@ -334,6 +336,7 @@ class Config:
             "gossip_rpc_auth": "***" if self.gossip_rpc_token else None,
             "secret": "***" if self.secret else None,
             "on_follower": self.on_follower,
+            "shutdown_delay": self.shutdown_delay,
             "on_damage": self.on_damage,
             "on_slow_leader": self.on_slow_leader,
             "value_bytes_max": self.value_bytes_max,
@@ -416,46 +419,6 @@ def _name(where: str, value: Any) -> str:
     return text
 
 
-def _address(where: str, value: Any) -> Address:
-    try:
-        address = parse_address(str(value).strip())
-        address.host.encode("idna")  # The resolver will encode it the same way.
-        return address
-    except UnicodeError:
-        raise StartupError(f"{where} {value!r}: that is not a host name.") from None
-    except ValueError as error:
-        raise StartupError(f"{where} {error}") from None
-
-
-def _rpc_address(where: str, value: Any) -> Address:
-    address = _address(where, value)
-    if is_wildcard(address.host):
-        raise StartupError(f"{where} {address}: whoever reaches it can send this node away, so it must name one host.")
-    return address
-
-
-def _advertised(where: str, value: Any) -> Address:
-    """Parse ``HOST:PORT`` or a host alone. A lone IPv6 address needs no brackets, as Kubernetes adds none."""
-    text = str(value).strip()
-    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
-    address = _address(where, text if ":" in host and is_name(host) else str(Address(host, 0)))
-    if is_wildcard(address.host):
-        raise StartupError(f"{where} {text}: other nodes dial this address, so it must name one host.")
-    if is_name(address.host) and not HOST_NAME.fullmatch(address.host):
-        raise StartupError(f"{where} {text!r}: that is neither a host name nor an IP address.")
-    return address
-
-
-def _advertised_host(where: str, value: Any) -> str:
-    address = _advertised(where, value)
-    if address.port:
-        raise StartupError(
-            f"{where} {address}: expected a host alone; --advertise-rest, --advertise-gossip and --advertise-raft take "
-            "a port."
-        )
-    return address.host
-
-
 def _listed(value: Any) -> list[str]:
     """Split a repeated flag, an array or a comma-separated text into its parts."""
     texts: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
@@ -470,7 +433,7 @@ def _initial_members(where: str, value: Any) -> tuple[str, ...]:
 
 
 def _addresses(where: str, value: Any) -> tuple[Address, ...]:
-    addresses = tuple(_address(where, part) for part in _listed(value))
+    addresses = tuple(address_setting(where, part) for part in _listed(value))
     if any(not address.port for address in addresses):
         raise StartupError(f"{where}: the gossip address of a member, HOST:PORT, with its real port.")
     return addresses
@@ -517,6 +480,13 @@ def _replicas(where: str, value: Any) -> int:
     if text not in map(str, range(1, REPLICAS_MAX + 1)):
         raise StartupError(f"{where} {text!r}: expected a number from 1 to {REPLICAS_MAX}; 3 and 5 are usual.")
     return int(text)
+
+
+def _shutdown_delay(where: str, value: Any) -> float:
+    text = str(value).strip().removesuffix("s")
+    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or float(text) > SHUTDOWN_DELAY_S_MAX:
+        raise StartupError(f"{where} {value!r}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds.")
+    return float(text)
 
 
 def _zone(where: str, value: Any) -> str:
@@ -658,22 +628,23 @@ def _read(path: Path) -> dict[str, tuple[str, Any]]:
 _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "id": _name,
     "data_dir": _directory,
-    "rest": _address,
-    "gossip": _address,
-    "raft": _address,
-    "advertise": _advertised_host,
-    "advertise_rest": _advertised,
-    "advertise_gossip": _advertised,
-    "advertise_raft": _advertised,
+    "rest": address_setting,
+    "gossip": address_setting,
+    "raft": address_setting,
+    "advertise": advertised_host,
+    "advertise_rest": advertised_address,
+    "advertise_gossip": advertised_address,
+    "advertise_raft": advertised_address,
     "initial_members": _initial_members,
     "join": _addresses,
     "gossip_key": _path,
     "gossip_profile": _one_of(*PROFILES),
     "gossip_label": _label,
-    "gossip_rpc": _rpc_address,
+    "gossip_rpc": rpc_address,
     "gossip_rpc_auth": _path,
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),
+    "shutdown_delay": _shutdown_delay,
     "on_damage": _one_of("mend", "stop"),
     "on_slow_leader": _one_of("transfer", "stay"),
     "value_bytes_max": _value_bytes_max,

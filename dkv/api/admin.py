@@ -5,6 +5,7 @@ Query parameters are not checked here, because probes and scrapers add their own
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shlex
 from typing import Any, Final
@@ -24,8 +25,10 @@ from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, NotReady
 from dkv.runtime.metrics import Metrics
 
 ENDPOINTS: Final = {
-    "POST /": "one command, or an array of them: {cmd: set|get|delete|renew, key, val, level, cas, ttl, id}",
+    "POST /": "one command, or an array of them: {cmd: set|get|delete|renew|incr, key, val, by, level, cas, ttl, id}",
     "GET /v1/kv": "?prefix=TEXT ?limit=COUNT ?keys ?snapshot ?token=NEXT: keys in order, page by page",
+    "GET /v1/count": "?prefix=TEXT: how many keys; GET /v1/kv?delimiter=/ lists one level",
+    "GET /v1/wait/{key}": "?until=exists|gone or ?revision=REVISION, ?timeout=SECONDS: answers when that holds",
     "DELETE /v1/kv": "?prefix=TEXT: all keys that begin so",
     "GET|PUT|DELETE /v1/kv/{key}": "?level=linearizable|weak|none|strong ?raw ?cas=REVISION ?ttl=SECONDS; If-Match",
     "PATCH /v1/kv/{key}": "?ttl=SECONDS ?cas=REVISION: another time to live, and nothing else",
@@ -37,7 +40,7 @@ ENDPOINTS: Final = {
     "GET /v1/tokens": "who may do what; PUT|PATCH|DELETE /v1/tokens/{token} with {read, write, admin}",
     "GET /v1/shards": "slots, groups and their leaders; PATCH {groups, replicas, balance}; POST /v1/shards/moves",
     "GET /livez": "this process is alive",
-    "GET /readyz": "this node serves (?verbose: each check)",
+    "GET /readyz": "this node serves (?verbose: each check; ?slow: and is not slow)",
     "GET /status": "this node: role, term, indices, peers",
     "GET /nodes": "the members, as this node sees them",
     "GET /leader": "who leads; POST {target: NAME|null} hands over",
@@ -59,7 +62,6 @@ class TransferRequest(msgspec.Struct, forbid_unknown_fields=True):
     target: str | None = None
 
 
-_NOT_VERBOSE: Final = re.compile(r"(^|&)verbose=(0|false)(&|$)")
 """``/readyz`` must not refuse a health probe for its query, so ``verbose`` is found by a pattern and not parsed."""
 
 _transfer: Final = msgspec.json.Decoder(TransferRequest)
@@ -118,7 +120,10 @@ class AdminRoutes:
     async def readyz(self, exchange: Exchange) -> Response:
         """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks."""
         checks = await self._operations.readiness(exchange.deadline(self._limits.request_timeout_s))
-        if self._admission.draining:
+        if _is_set("slow", exchange.query):
+            troubles = self._operations.status().get("troubles", ())
+            checks = {**checks, "slow": next((each["message"] for each in troubles if each["code"] == "slow"), "ok")}
+        if self._admission.draining or self._admission.stops_announced:
             checks = {**checks, "running": "this node is shutting down"}
         failed = {name: reason for name, reason in checks.items() if reason != "ok"}
         if failed:
@@ -126,7 +131,7 @@ class AdminRoutes:
             error = NotReady(f"This node does not serve now. {reasons}.")
             error.details["checks"] = checks
             raise error
-        verbose = "verbose" in exchange.query and not _NOT_VERBOSE.search(exchange.query)
+        verbose = _is_set("verbose", exchange.query)
         return self._envelope.json(exchange, {"status": "ok", **({"checks": checks} if verbose else {})})
 
     async def status(self, exchange: Exchange) -> Response:
@@ -169,7 +174,9 @@ class AdminRoutes:
         deadline = exchange.deadline(self._limits.admin_timeout_s)
         exchange.progress.is_submitted = True
         try:
-            await self._operations.leave(deadline)
+            with self._admission.announcing_stop():
+                await asyncio.sleep(min(self._limits.shutdown_delay_s, (deadline - exchange.started) / 2))
+                await self._operations.leave(deadline)
         except NotLeader:  # If it were redirected or forwarded, this request would make the leader leave.
             raise NoLeader("The leader has just changed. Nothing was done; ask this node again.") from None
         return self._envelope.json(exchange, {"left": True})
@@ -188,6 +195,11 @@ class AdminRoutes:
         """``GET /metrics``."""
         body, content_type = self._metrics.expose(exchange.header("Accept") or "")
         return self._envelope.reply(exchange, body, content_type=content_type)
+
+
+def _is_set(flag: str, query: str) -> bool:
+    """Whether a probe's query has the flag. Balancers add parameters of their own, which are no error."""
+    return re.search(rf"(^|&){flag}(&|$|=(?!(0|false)(&|$)))", query) is not None
 
 
 def _shown(leader: LeaderHint) -> dict[str, str]:

@@ -4,7 +4,7 @@ A write is forwarded to the leader if it has ``?forward=1`` or an access token t
 node runs with ``--on-follower forward``. A request for a page of a snapshot scan is forwarded to the node that keeps
 the snapshot.
 
-Invariant: a request is sent at most once, over at most one hop, and within its deadline. If it fails before it is sent,
+Invariant: each call sends its request at most once, over one hop, within its deadline. If it fails before it is sent,
 its outcome is ``not_applied``, and afterwards ``unknown``. aiohttp would resend a PUT when a kept-alive connection is
 cut, so the middleware ``_send_once`` replaces aiohttp's error with one that aiohttp does not retry.
 """
@@ -17,6 +17,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 import aiohttp
+import msgspec
 
 from dkv.api.exchange import (
     AUTHORIZATION,
@@ -36,7 +37,7 @@ from dkv.api.exchange import (
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN, URL_BYTES_MAX
 from dkv.api.peer_calls import Egress, why_unreachable
 from dkv.api.response import JSON, Response
-from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
+from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, ShuttingDown, Timeout
 from dkv.runtime.clock import Clock
 
 CONNECTIONS_MAX: Final = 256
@@ -182,6 +183,18 @@ class Forwarder:
             lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
         head = "".join(f"{line}\r\n" for line in lines)
         return Response(answer.status, head, content)
+
+
+def is_from_former_leader(response: Response) -> bool:
+    """Whether a reply says that nothing of the request was done, because its node has stopped leading."""
+    if response.status not in (HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.SERVICE_UNAVAILABLE):
+        return False
+    try:
+        refusal = msgspec.json.decode(response.body, type=dict)
+    except ValueError:
+        return False
+    codes = (NotLeader.code, NoLeader.code, LeadershipLost.code, ShuttingDown.code)
+    return refusal.get("code") in codes and refusal.get("outcome") == Outcome.NOT_APPLIED and "replies" not in refusal
 
 
 async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, Response]) -> Response:

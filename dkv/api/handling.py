@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import re
 import secrets
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from typing import Final
 
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import FORWARDED_BY, Exchange
+from dkv.api.exchange import FORWARDED_BY, MARK, Exchange
 from dkv.api.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.response import Response
 from dkv.errors import (
@@ -25,6 +26,8 @@ from dkv.errors import (
     DkvError,
     Forbidden,
     InternalError,
+    LeadershipLost,
+    NoLeader,
     NotLeader,
     Outcome,
     Timeout,
@@ -36,6 +39,12 @@ from dkv.kv.commands import BeyondCeiling
 from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant
 from dkv.runtime.logs import Complaints
+
+HOLD_S: Final = 0.25
+"""Until this age a refused write is served again. A handover takes a few commits. The store waits longer than this for
+a leader, so a node without a majority does not wait twice.
+"""
+HOLD_PAUSE_S: Final = 0.02
 
 _logger = logging.getLogger("dkv.api")
 
@@ -114,6 +123,17 @@ class Handling:
             return exchange.flag("forward")
         return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
 
+    def holds(self, exchange: Exchange) -> bool:
+        """Whether to serve a write again that a change of leader has refused, instead of telling the caller.
+
+        A caller that sends a mark repeats by itself, and is better served by a quick refusal. A node that forwards
+        holds the request itself.
+        """
+        if not exchange.progress.is_submitted or MARK in exchange.headers or FORWARDED_BY in exchange.headers:
+            return False
+        until = min(exchange.started + HOLD_S, exchange.deadline(math.inf) - 2 * HOLD_PAUSE_S)
+        return self._clock.now() < until and not self.admission.draining
+
     def explain(self, exchange: Exchange, error: Exception) -> Response:
         """Turn any exception into a response."""
         if isinstance(error, Unauthorized | Forbidden | TlsRequired | WrongCluster):
@@ -137,7 +157,7 @@ class Handling:
 
         If the node is stopping, the response is also marked to close its connection.
         """
-        if self.admission.draining:
+        if self.admission.draining or self.admission.stops_announced:
             response.closes = True
         self._cors.mark(exchange, response)
         now = self._clock.now()
@@ -176,3 +196,10 @@ class Handling:
             duration_s=round(now - exchange.started - exchange.waited_s, 4),
             request_id=exchange.request_id,
         )
+
+
+def lacks_leader(exchange: Exchange, error: DkvError) -> bool:
+    """Whether the whole request had no effect, and only for want of a leader."""
+    if not isinstance(error, NoLeader | LeadershipLost) or "replies" in error.details:
+        return False
+    return exchange.progress.outcome_of(error) is Outcome.NOT_APPLIED

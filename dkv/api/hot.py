@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol
 
 from dkv.api.exchange import AUTHORIZATION, REQUEST_ID
 from dkv.api.guard import Guard, UnknownToken
-from dkv.api.handling import Handling
+from dkv.api.handling import Handling, lacks_leader
 from dkv.api.heads import Head
 from dkv.api.kv import KeyValueRoutes
 from dkv.api.pipeline import ALONE, LOG_READ, ROUND_READ, Pipeline, Pipelined, Way
@@ -274,7 +274,7 @@ class HotRoutes:
     def refuse(self, exchange: HotExchange, error: Exception) -> None:
         """Handle an error of the store or of ``answer``.
 
-        Reply with the error, or take the request back to serve it alone, or hand it to aiohttp to be forwarded.
+        Reply with the error, or take the request back to serve it alone, or hand it to aiohttp to be held or forwarded.
         """
         self._leave(exchange)
         if isinstance(error, DkvError):
@@ -310,6 +310,8 @@ class HotRoutes:
         if isinstance(error, Compacted | UnknownToken):  # The full path can ask other nodes, which may know more.
             return True
         try:
+            if lacks_leader(exchange, error):
+                return self._handling.holds(exchange)
             return self._handling.forwards(exchange, error, self._store.keys.view().node)
         except DkvError:  # ``?forward`` is malformed, which the full path will report.
             return True

@@ -67,6 +67,8 @@ class Limits:
     """The timeout of a request without ``X-DKV-Timeout``."""
     admin_timeout_s: float = 30.0
     """The default timeout of join, leave, remove and transfer, which wait for a node to catch up."""
+    shutdown_delay_s: float = 0.0
+    """How long a node that is to stop or leave goes on serving, until load balancers have turned away from it."""
     drain_timeout_s: float = 5.0
     """How long a stopping node waits for requests in flight."""
     slow_request_s: float = 1.0
@@ -86,6 +88,16 @@ class Admission:
         self._pipelined = 0
         self.body_bytes = 0
         self.draining = False
+        self.stops_announced = 0
+        """While this is not 0, the node still serves, but fails ``/readyz`` and closes connections after a reply."""
+
+    @contextmanager
+    def announcing_stop(self) -> Iterator[None]:
+        self.stops_announced += 1
+        try:
+            yield
+        finally:
+            self.stops_announced -= 1
 
     def enter(self) -> None:
         """Count a new request, or raise ``ShuttingDown`` or ``Busy`` without counting it."""

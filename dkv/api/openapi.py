@@ -133,6 +133,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "The time until the key expires or the lock is freed: 500ms, 2s, 1.5m, 1h.",
     ),
     "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock; without it, not at all."),
+    "slow": (_FLAG, "Fail also while this node is much slower than the others."),
     "verbose": (_FLAG, "Show the result of each check."),
 }
 """For each query parameter, its schema and its description."""
@@ -174,6 +175,15 @@ ANSWER_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
     "X-Request-Id": ({"type": "string"}, "The request's id."),
 }
 
+_ALL_HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
+    **ANSWER_HEADERS,
+    "ETag": ({"type": "string"}, "The key's revision in quotes, for If-Match and If-None-Match, if it has a value."),
+    "Location": ({"type": "string"}, "Where to send the same request."),
+    "Retry-After": ({"type": "integer"}, "The seconds until another try."),
+    "WWW-Authenticate": ({"type": "string"}, "Asks for a bearer token."),
+}
+_HEADERS_BY_STATUS: Final = {307: ["Location"], 401: ["WWW-Authenticate"], 429: ["Retry-After"], 503: ["Retry-After"]}
+
 ABOUT: Final = (
     "Every node serves this API. Any node answers reads; the leader carries out writes, and another node answers them "
     "with a redirect to it, or asks it itself with `forward=true`. Every error has a `code`, and an `outcome` that "
@@ -204,7 +214,7 @@ def document(resources: Iterable[Resource], operations: Mapping[str, OperationDo
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "schemas": {name: _readable(schema) for name, schema in components.items()},
             "parameters": {name: _parameter(name, "header", *about) for name, about in HEADERS.items()},
-            "headers": {name: {"description": text, "schema": kind} for name, (kind, text) in ANSWER_HEADERS.items()},
+            "headers": {name: {"description": text, "schema": kind} for name, (kind, text) in _ALL_HEADERS.items()},
         },
     }
 
@@ -235,7 +245,7 @@ def _operation(template: str, about: OperationDoc, need: Need, schemas: Mapping[
     shown["responses"] = {
         "200": {
             "description": "Done.",
-            "headers": {each: {"$ref": f"#/components/headers/{each}"} for each in ANSWER_HEADERS},
+            "headers": _headers([*ANSWER_HEADERS, *(["ETag"] if "If-Match" in about.headers else [])]),
             "content": {kind: answer[kind] for kind in about.answer_types},
         },
         **_refusals([*about.errors, *(() if need is Need.NOTHING else _GUARDED)]),
@@ -251,6 +261,10 @@ _PATHS: Final = {
     "lock": "The name of the lock. Slashes may be written as they are, or as %2F.",
     "name": "The name of a node, as GET /nodes tells it.",
 }
+
+
+def _headers(names: Iterable[str]) -> Json:
+    return {name: {"$ref": f"#/components/headers/{name}"} for name in names}
 
 
 def _raw(kind: str) -> Json:
@@ -270,6 +284,7 @@ def _refusals(errors: Iterable[type[DkvError]]) -> Json:
     return {
         str(status): {
             "description": " ".join(f"`{each.code}`: {_sentence(each)}" for each in kinds),
+            "headers": _headers(_HEADERS_BY_STATUS.get(status, ())),
             "content": content,
         }
         for status, kinds in by_status

@@ -38,9 +38,9 @@ from dkv.api.exchange import (
     Exchange,
     StreamedExchange,
 )
-from dkv.api.forwarding import Forwarder
+from dkv.api.forwarding import Forwarder, is_from_former_leader
 from dkv.api.guard import Guard, Policy
-from dkv.api.handling import Handling, OnFollower
+from dkv.api.handling import HOLD_PAUSE_S, Handling, OnFollower, lacks_leader
 from dkv.api.heads import HOST_BYTES
 from dkv.api.hot import HotRoutes
 from dkv.api.https import Https
@@ -275,6 +275,10 @@ class ApiServer:
         """Begin to serve watches from this feed."""
         self._watches.feed = feed
 
+    def announce_stop(self) -> None:
+        """Fail ``/readyz`` from now on, and close each connection after a reply, but go on serving."""
+        self._admission.stops_announced += 1
+
     def drain(self) -> None:
         """Refuse new requests with 503 from now on, also ``/readyz``. Requests in flight go on."""
         self._admission.draining = True
@@ -328,7 +332,8 @@ class ApiServer:
         self._admission.enter()
         try:
             await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
-            return await self._lead_or_forward(exchange, route, handler)
+            serve = self._through_handovers if route.need is Need.TOKEN else self._lead_or_forward
+            return await serve(exchange, route, handler)
         finally:
             self._handling.leave(exchange)
 
@@ -339,6 +344,20 @@ class ApiServer:
         raise MethodNotAllowed(
             f"This node does not serve web pages of {origin!r}; one that is started with --cors-origin {origin} does."
         )
+
+    async def _through_handovers(self, exchange: Exchange, route: Route, handler: Handler) -> Response:
+        """Serve the request, and again while ``Handling.holds`` it. Only an attempt without any effect is repeated."""
+        target, parameters = exchange.target, exchange.parameters
+        while True:
+            try:
+                response = await self._lead_or_forward(exchange, route, handler)
+                if not (is_from_former_leader(response) and self._handling.holds(exchange)):
+                    return response
+            except DkvError as error:
+                if not (lacks_leader(exchange, error) and self._handling.holds(exchange)):
+                    raise
+            exchange.target, exchange.parameters = target, parameters  # Undo ``name_cas``.
+            await asyncio.sleep(HOLD_PAUSE_S)
 
     async def _lead_or_forward(self, exchange: Exchange, route: Route, handler: Handler) -> Response:
         try:

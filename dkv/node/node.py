@@ -35,6 +35,7 @@ import msgspec
 import dkv
 from dkv.api.fault_port import FaultPort
 from dkv.api.handling import OnFollower
+from dkv.api.limits import Limits
 from dkv.api.peer_calls import Egress, PeerCalls
 from dkv.api.server import ApiServer
 from dkv.backup.take import Backups
@@ -156,6 +157,7 @@ class Node:
             self._metrics,
             on_fatal=die,
             on_follower=OnFollower(config.on_follower),
+            limits=Limits(shutdown_delay_s=config.shutdown_delay),
             clock=self._clock,
             egress=egress,
             cors_origins=config.cors_origin,
@@ -167,7 +169,7 @@ class Node:
         self._stopped: asyncio.Future[str]
         self._faults_at: int | None = None
         self._gossip_agent: GossipAgent | None = None
-        self._is_leaving = self._starts_anew = False
+        self._is_leaving = self._starts_anew = self._is_signalled = False
         self._components: Components | None = None
         self._group: asyncio.TaskGroup
         self._tasks: set[asyncio.Task[None]] = set()
@@ -201,7 +203,7 @@ class Node:
             if self._fault_port is not None:
                 await self._fault_port.stop()
         log.info("stopped")
-        return self._starts_anew
+        return self._starts_anew and not self._is_signalled
 
     async def _open_and_run(self) -> None:
         directory = self._config.data_dir
@@ -588,16 +590,27 @@ class Node:
         loop = asyncio.get_running_loop()
 
         def on_signal(name: str) -> None:
-            if self._stopped.done() and name == "SIGINT" and not self._starts_anew:
+            if self._stopped.done() and name == "SIGINT" and (self._is_signalled or not self._starts_anew):
                 os._exit(NodeExit.INTERRUPTED)  # A SIGINT during a stop exits at once.
-            self._starts_anew = False
-            self.stop(name)
+            is_first, self._is_signalled = not (self._is_signalled or self._stopped.done()), True
+            if is_first and self._config.shutdown_delay and self._components is not None:
+                self._spawn(self._stop_after_delay(self._components, name))
+            else:
+                self.stop(name)
 
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, on_signal, number.name)
 
+    async def _stop_after_delay(self, components: Components, why: str) -> None:
+        """Serve as a follower until load balancers have turned away. Any other reason to stop does not wait for it."""
+        log.info("stopping in %g s: %s", self._config.shutdown_delay, why)
+        self._server.announce_stop()
+        await asyncio.gather(self._hand_over(components), asyncio.sleep(self._config.shutdown_delay))
+        self.stop(why)
+
     async def _end(self) -> None:
         components = self._components
+        self._server.announce_stop()
         if components is not None and self.damage is None:
             # Requests are still served during the handover: the client of a refused write could only be redirected back
             # to this node, which still leads.

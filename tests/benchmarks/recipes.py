@@ -40,9 +40,7 @@ async def increments(addresses):
         calls = (lambda: client.incr("counter"), lambda: client.set("register", "1"))
         rounds = [[await rate(call, 64, 1) for call in calls] for _ in range(9)]
     ratio = statistics.median(incr / sets for incr, sets in rounds)
-    print(
-        f"increments by 64 tasks: {statistics.median(incr for incr, _ in rounds):,.0f}/s, {ratio:.2f} of sets"
-    )
+    print(f"increments by 64 tasks: {statistics.median(incr for incr, _ in rounds):,.0f}/s, {ratio:.2f} of sets")
 
 
 def counts(addresses, keys):
@@ -61,9 +59,7 @@ def counts(addresses, keys):
         scan_s = seconds(lambda: sum(1 for _ in client.scan("k/")), keys)
         print(f"scan of {keys:,} keys: {scan_s:.1f} s")
         for name, each in times.items():
-            print(
-                f"{name}: 1/{scan_s / statistics.median(each):,.0f} of that; slowest 1/{scan_s / max(each):,.0f}"
-            )
+            print(f"{name}: 1/{scan_s / statistics.median(each):,.0f} of that; slowest 1/{scan_s / max(each):,.0f}")
 
 
 def flood(addresses, seconds):
@@ -87,9 +83,7 @@ async def ephemeral_keys(addresses, nodes, count):
         share = (time.process_time() - used_s) / 35
         flooder.join()
         expired = first - {(item.key, item.revision) async for item in client.scan("up/")}
-        print(
-            f"{count:,} ephemeral keys, flood and killed leader: {len(expired)} expired, {share:.1%} of a core"
-        )
+        print(f"{count:,} ephemeral keys, flood and killed leader: {len(expired)} expired, {share:.1%} of a core")
 
 
 def main():

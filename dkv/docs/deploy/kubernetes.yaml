@@ -84,6 +84,8 @@ spec:
             # This list stays as it is when there are more replicas.
             - --initial-members=dkv-0,dkv-1,dkv-2
             - --on-follower=forward
+            # A service goes on sending requests to a deleted pod for a moment.
+            - --shutdown-delay=2
             - --secret-file=/etc/dkv/secret
             - --gossip-key=/etc/dkv/gossip.key
             - --tls-cert=/etc/dkv/$(POD_NAME).pem

@@ -198,3 +198,10 @@ async def test_the_page_tries_requests(start_edge: Any, dark: bool) -> None:
         assert json.loads(shown)["val"] == "hello"
         assert edge.store.machine.get("it's/a") is not None
         assert page.complaints == []
+
+
+async def test_the_headers_for_conditions_and_redirects_are_declared(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        answers = (await read(edge))["paths"]["/v1/kv/{key}"]["put"]["responses"]
+    for status, header in {"200": "ETag", "307": "Location", "503": "Retry-After"}.items():
+        assert header in answers[status]["headers"]

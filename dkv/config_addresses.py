@@ -1,0 +1,52 @@
+"""Parsers of the settings that are addresses. ``where`` names the flag, variable or file entry, for error messages."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from dkv.errors import StartupError
+from dkv.protocol.addresses import Address, is_name, is_wildcard, parse_address
+
+HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
+"""A host name needs a character besides digits, dots and hyphens, or it is probably a mistyped IP address."""
+
+
+def address_setting(where: str, value: Any) -> Address:
+    try:
+        address = parse_address(str(value).strip())
+        address.host.encode("idna")  # The resolver will encode it the same way.
+        return address
+    except UnicodeError:
+        raise StartupError(f"{where} {value!r}: that is not a host name.") from None
+    except ValueError as error:
+        raise StartupError(f"{where} {error}") from None
+
+
+def rpc_address(where: str, value: Any) -> Address:
+    address = address_setting(where, value)
+    if is_wildcard(address.host):
+        raise StartupError(f"{where} {address}: whoever reaches it can send this node away, so it must name one host.")
+    return address
+
+
+def advertised_address(where: str, value: Any) -> Address:
+    """Parse ``HOST:PORT`` or a host alone. A lone IPv6 address needs no brackets, as Kubernetes adds none."""
+    text = str(value).strip()
+    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+    address = address_setting(where, text if ":" in host and is_name(host) else str(Address(host, 0)))
+    if is_wildcard(address.host):
+        raise StartupError(f"{where} {text}: other nodes dial this address, so it must name one host.")
+    if is_name(address.host) and not HOST_NAME.fullmatch(address.host):
+        raise StartupError(f"{where} {text!r}: that is neither a host name nor an IP address.")
+    return address
+
+
+def advertised_host(where: str, value: Any) -> str:
+    address = advertised_address(where, value)
+    if address.port:
+        raise StartupError(
+            f"{where} {address}: expected a host alone; --advertise-rest, --advertise-gossip and --advertise-raft take "
+            "a port."
+        )
+    return address.host

@@ -1,0 +1,65 @@
+"""The manual's HAProxy turns away from a node that has announced its stop, while that node still serves."""
+
+import os
+import shutil
+import signal
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.request import Request, urlopen
+
+import pytest
+
+import dkv
+from tests.free_ports import free_pair
+from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+
+PROGRAM = shutil.which("haproxy", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+EXAMPLE = Path(dkv.__file__).parent / "docs" / "deploy" / "haproxy.cfg"
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="needs HAProxy (Debian: haproxy)")]
+
+
+@contextmanager
+def haproxy(directory, nodes):
+    address = f"127.0.0.1:{free_pair()[0]}"
+    text = EXAMPLE.read_text().replace("bind :7400", f"bind {address}")
+    for node in nodes:
+        text = text.replace(f"{node.name}.example:7400", node.ready["rest"])
+    (directory / "haproxy.cfg").write_text(text)
+    with subprocess.Popen([PROGRAM, "-db", "-n", "1000", "-f", directory / "haproxy.cfg"]) as process:
+        try:
+            yield f"http://{address}"
+        finally:
+            process.kill()
+
+
+def serving(url):
+    """The nodes that answer a round of reads, or the error of a read or a write."""
+    names = set()
+    try:
+        for _ in range(3):
+            urlopen(Request(f"{url}/v1/kv/k", b'"v"', method="PUT"), timeout=PATIENCE_S).close()
+        for _ in range(6):
+            with urlopen(f"{url}/v1/kv/k", timeout=PATIENCE_S) as reply:
+                names.add(reply.headers["X-DKV-Node"])
+    except OSError as error:
+        return str(error)
+    return names
+
+
+def test_a_stopping_leader_serves_until_a_second_signal(start, tmp_path):
+    nodes = cluster(start, 3, "--on-follower", "forward", "--shutdown-delay", "600")
+    with haproxy(tmp_path, nodes) as url:
+        eventually(lambda: serving(url), {"n1", "n2", "n3"})
+        stopping = leading(nodes)
+        stopping.child.send_signal(signal.SIGTERM)
+        eventually(lambda: serving(url), {"n1", "n2", "n3"} - {stopping.name})
+        assert stopping.put("late", "v").headers["Connection"] == "close"
+        assert stopping.end() == 0
+
+
+def test_a_node_stops_by_itself_after_the_delay(start):
+    node = start("n1", "--shutdown-delay", "0.2")
+    assert node.end() == 0
+    assert "stopping in 0.2 s" in node.output()
