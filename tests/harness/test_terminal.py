@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import io
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -108,7 +109,7 @@ def test_a_full_disk_is_told_once() -> None:
 
 def run(command: str, **environ: str) -> subprocess.CompletedProcess[str]:
     """A shell's command line, where ``$0`` is dkv-harness."""
-    command = command.replace("dkv-harness", f"{sys.executable} -m dkv_harness")
+    command = command.replace("dkv-harness", f"{shlex.quote(sys.executable)} -m dkv_harness")
     return subprocess.run(
         ["bash", "-c", command], capture_output=True, text=True, timeout=60, env={**os.environ, **environ}, check=False
     )

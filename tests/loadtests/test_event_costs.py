@@ -8,7 +8,9 @@ from collections.abc import Callable
 
 import pytest
 from dkv_harness.experiment.event_list import Event
+from dkv_harness.load import quiet as quiet_window
 from dkv_harness.load.flags import Plan
+from dkv_harness.load.hiccups import Hiccups
 from dkv_harness.load.requirement import parse_requirement
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
@@ -75,20 +77,70 @@ def verdict(required: str, table: list[Cost]) -> Verdict:
 )
 def test_a_requirement_of_each_event_or_of_one(held: str, missed: str) -> None:
     table = rows(refuses, EventWindow("start all", 9, 9, 10))
-    assert [verdict(text, table).exit_code(is_broken=False) for text in (held, missed)] == [0, 1]
+    assert [verdict(text, table).exit_code for text in (held, missed)] == [0, 1]
 
 
 def test_the_worst_event_is_named() -> None:
-    assert verdict("stall<1s", rows(waits)).lines("", ())[-1] == "requirement MISSED: stall<1s (was 1.20s in event 1)"
+    assert verdict("stall<1s", rows(waits)).missed[0] == "requirement MISSED: stall<1s (was 1.20s in event 1)"
 
 
 @pytest.mark.parametrize("window", [EventWindow("add", 9, 9), EventWindow("add", 9, 9, 10, "no room")])
 def test_an_event_that_did_not_happen_fails_the_run(window: EventWindow) -> None:
     found = verdict("1.stall<9s", rows(waits, window))
-    assert found.exit_code(is_broken=False) == 1
-    assert any(line.startswith("event 2 MISSED: ") for line in found.lines("", ()))
+    assert found.exit_code == 1
+    assert any(line.startswith("event 2 MISSED: ") for line in found.missed)
 
 
 def test_a_kind_of_request_that_was_not_made_has_no_stall() -> None:
     (row,) = costs([Request(1, 0.002, False, "")], [EventWindow("quiet", 0, 0, 4)])
     assert (row.write_stall_ms, row.read_stall_ms) == (None, 2)
+
+
+@pytest.mark.parametrize(
+    ("required", "held"),
+    [("stall<9s", False), ("events.failures<1%", False), ("events.failures<3%", True), ("1.failures<50", False)],
+)
+def test_failures_before_the_first_event_need_a_term_that_allows_them(required: str, held: bool) -> None:
+    assert verdict(required, rows(lambda at_s: (0.001, "TOO_LARGE") if 1 <= at_s < 1.2 else USUAL)).held is held
+
+
+def with_hiccup(write: Write, from_s: float, to_s: float) -> Cost:
+    """The event's row if the generator stands still between the two times."""
+    hiccups, requests, times_s = Hiccups(0), [], [step / 100 for step in range(1_000)]
+    moments = [(at_s, -1.0) for at_s in times_s] + [(at_s + write(at_s)[0], at_s) for at_s in times_s]
+    for now_s, began_s in sorted((to_s if from_s < at_s < to_s else at_s, began_s) for at_s, began_s in moments):
+        hiccups.beat(now_s)
+        if began_s >= 0:
+            requests.append(Request(began_s, now_s - began_s, True, "", hiccups.held_s(now_s, now_s - began_s)))
+    return costs(requests, [EventWindow("quiet", 0, 0, 4), EventWindow("kill leader", 4, 5, 9)])[1]
+
+
+@pytest.mark.parametrize("from_s", [4.9, 5.3, 6.19, 8], ids=["at its start", "within", "at its end", "later"])
+def test_a_hiccup_of_the_generator_neither_lengthens_nor_hides_a_stall(from_s: float) -> None:
+    row = with_hiccup(waits, from_s, from_s + 0.4)
+    assert (row.stall_ms, row.recovery_ms) == pytest.approx((1_200, 1_200), abs=25)
+
+
+def test_a_generator_that_delays_most_requests_excuses_none() -> None:
+    row = with_hiccup(waits, 4.5, 8)
+    assert row.stall_ms == pytest.approx(3_500, abs=25)
+    assert "delayed most requests" in list(lines([row]))[-1]
+
+
+@pytest.mark.parametrize(("ended", "rate_per_s"), [(2_000, None), (1_760, None), (1_500, 200), (0, 0)])
+def test_a_rate_that_is_not_held_gives_one_to_try(ended: int, rate_per_s: float | None) -> None:
+    assert quiet_window.rate_to_try(500, ended, 4) == rate_per_s
+
+
+@pytest.mark.parametrize(("ended_s", "stall_ms"), [(5.5, 2), (10, math.inf)])
+def test_users_that_wait_until_the_end_are_a_stall(ended_s: float, stall_ms: float) -> None:
+    requests = [Request(step / 10, 0.002, True, "") for step in range(50)]
+    requests += quiet_window.unanswered(requests, 4, ended_s)
+    assert costs(requests, [EventWindow("pause all", 4, 5, 9)])[0].stall_ms == stall_ms
+
+
+def test_long_titles_and_codes_fit_120_columns() -> None:
+    long = EventWindow("roll all", 9, 9, 10, nodes=tuple(f"n{number}" for number in range(1, 16)))
+    shown = list(lines(rows(lambda at_s: (12.5, f"CODE_{round(at_s * 100) % 20}"), long), -3_000))
+    assert max(map(len, shown)) <= 120
+    assert all(word in " ".join(shown) for word in ("n15", "CODE_19"))

@@ -5,8 +5,11 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.cli.main import verbs
+from dkv_harness.cluster.commands import FAULT_NAMES, VERBS
+from dkv_harness.experiment.event_driver import overtakes
 from dkv_harness.experiment.event_list import FORMS, Event, check_names, left_out, parse_events
-from dkv_harness.experiment.event_operators import VERBS
+from dkv_harness.faults import catalog
+from dkv_harness.fixtures.cluster import ClusterUnderTest
 from dkv_harness.load import flags
 
 
@@ -75,3 +78,26 @@ def test_a_node_must_be_there_or_have_been_added() -> None:
 def test_flags_that_do_not_go_with_the_events(options: dict[str, object]) -> None:
     with pytest.raises(ValueError, match=r"^--dkv-"):
         flags.plan_of(flags.completed(Namespace(**{"dkv_events": "add", **options})))
+
+
+@pytest.mark.parametrize("name", ["kill", "pause", "isolate", "partition", "slow-disk", *FAULT_NAMES])
+def test_a_fault_has_one_name_as_command_and_event_in_chaos_and_in_pytest(name: str) -> None:
+    assert verbs.commands[name] is verbs.commands[Event(name).verb]
+    assert Event(name).verb in FORMS
+    assert catalog.chosen([name])
+    assert hasattr(ClusterUnderTest, name.replace("-", "_"))
+
+
+@pytest.mark.parametrize(
+    ("text", "does"),
+    [
+        ("at 5s add; at 6s kill leader", True),
+        ("add; at 6s kill leader", False),
+        ("at 5s start n1; at 5s kill n1", False),
+        ("at 5s stop n1; at 6s start n1", False),
+        ("at 5s pause n1; at 6s resume n1", False),
+    ],
+)
+def test_only_a_timed_signal_overtakes_a_timed_command_that_waits(text: str, does: bool) -> None:
+    earlier, later = parse_events(text)
+    assert overtakes(later, earlier) is does

@@ -19,7 +19,7 @@ def measured() -> Latencies:
 
 def test_the_table() -> None:
     head, gets, failed, by_code = measured().lines(seconds=10)
-    assert gets.split() == ["kv:get", "1000", "100.0", "500", "900", "990", "999", "1000"]
+    assert " ".join(gets.split()) == "kv:get 1000 100.0 500 µs 900 µs 990 µs 999 µs 1.00 ms"
     assert head.split()[0] == "succeeded"
     assert failed.split()[0] == "failed"
     assert by_code.split() == ["kv:set", "2", "NO_LEADER"]
@@ -38,7 +38,7 @@ def test_workers_add_up() -> None:
 def test_extremes_are_kept_within_bounds(seconds: float, micros: int) -> None:
     latencies = Latencies()
     latencies.succeeded("kv:get", seconds)
-    assert int(latencies.lines(1)[1].split()[-1]) == pytest.approx(micros, rel=0.01)
+    assert latencies.histogram().get_max_value() == pytest.approx(micros, rel=0.01)
 
 
 def test_nothing_went_wrong() -> None:

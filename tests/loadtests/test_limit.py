@@ -51,7 +51,7 @@ def test_it_ends_at_the_highest_rate_that_can_be_asked_for() -> None:
 )
 def test_the_exit_code_is_of_the_limit(capacity: int, text: str, code: int) -> None:
     verdict = Verdict(Plan(500, parse_requirement(text), finds_limit=True), Window(0), searched(capacity))
-    assert verdict.exit_code(is_broken=False) == code
+    assert verdict.exit_code == code
 
 
 def test_a_term_on_the_rate_does_not_fail_the_first_steps() -> None:

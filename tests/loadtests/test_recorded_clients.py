@@ -39,16 +39,16 @@ class Store:
 
 @pytest.mark.parametrize(
     ("flaw", "validity", "code"),
-    [("", Validity.VALID, None), ("loses its oldest key", Validity.INVALID, 1), ("is down", Validity.UNKNOWN, 1)],
+    [("", Validity.VALID, 0), ("loses its oldest key", Validity.INVALID, 1), ("is down", Validity.UNKNOWN, 1)],
 )
 def test_a_run_that_lost_a_write_is_red(
-    flaw: str, validity: Validity, code: int | None, monkeypatch: pytest.MonkeyPatch
+    flaw: str, validity: Validity, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recorded_clients, "PAUSE_S", 0.001)
     if flaw == "is down":
         monkeypatch.setattr(recorded_clients, "UNREAD_S", 0.05)
     store = Store(flaw)
-    check = asyncio.run(recorded_clients.record_and_judge(lambda _: store, lambda: store.is_over.wait(60)))
+    check = asyncio.run(recorded_clients.record_and_judge(lambda _: store, lambda: store.is_over.wait(60))).check
     verdict = Verdict(Plan(), Window(0), history=check)
-    assert (check.validity, verdict.exit_code(is_broken=False)) == (validity, code)
+    assert (check.validity, verdict.exit_code) == (validity, code)
     assert ("MISSED" in verdict.conclusion()[0]) is bool(code)

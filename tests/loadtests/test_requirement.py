@@ -81,14 +81,16 @@ def test_what_cannot_be_read_or_can_never_hold_is_refused(text: str, told: str) 
 
 
 @pytest.mark.parametrize(
-    ("text", "is_broken", "code"),
+    ("text", "on_error", "code"),
     [
-        ("failures<1%", False, 0),
-        ("failures<1%", True, None),
-        ("p99<1s", False, None),
-        ("get.failures=0", False, None),
-        ("failures<1%,max<1ms", False, 1),
+        ("failures<1%", 1, 0),
+        ("p99<1s", 1, 1),
+        ("p99<1s", 0, 0),
+        ("get.failures=0", 7, 7),
+        ("failures<1%,max<1ms", 7, 7),
+        ("failures<1%,max<1ms", 0, 1),
     ],
 )
-def test_only_a_term_on_all_failures_overrules_locust(text: str, is_broken: bool, code: int | None) -> None:
-    assert Verdict(Plan(terms=parse_requirement(text)), measured()).exit_code(is_broken=is_broken) == code
+def test_failed_requests_need_a_term_on_all_or_the_exit_code_0(text: str, on_error: int, code: int) -> None:
+    verdict = Verdict(Plan(terms=parse_requirement(text)), measured(), failed=1, code_on_error=on_error)
+    assert (verdict.exit_code, verdict.conclusion()[-1]) == (code, "verdict: FAILED" if code else "verdict: PASSED")

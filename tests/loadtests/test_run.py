@@ -15,7 +15,7 @@ from dkv_harness.load.targets import OPEN, Target
 from dkv_harness.load.timeline import Condition
 from gevent import GreenletExit
 
-Make = Callable[[], Any]
+Make = Callable[..., Any]
 OPTIONS = {
     "dkv_run_dir": "",
     "dkv_keys": 5,
@@ -33,25 +33,22 @@ OPTIONS = {
 def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """A ``Run`` of two nodes, which nobody asks for others; ``environment.told``: failures."""
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")  # else its import replaces sockets and threads of all tests
-    from dkv_harness.load.run import Run
+    from dkv_harness.load.run import attach
+    from dkv_harness.load.user import KvUser
+    from locust.env import Environment
 
-    def new() -> Any:
-        told = list[str]()
-        request = SimpleNamespace(fire=lambda exception, **_: told.append(str(exception)))
-        return Run(
-            SimpleNamespace(
-                host="127.0.0.1:1,127.0.0.1:2",
-                parsed_options=SimpleNamespace(**OPTIONS),
-                events=SimpleNamespace(request=request),
-                runner=None,
-                told=told,
-            )
-        )
+    def new(host: str | None = "127.0.0.1:1,127.0.0.1:2", *users: Any, **options: Any) -> Any:
+        given = SimpleNamespace(**OPTIONS | options)
+        users = users or (type("Ours", (KvUser,), {}),)
+        environment = Environment(user_classes=list(users), host=host, parsed_options=given)
+        environment.told = []
+        environment.events.request.add_listener(lambda exception, **_: environment.told.append(str(exception)))
+        return attach(environment)
 
     made = list[Any]()
-    yield lambda: made.append(new()) or made[-1]
+    yield lambda *given, **options: made.append(new(*given, **options)) or made[-1]
     for run in made:
-        run._tasks.kill()  # Else its greenlets would ask these addresses as soon as a later test lets gevent run.
+        run.tasks.kill()  # Else its greenlets would ask these addresses as soon as a later test lets gevent run.
 
 
 def test_host_and_flags_are_those_of_the_test_that_starts(make: Make) -> None:
@@ -91,7 +88,12 @@ def test_numbers_have_ranges(make: Make, option: str, value: float) -> None:
 
 
 def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> None:
-    worker, master, report = make(), make(), dict[str, Any]()
+    from dkv_harness.load.coordinating import MasterRun
+    from dkv_harness.load.sending import WorkerRun
+
+    environment = make().environment
+    environment.runner = SimpleNamespace(register_message=lambda *_: None)
+    worker, master, report = WorkerRun(environment), MasterRun(environment), dict[str, Any]()
     master.receive(report)
     worker.record("kv:get", 1.5, None)
     worker.send(report)
@@ -153,3 +155,58 @@ def test_a_pause_is_noted_while_a_look_still_waits_for_the_node(make: Make) -> N
             gevent.sleep(0.05)
     run.stopping()
     assert [span.condition.label for span in run.timeline.spans] == ["n1 paused"]
+
+
+SHOP, NODE = "http://127.0.0.1:8", "http://127.0.0.1:1"
+
+
+@pytest.mark.parametrize(
+    ("flag", "own", "with_ours", "used"),
+    [
+        (SHOP, None, False, SHOP),
+        (None, SHOP, False, SHOP),
+        (None, None, False, NODE),
+        (None, SHOP, True, SHOP),
+        (f"{NODE},127.0.0.1:2", SHOP, True, SHOP),
+    ],
+)
+def test_an_ordinary_user_keeps_its_host(
+    make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, flag: str, own: str, with_ours: bool, used: str
+) -> None:
+    from dkv_harness.load.user import KvUser
+    from locust import HttpUser
+
+    monkeypatch.setenv("DKV_RUN_DIR", str(tmp_path))
+    monkeypatch.setenv("DKV_NODES", "127.0.0.1:1,127.0.0.1:2")
+    shopper = type("Shopper", (HttpUser,), {"host": own})
+    run = make(flag, shopper, *[type("Ours", (KvUser,), {})] * with_ours)
+    run.prepare()
+    assert (run.environment.host or shopper.host, run.cluster.url) == (used, NODE)
+
+
+@pytest.mark.parametrize(
+    ("options", "held"),
+    [
+        ({"run_time": 600}, False),
+        ({"run_time": 1}, True),
+        ({}, True),
+        ({"run_time": 600, "dkv_require": ""}, True),
+        ({"dkv_rate": "600s:1"}, False),
+    ],
+)
+def test_a_test_with_a_requirement_must_reach_its_planned_end(make: Make, options: dict, held: bool) -> None:
+    run = make(**{"dkv_require": "failures=0"} | options)
+    run.environment.runner = SimpleNamespace(exceptions={}, target_user_count=1)
+    run.begin()
+    run.record("kv:get", 1.5)
+    run.end()
+    run.decide()
+    assert any("planned end" in line for line in run.verdict.missed) is not held
+    assert run.environment.process_exit_code == run.verdict.exit_code
+
+
+@pytest.mark.parametrize(("exception", "code"), [(TimeoutError(), "TimeoutError"), (Exception(), "FAILED")])
+def test_a_failure_without_a_message_is_a_failure(make: Make, exception: Exception, code: str) -> None:
+    run = make()
+    run.record("/cart", 1.5, exception)
+    assert run.latencies.failures == {("/cart", code): 1}

@@ -22,7 +22,7 @@ def test_a_late_caller_gets_the_times_that_were_intended() -> None:
 @pytest.mark.parametrize(
     ("cpu_s", "late_s", "counts", "warning"),
     [
-        (0.5, 0.0002, {}, None),
+        (0.5, 0.0002, {}, 0),
         (0.5, 0.005, {}, "was late"),
         (0.9, 0.005, {}, "was too busy"),
         (0.5, 0.0002, {"queued": 7, "unsent": 3}, "7 requests waited"),
@@ -62,18 +62,18 @@ def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms
 
 @pytest.mark.parametrize(
     ("due", "sent", "queued", "code"),
-    [(2_000, 2_000, 0, None), (2_000, 1_900, 0, None), (2_000, 500, 1_500, None), (2_000, 1_899, 0, 1), (0, 0, 0, 1)],
+    [(2_000, 2_000, 0, 0), (2_000, 1_900, 0, 0), (2_000, 500, 1_500, 0), (2_000, 1_899, 0, 1), (0, 0, 0, 1)],
 )
-def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int, code: int | None) -> None:
+def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int, code: int) -> None:
     window = Window(0)
     window.ended_s, window.due, window.late_micros[1], window.counts["queued"] = 20, due, sent, queued
     verdict = Verdict(Plan(100), window)
-    assert verdict.exit_code(is_broken=False) == code
-    assert verdict.lines("", ())[-1].startswith(f"load MISSED: only {sent:,} of the 2,000 ") is bool(code)
+    assert verdict.exit_code == code
+    assert verdict.conclusion()[0].startswith(f"load MISSED: only {sent:,} of the 2,000 ") is bool(code)
 
 
 def test_so_does_a_closed_loop_that_lost_its_last_worker() -> None:
-    assert Verdict(Plan(), Window(0), lost_workers=True).exit_code(is_broken=False) == 1
+    assert Verdict(Plan(), Window(0), lost_workers=True).exit_code == 1
 
 
 def test_the_table_tells_a_workers_reads_that_found_nothing() -> None:
@@ -81,4 +81,4 @@ def test_the_table_tells_a_workers_reads_that_found_nothing() -> None:
     worker.latencies.add({"counts": {"kv:get": [(100, 8)]}, "failures": []})
     worker.empty["get"] = 2
     master.add(worker.encode())
-    assert "2 of 8 gets (25.0%) found no value, and count as successes" in Verdict(Plan(), master).lines("", ())
+    assert "2 of 8 gets (25.0%) found no value, and count as successes" in Verdict(Plan(), master).figures("", ())

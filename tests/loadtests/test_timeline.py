@@ -13,7 +13,7 @@ REPORT = "<body><script>'</body>'</script></body>"
 
 
 def with_timeline(report: str, timeline: Timeline) -> str:
-    return appended(report, section(timeline, (), ()))
+    return appended(report, section(timeline, ()))
 
 
 def with_faults_at(*seconds: int) -> Timeline:

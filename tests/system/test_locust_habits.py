@@ -154,7 +154,11 @@ def test_the_page_waits_for_a_host_and_its_picker_starts_watches(node: str, tmp_
         try:
             wait(bool)
             host = f"http://localhost:{node.rpartition(':')[2]}"
-            ask("/swarm", user_count=2, spawn_rate=2, host=host, user_classes="WatchUser", dkv_rate=50, dkv_require="")
+            form = {"user_count": 2, "spawn_rate": 2, "host": host, "user_classes": "WatchUser"}
+            assert "needs a number" in ask("/swarm", **form, dkv_keys="many")
+            ask("/swarm", **form, dkv_events="kill leeder")
+            wait(lambda _: "kill leeder" in ask("/dkv/section"))
+            ask("/swarm", **form, dkv_rate=50, dkv_require="", dkv_events="")
             wait(lambda told: "kv:event" in told)
             wait(lambda _: " leads: " in ask("/stats/report?download=1"))
             ask("/stop", now=1)
@@ -329,6 +333,9 @@ def test_a_run_that_lost_a_write_is_red_although_no_request_failed(tmp_path: Pat
         testbed.down()
     assert (code, "recorded clients MISSED linearizability (invalid)" in out) == (1, True), out
     assert "requirement held: failures=0" in out, out
+    (kept,) = tmp_path.glob("runs/*/recorded-clients")
+    assert "load-check-" in (kept / "report.html").read_text()
+    assert run(tmp_path, sys.executable, "-m", "dkv_harness", "check", str(kept))[0] == 1
 
 
 COUNTED = """

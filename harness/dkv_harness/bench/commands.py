@@ -41,7 +41,7 @@ from dkv_harness.cluster.builds import builds, part, this_build
 from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.cluster.process import module_command
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
-from dkv_harness.experiment.event_operators import prepare_network
+from dkv_harness.experiment.event_targets import prepare_network
 from dkv_harness.measures import recording, wording
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import RunFiles

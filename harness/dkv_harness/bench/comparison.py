@@ -29,7 +29,7 @@ from dkv_harness.measures.measurements import HIGHEST_RATE, LIMIT_GAP, Cell, Fig
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
-from dkv_harness.terminal import table
+from dkv_harness.terminal import clean, table
 
 MATTERS = 0.05
 """The smallest relative difference that is reported, however certain: two runs of one program differ by this much."""
@@ -119,6 +119,8 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     """Return why no verdict is possible, or "". The peers' rows count only if neither run has dkv."""
+    if b.manifest.get("held") is False:
+        return "B is a load test that failed"
     systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
     systems |= {row.system for row in a.events + b.events}
     if systems.intersection(OUR_SYSTEMS):
@@ -312,6 +314,8 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     if "locust" in (a.manifest.get("kind"), b.manifest.get("kind")):
         yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
     for name, run in (("A", a), ("B", b)):
+        if run.manifest.get("held") is False:
+            yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}."
         if failed := sum(sample.failed for sample in run.samples):
             share = failed / (failed + sum(sample.completed for sample in run.samples))
             yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%})."

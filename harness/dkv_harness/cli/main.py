@@ -30,10 +30,10 @@ from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
 from dkv_harness.cluster import (
+    commands,
     corruption,
     foreground,
     layout,
-    membership,
     moves,
     partitions,
     ports,
@@ -43,8 +43,9 @@ from dkv_harness.cluster import (
     startup,
 )
 from dkv_harness.cluster import view as view_module
-from dkv_harness.cluster.cluster import GRACE_S, Cluster, Say
+from dkv_harness.cluster.cluster import Cluster, Say
 from dkv_harness.cluster.damage import Aim, DamageKind
+from dkv_harness.cluster.operator import GRACE_S, Command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
 from dkv_harness.cluster.startup import PreparedCluster, Serving
@@ -171,6 +172,11 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
         sentences = action(cluster)
         survey, broken = partitions.survey_with_faults(cluster, detailed=True)
     view.done(sentences, survey, broken)
+
+
+def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
+    command = Command(" ".join([name, *map(str, words)]))
+    _act(view, run_dir, lambda cluster: commands.carry_out(cluster, command, name, *words))
 
 
 @verb("up")
@@ -459,7 +465,7 @@ def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: i
 def kill(view: View, run_dir: RunDir, selector: str, signal_name: str) -> None:
     """Send nodes a signal (SIGKILL)."""
     number = _signal_number(signal_name)
-    _act(view, run_dir, lambda cluster: cluster.kill(selector, number))
+    _command(view, run_dir, "kill", selector, *([] if number == signal.SIGKILL else [number]))
 
 
 def _signal_number(text: str) -> int:
@@ -471,38 +477,34 @@ def _signal_number(text: str) -> int:
         raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
 
 
-def _process_verb(name: str, summary: str, act: Callable[[Cluster, str], list[str]]) -> None:
+def _process_verb(name: str, summary: str) -> None:
     def body(view: View, run_dir: RunDir, selector: str) -> None:
-        _act(view, run_dir, lambda cluster: act(cluster, selector))
+        _command(view, run_dir, name, selector)
 
     body.__doc__ = f"{summary}\n\n{SELECTOR}"
     verb(name)(click.argument("selector")(body))
 
 
-_process_verb("stop", "End nodes gracefully (SIGTERM).", Cluster.stop)
-_process_verb("start", "Start stopped nodes from their data, and wait until they are ready.", Cluster.start)
-_process_verb("restart", "Stop nodes, all at once, and start them again.", Cluster.restart)
-_process_verb("roll", "Restart nodes one after the other, each when the last is ready.", Cluster.restart_in_turn)
-_process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.", Cluster.pause)
-_process_verb("resume", "Resume paused nodes (SIGCONT).", Cluster.resume)
-_process_verb(
-    "leave",
-    "Have one node leave the cluster and end by itself.",
-    lambda cluster, selector: membership.leave(cluster, selector) + moves.after_change(cluster),
-)
+_process_verb("stop", "End nodes gracefully (SIGTERM).")
+_process_verb("start", "Start stopped nodes from their data, and wait until they are ready.")
+_process_verb("restart", "Stop nodes, all at once, and start them again.")
+_process_verb("roll", "Restart nodes one after the other, each when the last is ready.")
+_process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.")
+_process_verb("resume", "Resume paused nodes (SIGCONT).")
+_process_verb("leave", "Have one node leave the cluster and end by itself.")
 
 
 @verb("add")
 def add(view: View, run_dir: RunDir) -> None:
     """Add a node, and wait until it votes and has its share of the groups."""
-    _act(view, run_dir, lambda cluster: membership.add(cluster) + moves.after_change(cluster))
+    _command(view, run_dir, "add")
 
 
 @verb("remove")
 @click.argument("name")
 def remove(view: View, run_dir: RunDir, name: str) -> None:
     """Take the node NAME out of the cluster, dead or alive, and stop its process."""
-    _act(view, run_dir, lambda cluster: membership.remove(cluster, name) + moves.after_change(cluster))
+    _command(view, run_dir, "remove", name)
 
 
 @verb("transfer")
@@ -511,7 +513,7 @@ def remove(view: View, run_dir: RunDir, name: str) -> None:
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
     """Hand the leadership to the node NAME, or to the follower that is most up to date."""
     if group is None:
-        _act(view, run_dir, lambda cluster: membership.transfer(cluster, name))
+        _command(view, run_dir, "transfer", *([name] if name else []))
     else:
         _act(view, run_dir, lambda cluster: moves.move_leader(cluster, group, name))
 
@@ -543,14 +545,14 @@ def partition(view: View, run_dir: RunDir, sides: str) -> None:
 
     This replaces all earlier cuts. A node on no side keeps all its links. Each side is a SELECTOR.
     """
-    _act(view, run_dir, lambda cluster: partitions.partition(cluster, sides))
+    _command(view, run_dir, "partition", sides)
 
 
 @verb("isolate")
 @click.argument("selector")
 def isolate(view: View, run_dir: RunDir, selector: str) -> None:
     """Cut every link of each selected node, besides what is cut already."""
-    _act(view, run_dir, lambda cluster: partitions.isolate(cluster, selector))
+    _command(view, run_dir, "isolate", selector)
 
 
 @verb("slow")
@@ -563,7 +565,7 @@ def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None
     """
     if len(ends) > 2:
         raise UsageError("slow takes one SELECTOR or two, and a duration: slow n1 n2 50ms")
-    _act(view, run_dir, lambda cluster: partitions.slow(cluster, ends, delay))
+    _command(view, run_dir, "slow", *ends, delay)
 
 
 @verb("slow-disk")
@@ -571,7 +573,7 @@ def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None
 @click.argument("delay", metavar="DELAY")
 def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
     """Make each flush of the selected nodes take longer (slow-disk leader 200ms). 0ms or `heal` takes it back."""
-    _act(view, run_dir, lambda cluster: partitions.slow_disk(cluster, selector, delay))
+    _command(view, run_dir, "slow-disk", selector, delay)
 
 
 @verb("throttle")
@@ -579,7 +581,7 @@ def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
 @click.argument("share", metavar="SHARE")
 def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
     """Let the selected nodes run for only a share of every 100 ms (throttle leader 10%). 100% or `heal` ends it."""
-    _act(view, run_dir, lambda cluster: partitions.throttle(cluster, selector, share))
+    _command(view, run_dir, "throttle", selector, share)
 
 
 @verb("cut")
@@ -587,7 +589,7 @@ def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
 @click.argument("target", metavar="TO")
 def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
     """Cut one direction: nothing that FROM sends reaches TO. What is cut already stays so; each is a SELECTOR."""
-    _act(view, run_dir, lambda cluster: partitions.cut(cluster, source, target))
+    _command(view, run_dir, "cut", source, target)
 
 
 @verb("heal")
@@ -599,7 +601,7 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
     """
     if len(ends) not in (0, 2):
         raise UsageError("heal takes no node, or two: heal n1 n2")
-    _act(view, run_dir, lambda cluster: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster))
+    _command(view, run_dir, "heal", *ends)
 
 
 @verb("corrupt")
@@ -659,6 +661,8 @@ def clean(view: View, run_dir: RunDir) -> None:
     view.done([f"deleted the cluster in {run_dir.path}: data and logs"])
 
 
+for _fault, _verb in commands.FAULT_NAMES.items():
+    verbs.add_command(verbs.commands[_verb], _fault)
 verbs.add_command(bench)
 verbs.add_command(chaos)
 verbs.add_command(check)

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import random
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 
 from dkv.slots import HOME
 from dkv_harness.cluster import observe, security
 from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.exchange import Credentials, get_all
+from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
+from dkv_harness.cluster.roster import HERE, Places
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
 from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum_runs
@@ -34,8 +36,6 @@ Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is for a
 """
 ELECTION_S = 10.0
 """The timeout for an election. One takes up to 1.2 s, and the rest is for split votes and a busy machine."""
-GRACE_S = 10.0
-"""The time that a node gets to stop after SIGTERM, before it is killed (see dkv_harness.cluster.supervisor)."""
 
 Say = Callable[[str], None]
 """Reports the progress of a wait to the user."""
@@ -49,6 +49,11 @@ class Cluster:
 
     def __init__(self, run_dir: RunDir, rng: random.Random, say: Say, election_s: float = ELECTION_S) -> None:
         self.run_dir, self.rng, self.say, self._election_s = run_dir, rng, say, election_s
+        self.operator = Operator(run_dir)
+        self.places: Places = lambda _: HERE
+        """Says where a node that is added runs, by its number."""
+        self.cancelled = threading.Event()
+        """Set by another thread to make ``wait`` give up."""
 
     @property
     def credentials(self) -> Credentials:
@@ -88,32 +93,32 @@ class Cluster:
     def kill(self, selector: str, number: int) -> list[str]:
         """Send signal ``number`` to the selected nodes."""
         chosen = self._choose_running(selector)
-        ask(self.run_dir, "signal", ANSWER_S + GRACE_S, names=_names(chosen), signal=number)
+        self.operator.signal(_names(chosen), number)
         name = signal.Signals(number).name
         return [f"sent {name} to {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
     def pause(self, selector: str) -> list[str]:
         """Freeze the selected nodes with SIGSTOP. Their connections stay open."""
         chosen = self._choose_running(selector)
-        ask(self.run_dir, "signal", names=_names(chosen), signal=int(signal.SIGSTOP))
+        self.operator.pause(_names(chosen))
         return [f"paused {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
     def resume(self, selector: str) -> list[str]:
         """Let the selected nodes continue, with SIGCONT."""
-        chosen = self.choose(selector, lambda member: member.state is State.PAUSED, self.survey())
-        ask(self.run_dir, "signal", names=_names(chosen), signal=int(signal.SIGCONT))
+        chosen = self.choose(selector, lambda member: member.state is State.PAUSED, self._survey_for_idle(selector))
+        self.operator.signal(_names(chosen), signal.SIGCONT)
         return [f"{member.name} goes on (pid {member.pid})" for member in chosen]
 
     def stop(self, selector: str) -> list[str]:
         """Send SIGTERM to the selected nodes, and wait until their processes have ended."""
-        chosen = self.choose(selector, lambda member: member.pid is not None, self.survey_for(selector))
+        chosen = self.choose(selector, lambda member: member.pid is not None, self._survey_for_signal(selector))
         self.say(f"stopping {', '.join(_names(chosen))}")
-        killed = ask(self.run_dir, "stop", GRACE_S + ANSWER_S, names=_names(chosen), grace_s=GRACE_S)["killed"]
+        killed = self.operator.stop(_names(chosen))
         return [_stopped(member, member.name in killed) for member in chosen]
 
     def start(self, selector: str) -> list[str]:
         """Start nodes that do not run, with the flags and the data that they had, and wait until they are ready."""
-        chosen = self.choose(selector, lambda member: member.pid is None, self.survey())
+        chosen = self.choose(selector, lambda member: member.pid is None, self._survey_for_idle(selector))
         if running := [member.name for member in chosen if member.pid is not None]:
             raise Refused(f"{', '.join(running)} runs already")
         return self.start_named(_names(chosen))
@@ -132,7 +137,7 @@ class Cluster:
     def start_named(self, names: Sequence[str]) -> list[str]:
         """Start these nodes and wait until they are ready. Raises Undecided on timeout, or if no majority runs."""
         began = time.monotonic()
-        ask(self.run_dir, "start", names=list(names))
+        self.operator.start(names)
         self.say(f"waiting until {', '.join(names)} can serve")
         what = f"{', '.join(names)} to be ready"
         survey = self.wait(
@@ -176,7 +181,8 @@ class Cluster:
             self.raise_if_dead(survey, names)
             if deadline.is_over:
                 raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. `dkv-harness status` tells more")
-            time.sleep(POLL_S)
+            if self.cancelled.wait(POLL_S):
+                raise Undecided(f"the test ended while it waited for {what}")
 
     def raise_if_dead(self, survey: Survey, names: Iterable[str]) -> None:
         """Raise NodeDied, with the end of the node's log, for the first of ``names`` whose process has ended."""
@@ -185,8 +191,19 @@ class Cluster:
                 log = self.run_dir.log_tail(member.name, LOG_LINES, member.log_start)
                 raise NodeDied(member.name, member.exit_code, log or self.run_dir.why_silent(member.name))
 
+    def _survey_for_idle(self, selector: str) -> Survey:
+        """Return a survey for choosing among paused or stopped nodes. Only ``leader`` makes it ask the nodes."""
+        return self.survey() if "leader" in selector else observe.processes(self.run_dir)
+
+    def _survey_for_signal(self, selector: str) -> Survey:
+        """Like ``survey_for``, but a timed command asks no node unless it needs the leader: one may answer late."""
+        command = current_command.get()
+        if command and command.due_s and not asks_who_leads(selector, ()) and not groups_named(selector):
+            return observe.processes(self.run_dir)
+        return self.survey_for(selector)
+
     def _choose_running(self, selector: str) -> list[Member]:
-        chosen = self.choose(selector, lambda member: member.state is State.RUNNING, self.survey_for(selector))
+        chosen = self.choose(selector, lambda member: member.state is State.RUNNING, self._survey_for_signal(selector))
         if gone := [member.name for member in chosen if member.pid is None]:
             raise Refused(f"{', '.join(gone)} does not run: nothing was done")
         return chosen

@@ -7,8 +7,9 @@ import time
 
 from dkv_harness import terminal
 from dkv_harness.cluster import partitions, startup
-from dkv_harness.cluster.cluster import GRACE_S, Cluster
+from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.operator import GRACE_S
 from dkv_harness.cluster.survey import Survey, changes
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError

@@ -27,12 +27,16 @@ The node's process must still be stopped.
 """
 
 
-def add(cluster: Cluster, place: Place = HERE, timeout_s: float = CHANGE_S) -> list[str]:
+def add(cluster: Cluster, place: Place | None = None, timeout_s: float = CHANGE_S) -> list[str]:
     """Start a new node under the next unused name, and wait until it is a voter."""
-    with security.next_node_certified(cluster.run_dir, place.host):
-        name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
-    cluster.say(f"waiting until {name} is a voter")
-    survey = cluster.wait(lambda s: _votes(s, name), timeout_s, f"{name} to become a voter", [name])
+    roster = cluster.run_dir.load()
+    place = place or (cluster.places(roster.next_number) if roster else HERE)
+    with cluster.operator.acting("add") as added:
+        with security.next_node_certified(cluster.run_dir, place.host):
+            name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
+        added.append(name)
+        cluster.say(f"waiting until {name} is a voter")
+        survey = cluster.wait(lambda s: _votes(s, name), timeout_s, f"{name} to become a voter", [name])
     member = survey.member(name)
     return [f"added {name} (pid {member.pid}, {member.url}): {counted(len(survey.voters), 'voter')} now"]
 
@@ -40,11 +44,12 @@ def add(cluster: Cluster, place: Place = HERE, timeout_s: float = CHANGE_S) -> l
 def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[str]:
     """Ask one node to leave, wait until its process has ended by itself, and drop it from the roster."""
     member = _one(cluster, selector)
-    reply = _call(cluster, member, "POST", "/leave", timeout_s=timeout_s)
-    if reply is not None and reply.status >= 300:
-        raise Refused(f"{member.name} does not leave: {reply.error}")
-    cluster.say(f"waiting until {member.name} has left")
-    cluster.wait(lambda s: s.member(member.name).pid is None, timeout_s, f"{member.name} to leave and end")
+    with cluster.operator.acting("leave", [member.name]):
+        reply = _call(cluster, member, "POST", "/leave", timeout_s=timeout_s)
+        if reply is not None and reply.status >= 300:
+            raise Refused(f"{member.name} does not leave: {reply.error}")
+        cluster.say(f"waiting until {member.name} has left")
+        cluster.wait(lambda s: s.member(member.name).pid is None, timeout_s, f"{member.name} to leave and end")
     ended = cluster.survey().member(member.name)
     if ended.exit_code != 0:
         cluster.raise_if_dead(cluster.survey(), [member.name])
@@ -61,11 +66,12 @@ def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str
     """
     survey = cluster.survey_for("leader")
     gone, leader = survey.member(_known(survey, name)), _leader(survey)
-    reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
-    if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
-        raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
-    cluster.say(f"waiting until {name} is no voter any more")
-    cluster.wait(lambda s: s.leader is not None and not _votes(s, name), timeout_s, f"{name} to be removed")
+    with cluster.operator.acting("remove", [name]):
+        reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
+        if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
+            raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
+        cluster.say(f"waiting until {name} is no voter any more")
+        cluster.wait(lambda s: s.leader is not None and not _votes(s, name), timeout_s, f"{name} to be removed")
     stopped = cluster.stop(name) if cluster.survey().member(gone.name).pid is not None else []
     ask(cluster.run_dir, "drop", name=name)
     done = f"removed {name} from the cluster"
@@ -81,13 +87,14 @@ def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) ->
     target = survey.member(_known(survey, name)) if name else _best_follower(survey, leader)
     if target.name == leader.name:
         return [f"{leader.name} leads already"]
-    reply = _call(cluster, leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
-    if reply is not None and reply.status >= 300:
-        raise Refused(f"{leader.name} does not hand over: {reply.error}")
-    cluster.say(f"waiting until {target.name} leads")
-    after = cluster.wait(
-        lambda s: s.leader is not None and s.leader.name == target.name, timeout_s, f"{target.name} to lead"
-    )
+    with cluster.operator.acting("transfer", [leader.name, target.name]):
+        reply = _call(cluster, leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
+        if reply is not None and reply.status >= 300:
+            raise Refused(f"{leader.name} does not hand over: {reply.error}")
+        cluster.say(f"waiting until {target.name} leads")
+        after = cluster.wait(
+            lambda s: s.leader is not None and s.leader.name == target.name, timeout_s, f"{target.name} to lead"
+        )
     return [f"{leader.name} handed the leadership to {target.name} (term {survey.term} → {after.term})"]
 
 

@@ -25,7 +25,7 @@ from dkv_harness.cluster.survey import (
 )
 
 STATUS_S = 1.0
-"""The timeout for ``/status``. A running node answers within milliseconds, and a paused one never does."""
+"""The timeout for ``/status``. A running node answers within milliseconds, and a paused one is not asked."""
 TABLE_S = 5.0
 """The timeout for the shard table. It is long, because without the table the cluster would seem to have one group."""
 CPU_SAMPLE_S = 0.1
@@ -38,7 +38,7 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer.
     """
     facts = ask(run_dir, "state")["nodes"]
-    running = [node for node in facts if node["running"]]
+    running = [node for node in facts if state_of(node) is State.RUNNING]
     paths = ("/status", "/nodes") if detailed else ("/status",)
     credentials = security.credentials(run_dir)
     replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials)
@@ -46,13 +46,19 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     views = zip(running, replies[len(running) :], strict=False)
     bodies = {node["name"]: body_of(reply) for node, reply in views if statuses[node["name"]]}
     seen = sightings([node["name"] for node in facts], bodies)
-    usage = usage_of([node["pid"] for node in running]) if detailed else {}
+    usage = usage_of([node["pid"] for node in facts if node["running"]]) if detailed else {}
     members = (
         member_of(node, state_of(node), statuses.get(node["name"]), seen, usage.get(node["pid"])) for node in facts
     )
     found = Survey(tuple(replace(member, scheme=credentials.scheme) for member in members), strangers=seen.strangers)
     autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
     return replace(found, autopilot=autopilot, table=_table(found, credentials))
+
+
+def processes(run_dir: RunDir) -> Survey:
+    """Return a survey of the processes alone. No node is asked, so none can delay it."""
+    facts = ask(run_dir, "state")["nodes"]
+    return Survey(tuple(member_of(node, state_of(node), None, Sightings(), None) for node in facts))
 
 
 def _table(found: Survey, credentials: Credentials) -> shards.Table | None:

@@ -1,30 +1,23 @@
-"""The subcommands that cut or slow the links, disks and processors of a running cluster, and the query of these faults.
-
-They use signals and each node's *fault port*, an HTTP port for injecting faults, so they do not need root. No file
-records the faults: the nodes are asked each time. A restarted node has forgotten its faults, but a cut link stays cut
-at its other end until it is healed.
-"""
+"""The subcommands that cut or slow the links, disks and processors of a running cluster."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from itertools import chain
 
 from dkv_harness.cluster import links
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Reply, exchange_all, get_all
+from dkv_harness.cluster.injectors import FaultPortInjector
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.observe import cpu_share, state_of
+from dkv_harness.cluster.observe import cpu_share
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.system import Link, Shape
 
-FAULT_S = 1.0
-"""The timeout of a request to a fault port, which only has to store the fault. A paused node does so on resuming."""
 DELAY_S_MAX = 60.0
 """The longest delay that can be injected. It exceeds every timeout in dkv, so a slower link would act as a cut one."""
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
@@ -32,18 +25,8 @@ _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 def current_faults(run_dir: RunDir) -> Broken:
     """Return the active faults, as the running nodes' fault ports and the supervisor report them."""
-    nodes = ask(run_dir, "state")["nodes"]
-    awake = [node for node in nodes if node["fault"] and state_of(node) is State.RUNNING]
-    replies = get_all([(node["fault"], "/faults") for node in awake], FAULT_S)
-    bodies = {
-        node["name"]: reply.body for node, reply in zip(awake, replies, strict=True) if reply and _accepted(reply)
-    }
-    delays_s = {name: body.get("disk", {}).get("fsync_delay_s") for name, body in bodies.items()}
-    return replace(
-        links.understood({name: body["links"] for name, body in bodies.items()}),
-        flush_delays_s={name: delay_s for name, delay_s in delays_s.items() if delay_s},
-        cpu_shares={node["name"]: cpu_share(node) for node in nodes if cpu_share(node) < 1},
-    )
+    shares = {node["name"]: cpu_share(node) for node in ask(run_dir, "state")["nodes"] if cpu_share(node) < 1}
+    return replace(FaultPortInjector(run_dir).current(), cpu_shares=shares)
 
 
 def survey_with_faults(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
@@ -58,20 +41,17 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
     If only one side is given, it is cut off from all other nodes.
     """
     groups = _groups(cluster, sides)
-    cuts = links.between(groups)
-    return _set_links(
-        cluster, Broken(cuts, current_faults(cluster.run_dir).shapes), " | ".join(",".join(group) for group in groups)
-    )
+    wanted = Broken(links.between(groups), cluster.operator.injector.current().shapes)
+    return [" | ".join(map(",".join, groups)), *cluster.operator.set_links("partition", groups[0], wanted)]
 
 
 def isolate(cluster: Cluster, selector: str) -> list[str]:
     """Cut all links of the selected nodes, in addition to the earlier cuts."""
     survey = cluster.survey_for(selector)
     names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
-    now = current_faults(cluster.run_dir)
-    return _set_links(
-        cluster, Broken(now.cuts | links.around(names, survey.names), now.shapes), f"isolated {','.join(names)}"
-    )
+    now = cluster.operator.injector.current()
+    wanted = Broken(now.cuts | links.around(names, survey.names), now.shapes)
+    return [f"isolated {','.join(names)}", *cluster.operator.set_links("isolate", names, wanted)]
 
 
 def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
@@ -79,49 +59,44 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
     delay_s, survey = parse_duration(delay), cluster.survey_for(*ends)
     chosen = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
     slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
-    now = current_faults(cluster.run_dir)
-    shapes = {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))}
-    return _set_links(
-        cluster, Broken(now.cuts, shapes), f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way"
-    )
+    now = cluster.operator.injector.current()
+    wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))})
+    warnings = cluster.operator.set_links("slow", chain(*chosen), wanted)
+    return [f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way", *warnings]
 
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
-    directed, now = _directed(cluster, source, target), current_faults(cluster.run_dir)
-    return _set_links(cluster, Broken(now.cuts | directed, now.shapes), f"cut {source} → {target}")
+    directed, now = _directed(cluster, source, target), cluster.operator.injector.current()
+    warnings = cluster.operator.set_links("cut", sorted({*chain(*directed)}), Broken(now.cuts | directed, now.shapes))
+    return [f"cut {source} → {target}", *warnings]
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     """Heal the direction from ``source`` to ``target``."""
-    directed, now = _directed(cluster, source, target), current_faults(cluster.run_dir)
+    directed, now = _directed(cluster, source, target), cluster.operator.injector.current()
     shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
-    return _set_links(cluster, Broken(now.cuts - directed, shapes), f"{source} → {target} is whole again")
+    warnings = cluster.operator.set_links("heal", sorted({*chain(*directed)}), Broken(now.cuts - directed, shapes))
+    return [f"{source} → {target} is whole again", *warnings]
 
 
 def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
     """Add ``delay`` to each fsync of the selected nodes."""
     delay_s, names = parse_duration(delay), _running(cluster, selector)
-    failures = _ask_nodes(cluster, lambda _: ("PUT", "/faults/disk", {"fsync_delay_s": delay_s}), names)
+    failures = cluster.operator.slow_disks(names, delay_s)
     return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
 
 
 def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
     """Let the selected nodes run for only a share of the time, such as ``10%``."""
     wanted, names = parse_share(share), _running(cluster, selector)
-    ask(cluster.run_dir, "throttle", names=names, share=wanted)
+    cluster.operator.throttle(names, wanted)
     return [f"{','.join(names)}: running {wanted * 100:g}% of the time"]
 
 
 def heal(cluster: Cluster) -> list[str]:
     """Heal every fault of every node: links, clocks, disks, armed crash points and throttling."""
-    nodes = ask(cluster.run_dir, "state")["nodes"]
-    if throttled := [node["name"] for node in nodes if cpu_share(node) < 1]:
-        ask(cluster.run_dir, "throttle", names=throttled, share=1)
-        if not all(node["fault"] for node in nodes):
-            return [f"{','.join(throttled)}: no longer throttled"]
-    failures = _ask_nodes(cluster, lambda _: ("DELETE", "/faults", None))
-    return ["every link is whole again, and every other fault is taken back", *failures]
+    return ["every link is whole again, and every other fault is taken back", *cluster.operator.heal()]
 
 
 def parse_share(text: str) -> float:
@@ -167,34 +142,3 @@ def _directed(cluster: Cluster, source: str, target: str) -> frozenset[Link]:
     if not directed:
         raise UsageError(f"{source} → {target} is not a link between two nodes")
     return directed
-
-
-def _set_links(cluster: Cluster, wanted: Broken, done: str) -> list[str]:
-    names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
-    documents = links.documents(names, wanted.cuts, wanted.shapes)
-    return [done, *_ask_nodes(cluster, lambda name: ("PUT", "/faults/links", documents[name]))]
-
-
-def _ask_nodes(cluster: Cluster, request: Callable[[str], tuple[str, str, Any]], only: Sequence[str] = ()) -> list[str]:
-    """Send a request to the fault port of every running node, or of the nodes in ``only`` if that is not empty.
-
-    ``request(name)`` returns the method, path and body for a node. Return a warning for each node that did not accept
-    its request. Raises Refused if none did.
-    """
-    running = [node for node in ask(cluster.run_dir, "state")["nodes"] if node["running"]]
-    running = [node for node in running if node["name"] in only] if only else running
-    if deaf := [node["name"] for node in running if not node["fault"]]:
-        raise Refused(f"{', '.join(deaf)} was started without a fault port (`up --no-fault-port`): nothing was done")
-    replies = exchange_all([(node["fault"], *request(node["name"])) for node in running], FAULT_S)
-    failures = [
-        f"{node['name']} did not accept the fault: {reply.error if reply else 'no answer at its fault port'}"
-        for node, reply in zip(running, replies, strict=True)
-        if not _accepted(reply)
-    ]
-    if len(failures) == len(running):
-        raise Refused("; ".join(failures) or "no node is running, so no link can be changed")
-    return [f"WARNING: {failure}" for failure in failures]
-
-
-def _accepted(reply: Reply | None) -> bool:
-    return reply is not None and reply.status < 300

@@ -4,6 +4,7 @@
     lock                held by the supervisor for as long as it lives; has its process id
     control.sock        the supervisor's socket
     supervisor.log
+    acts.jsonl          what was done to the nodes, and when
     gossip.key          made by `up --gossip-key`
     cluster.secrets/    made by `up --tls` and `up --tokens`
     nodes/n1/           data/, stderr.log and stdout.log
@@ -57,6 +58,11 @@ class RunDir:
     def supervisor_log(self) -> Path:
         """The supervisor's log."""
         return self.path / "supervisor.log"
+
+    @property
+    def acts(self) -> Path:
+        """The record of what was done to the nodes."""
+        return self.path / "acts.jsonl"
 
     @property
     def gossip_key(self) -> Path:
@@ -195,6 +201,7 @@ class RunDir:
         for folder in (self.path / "nodes", self.secrets):
             if folder.exists():
                 shutil.rmtree(folder)
+        self.acts.unlink(missing_ok=True)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)
         if self.path.is_dir() and not any(self.path.iterdir()):

@@ -212,7 +212,7 @@ def _hold_ports(known: Roster) -> Held:
         )
         raise Refused(
             f"{address}, where {name} listens, is taken by another process: end that first (another cluster by "
-            "`dkv-harness down` in its folder)"
+            "`dkv-harness down` in its folder). If there is none, a closed connection holds the port for a minute"
         ) from None
 
 

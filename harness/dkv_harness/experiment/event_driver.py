@@ -6,13 +6,18 @@ baseline before any event.
 
 from __future__ import annotations
 
-import re
+import asyncio
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 
-from dkv_harness.errors import HarnessError
+from dkv_harness.cluster import commands
+from dkv_harness.cluster.cluster import ELECTION_S, Cluster
+from dkv_harness.cluster.operator import Command
+from dkv_harness.cluster.survey import Survey, electing
+from dkv_harness.errors import HarnessError, NodeDied
 from dkv_harness.experiment.event_list import Event, left_out
-from dkv_harness.experiment.event_operators import Operator
 from dkv_harness.measures.event_costs import EventWindow
 
 WARM_S = 1.0
@@ -27,81 +32,127 @@ TAIL_S = 1.25
 """How long the load continues after the last window. A request of that window that is still unanswered at the end has
 then waited for over a second.
 """
+SIGNALS = ("kill", "pause", "resume")
+LASTING = ("stop", "start", "restart", "roll", "add", "leave", "remove", "transfer")
+"""The commands that wait for nodes. If such a one is timed, a signal with a later time does not wait for its end."""
+
+
+def planned_windows(events: Sequence[Event], began_s: float) -> list[EventWindow]:
+    """Return the quiet window of a load that begins at ``began_s``, and one for each event that has yet to open."""
+    from_s = began_s + min(WARM_S, (events[0].at_s or WINDOW_S) / 4)
+    return [EventWindow("quiet", from_s, from_s), *(EventWindow(event.command) for event in events)]
 
 
 class EventDriver:
-    """Carries out the events in order, and records the time window of each.
+    """Carries out the events in order, and afterwards gives the cluster the faults that it had before.
 
     ``windows`` holds the quiet window and one window per event. All are created at the start, so that a test that ends
-    early can report which events it missed. The caller must call the operator's ``restore`` at the end.
+    early can report which events it missed. ``on_done`` is called with an event's number when its command has ended.
+    ``healed_s`` is the length of the window after a command that only ends a fault.
     """
 
     def __init__(
         self,
         events: Sequence[Event],
-        operator: Operator,
-        say: Callable[[str], None],
-        window_s: float = WINDOW_S,
-        healed_s: float | None = None,
+        cluster: Cluster,
+        on_done: Callable[[int], None],
+        *,
+        began_s: float,
+        window_s: float,
+        healed_s: float,
+        lead_s: float = LEAD_S,
     ) -> None:
-        self._healed_s = window_s if healed_s is None else healed_s
-        """The length of the window after a command that only ends a fault."""
-        self._events, self._operator, self._say, self._window_s = events, operator, say, window_s
-        reasons = left_out(events, operator.lacks)
-        self.windows = [EventWindow("quiet")]
-        self.windows += [EventWindow(event.command, left_out=why) for event, why in zip(events, reasons, strict=True)]
+        self._events, self._cluster, self._on_done = events, cluster, on_done
+        self._began_s, self._window_s, self._healed_s, self._lead_s = began_s, window_s, healed_s, lead_s
+        self.windows = planned_windows(events, began_s)
+        self._running: dict[Future[None], Event] = {}
 
-    def run(self) -> None:
-        """Carry out all events. Call it when the load starts; it returns when the load may stop."""
-        began_s, before = time.time(), self.windows[0]
-        before.from_s = before.at_s = began_s + min(WARM_S, (self._events[0].at_s or WINDOW_S) / 4)
-        until_s = before.from_s + self._window_s
+    async def run(self, after_load: Callable[[], object] = lambda: None) -> None:
+        """Carry out all events, in threads. ``after_load`` is called there when the load may stop, before healing."""
+
+        def drive() -> None:
+            with self._cluster.operator.restoring():
+                with ThreadPoolExecutor() as threads:
+                    self._drive(threads)
+                after_load()
+
+        driving = asyncio.create_task(asyncio.to_thread(drive))
+        try:
+            await asyncio.shield(driving)
+        finally:
+            self._cluster.cancelled.set()
+            await driving
+
+    def _drive(self, threads: ThreadPoolExecutor) -> None:
+        lacks = self._cluster.operator.injector.lacks
+        reasons = left_out(self._events, lambda event: "" if event.verb == "heal" else lacks(event.verb))
+        for window, reason in zip(self.windows[1:], reasons, strict=True):
+            window.left_out = reason
+        before, length_s = self.windows[0], self._window_s
         for number, (event, window) in enumerate(zip(self._events, self.windows[1:], strict=True), 1):
             if window.left_out:
                 continue
             if event.at_s is None:
-                self._settle(until_s)
+                self._settle(before, length_s)
+                due_s = time.time() + (0 if event.ends_a_fault else self._lead_s)
             else:
-                _sleep_until(began_s + event.at_s - (0 if event.ends_a_fault else LEAD_S))
-            outcome = self._carry_out(event, window, before)
-            self._say(f"event {number} of {len(self._events)} at {window.at_s - began_s:.1f} s: {outcome}")
-            before, until_s = window, time.time() + (self._healed_s if event.ends_a_fault else self._window_s)
-        self._settle(until_s)
-        before.to_s = time.time()
-        time.sleep(TAIL_S)
+                due_s = window.due_s = self._began_s + event.at_s
+                self._finish([future for future, earlier in self._running.items() if not overtakes(event, earlier)])
+            if not self._sleep_until(due_s - LEAD_S):
+                return
+            self._running[threads.submit(self._carry_out, number, due_s, before)] = event
+            before, length_s = window, self._healed_s if event.ends_a_fault else self._window_s
+        self._settle(before, length_s)
+        if not self._cluster.cancelled.is_set():
+            before.to_s = time.time()
+            self._sleep_until(before.to_s + TAIL_S)
 
-    def _carry_out(self, event: Event, window: EventWindow, before: EventWindow) -> str:
-        """Run the event's command, closing the window ``before`` and opening the event's. Return what was done.
+    def _carry_out(self, number: int, due_s: float, before: EventWindow) -> None:
+        """Run an event's command at ``due_s``, closing the window ``before`` and opening the event's.
 
         A fault lasts until the command that ends it has finished, so the requests until then stay in the fault's
         window.
         """
+        event, window = self._events[number - 1], self.windows[number]
+        command = Command(event.command, due_s)
+        window.at_s = max(due_s, time.time())
         if not event.ends_a_fault:
-            before.to_s = window.from_s = time.time()
-            time.sleep(LEAD_S)
-            window.at_s = time.time()
-        window.given_s = time.time()
+            before.to_s = window.from_s = max(window.at_s - self._lead_s, (before.at_s + window.at_s) / 2)
         try:
-            sentences = self._operator.carry_out(event)
-            window.nodes = _nodes_in(sentences)
+            said = commands.carry_out(self._cluster, command, event.verb, *event.words)
+            window.warnings = tuple(sentence for sentence in said if sentence.startswith("WARNING"))
         except HarnessError as error:
-            window.error = f"{event.command}: {error}"
-            sentences = [window.error]
+            if not (isinstance(error, NodeDied) and window.to_s):  # Otherwise a later event may have killed the node.
+                window.error = f"{event.command}: {error}"
         window.done_s = time.time()
+        window.nodes = tuple(dict.fromkeys(name for act in command.acts for name in act.nodes))
+        window.at_s = command.acts[0].began_s if command.acts else window.at_s
         if event.ends_a_fault:
             before.to_s = window.from_s = window.at_s = window.done_s
-        return "; ".join(sentences)
+        self._on_done(number)
 
-    def _settle(self, until_s: float) -> None:
-        _sleep_until(until_s)
-        self._operator.wait_for_election()
+    def _finish(self, futures: Sequence[Future[None]]) -> None:
+        for future in futures:
+            future.result()
+            del self._running[future]
+
+    def _settle(self, window: EventWindow, length_s: float) -> None:
+        """Wait until ``length_s`` after the end of the window's command, and then until no election is under way."""
+        self._finish([*self._running])
+        if self._sleep_until(max(window.at_s, window.done_s) + length_s):
+            with suppress(HarnessError):
+                self._cluster.wait(_has_no_election, ELECTION_S, "the election")
+
+    def _sleep_until(self, time_s: float) -> bool:
+        """Return True at ``time_s``, or False as soon as the test is cancelled."""
+        return not self._cluster.cancelled.wait(max(0, time_s - time.time()))
 
 
-def _sleep_until(time_s: float) -> None:
-    time.sleep(max(0, time_s - time.time()))
+def overtakes(event: Event, earlier: Event) -> bool:
+    """Whether ``event`` comes at its time even if the command of ``earlier`` still runs."""
+    is_later = earlier.at_s is not None and event.at_s is not None and event.at_s - earlier.at_s > LEAD_S
+    return is_later and event.verb in SIGNALS and earlier.verb in LASTING
 
 
-def _nodes_in(sentences: Sequence[str]) -> tuple[str, ...]:
-    """Return the nodes that a command acted on: those that its sentences name before any parenthesis or colon."""
-    subjects = " ".join(re.split(r"[(:]", sentence)[0] for sentence in sentences)
-    return tuple(dict.fromkeys(re.findall(r"\bn\d+\b", subjects)))
+def _has_no_election(survey: Survey) -> bool:
+    return not any(map(electing, (survey, *survey.groups.values())))

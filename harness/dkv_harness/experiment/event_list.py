@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dkv_harness.cluster import partitions, selectors
+from dkv_harness.cluster.commands import FAULT_NAMES
 from dkv_harness.errors import UsageError
 
 EVENTS_MAX, AT_S_MAX, FILE_BYTES_MAX = 200, 3_600, 64 * 1024
@@ -42,7 +43,7 @@ FORMS: Mapping[str, tuple[str, ...]] = {
     "heal": ("", "SELECTOR SELECTOR"),
 }
 """For each verb (the first word of a command), the forms that its arguments may take."""
-_ENDED_BY = {"kill": "start", "stop": "start", "pause": "resume"} | dict.fromkeys(
+ENDED_BY = {"kill": "start", "stop": "start", "pause": "resume"} | dict.fromkeys(
     ("isolate", "partition", "cut", "slow", "slow-disk", "throttle"), "heal"
 )
 _NAME = r"n[1-9]\d*"
@@ -67,7 +68,8 @@ class Event(NamedTuple):
 
     @property
     def verb(self) -> str:
-        return self.command.split()[0]
+        first = self.command.split()[0]
+        return FAULT_NAMES.get(first, first)
 
     @property
     def words(self) -> list[str]:
@@ -110,11 +112,11 @@ def _read(name: str) -> str:
 def _event(text: str) -> Event:
     timed = _AT.fullmatch(text)
     event = Event(timed[3], float(timed[1]) * (60 if timed[2] == "m" else 1)) if timed else Event(text)
-    verb, *words = event.command.split()
+    verb, words = event.verb, event.words
     if verb not in FORMS:
         raise ValueError(
-            f"{text!r} is no event: there are {', '.join(FORMS)}, each also behind 'at 20s'; the "
-            f"lists {', '.join(NAMED)}; and @FILE"
+            f"{text!r} is no event: there are {', '.join([*FORMS, *FAULT_NAMES])}, each also behind 'at 20s'; "
+            f"the lists {', '.join(NAMED)}; and @FILE"
         )
     forms = FORMS[verb]
     try:
@@ -152,7 +154,7 @@ def left_out(events: Sequence[Event], lacks: Callable[[Event], str]) -> list[str
         reason, ended = lacks(event), open_faults.pop(event.verb, [])
         if not reason and ended and all(ended):
             reason = "the fault that it ends is left out"
-        if event.verb in _ENDED_BY:
-            open_faults.setdefault(_ENDED_BY[event.verb], []).append(reason)
+        if event.verb in ENDED_BY:
+            open_faults.setdefault(ENDED_BY[event.verb], []).append(reason)
         reasons.append(reason)
     return reasons

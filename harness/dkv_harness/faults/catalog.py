@@ -123,6 +123,8 @@ ALL, EVERYTHING, NONE = "all", "everything", "none"
 """Special words of ``--faults``. ``all`` selects the faults that a system gets by default; ``everything`` adds those
 that it gets only on request.
 """
+ISOLATE = "isolate"
+"""The fault's name as a command. It selects the kinds that isolate a leader and a follower."""
 BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})
 """The families that ``all`` never includes, whatever the system."""
 ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER}
@@ -191,6 +193,8 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
     kinds: set[str] = set()
     for word in words:
         found = {name for name, kind in KINDS.items() if word in (ALL, EVERYTHING, name, kind.family)}
+        if word == ISOLATE:
+            found = {partitions.IsolateLeader.name, partitions.IsolateFollower.name}
         if not found:
             raise UsageError(
                 f"no fault is called {word!r}: families are {', '.join(Family)}, kinds {', '.join(KINDS)}, "

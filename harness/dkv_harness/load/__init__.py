@@ -1,4 +1,4 @@
 """dkv's load test for Locust: its simulated users, flags, injected events, measurements and reports.
 
-``run`` ties the modules together, and ``user`` sends the requests.
+``run`` gives each process its role, and ``user`` sends the requests.
 """

@@ -1,132 +1,128 @@
-"""Detects manual events in a test's timeline, and gives each a window in the table of events. Pure.
+"""Finds the events of a test that are not in its list, and gives each a window in the table of events. Pure.
 
-A manual event ("by hand") is a change in the cluster that no command of ``--dkv-events`` caused, such as a node that
-was killed from another terminal. A window is the period in which an event's effect on the requests is measured.
+Commands that were given by hand, and crashes, come from the testbed's record. Polls add only what no act explains: new
+leaders, changes of members and silent nodes. That is all that is known of a cluster which the testbed does not run.
 """
 
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from typing import NamedTuple
+from dataclasses import dataclass, replace
+from itertools import pairwise
 
-from dkv_harness.load.timeline import Span
+from dkv_harness.cluster.acts import Act
+from dkv_harness.cluster.survey import State
+from dkv_harness.experiment.event_driver import LEAD_S
+from dkv_harness.experiment.event_list import ENDED_BY, Event
+from dkv_harness.load.timeline import JOINS, LEADS, LEAVES, SILENT, Span
 from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.systems.crashes import Crash
 
-LEAD_S = 0.5
-"""A window opens this long before its event was seen, because the cluster is polled only four times per second."""
-SAME_EVENT_S = 1.5
-"""Changes seen within this time of each other, or of a listed command, count as one event. It allows for a poll that
-waits one second for a silent node.
-"""
-SILENCE_UNSEEN_S = 2.0
-"""The delay with which a silent node is noticed: a poll waits 1 s for the node's faults, and 1 s for its status."""
-_COMMANDS = {
-    r"(\S+) paused": ("pause {}", "resume {}"),
-    r"(\S+) killed": ("kill {}", ""),
-    r"(\S+) dead": ("{} dies", ""),
-    r"(\S+) (?:stopping|stopped)": ("stop {}", ""),
-    r"(\S+) starting": ("start {}", ""),
-    r"(\S+) joins": ("add {}", ""),
-    r"(\S+) leaves": ("leave {}", ""),
-    r"(\S+:\d+) does not answer": ("{} falls silent", "{} answers again"),
-    r"((?:cut:|slower by|\S+ disk is slower|\S+ runs \d).*)": ("{}", "heal"),
+POLLED_LEAD_S = 0.5
+"""A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""
+UNSEEN_S = 2.0
+"""The delay with which a poll may notice a change: it waits 1 s for a silent node's faults, and 1 s for its status."""
+_POLLED: dict[str, tuple[str, str]] = {
+    State.PAUSED: ("pause {}, by hand", "resume {}, by hand"),
+    SILENT: ("{} falls silent", "{} answers again"),
+    JOINS: ("add {}, by hand", ""),
+    LEAVES: ("leave {}, by hand", ""),
+    LEADS: ("{} takes the lead", ""),
 }
-"""Maps a pattern for a ``Condition``'s label to the names of the events that begin and end that condition. The second
-name is "" if the end is not an event.
-"""
+"""Maps a node's state to the names of the events that begin and end it. The second is "" if the end is no event."""
 
 
-class _Change(NamedTuple):
-    """A change in the cluster that was seen at ``at_s``. ``command`` is its name in the table."""
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """What happened to the cluster during a test. The acts of the process ``listed_by`` are those of the list."""
 
-    at_s: float
-    command: str
-    until_s: float
-    """When the fault ended, for a fault whose end is an event too; otherwise ``at_s``."""
-    lead_s: float = LEAD_S
-    """How long before ``at_s`` the window opens. It is 0 for a fault's end, so that all requests that the fault
-    affected stay in the fault's row.
-    """
-    unseen_s: float = 0.0
-    """How long before ``at_s`` the change may have happened."""
+    spans: Sequence[Span] = ()
+    acts: Sequence[Act] = ()
+    crashes: Sequence[Crash] = ()
+    listed_by: int = 0
 
 
 def windows(
-    spans: Sequence[Span], listed: Sequence[EventWindow], began_s: float, now_s: float, window_s: float
+    seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float, window_s: float
 ) -> list[EventWindow]:
-    """Return the windows of the ``listed`` events, followed by those of the manual events found in ``spans``.
+    """Return the windows of the ``listed`` events, followed by those of the others.
 
-    A window ends early if another one begins within it. If no events are listed, the time before the first manual event
-    is the quiet (baseline) window. If there are no events at all, the result is empty.
+    A window that begins within another takes over the rest of its time. If no events are listed, the time before the
+    first is the quiet (baseline) window. If there are no events at all, the result is empty.
     """
-    starts_s = [window.from_s for window in listed[1:] if window.from_s]
-    changes = [
-        change
-        for change in _merged(sorted(_changes(spans, now_s, window_s)))
-        if began_s + 2 * LEAD_S < change.at_s < now_s and not any(_explains(each, change) for each in listed[1:])
-    ]
-    starts_s += [change.at_s - change.lead_s for change in changes]
-
-    def cut_short(window: EventWindow) -> EventWindow:
-        next_s = min((at_s for at_s in starts_s if at_s > window.from_s), default=math.inf)
-        return replace(window, to_s=min(window.to_s, next_s)) if window.to_s else window
-
-    found = [
-        EventWindow(f"{command}, by hand", at_s - lead_s, at_s, min(now_s, max(until_s, at_s + window_s)), done_s=at_s)
-        for at_s, command, until_s, lead_s, _ in changes
-    ]
+    found = [*_commands(seen, window_s), *_polled(seen, listed, window_s)]
+    found += [_window(f"{crash.node} dies", crash.at_s, LEAD_S, crash.at_s + window_s) for crash in seen.crashes]
+    found = [each for each in found if began_s + POLLED_LEAD_S < each.from_s and each.at_s < now_s]
+    found.sort(key=lambda window: window.at_s)
     if found and not listed:
         from_s = max(began_s, found[0].from_s - window_s)
         listed = [EventWindow("quiet", from_s, from_s, found[0].from_s)]
-    return [*map(cut_short, (*listed, *found))]
+    every = [*map(replace, listed), *found]
+    begun = sorted((window for window in every if window.from_s or window.to_s), key=lambda window: window.at_s)
+    for before, window in pairwise(begun):
+        window.from_s = max(window.from_s, before.at_s)
+        if before.to_s is not None:
+            window.to_s = window.to_s and max(window.to_s, before.to_s)
+            before.to_s = min(before.to_s, window.from_s)
+    return [replace(window, to_s=window.to_s and min(window.to_s, now_s)) for window in every]
 
 
-def _explains(window: EventWindow, change: _Change) -> bool:
-    """Return whether the window's command, which may still be running, caused the change."""
-    return 0 < window.given_s <= change.at_s <= (window.done_s or math.inf) + SAME_EVENT_S + change.unseen_s
+def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindow:
+    return EventWindow(command, at_s - lead_s, at_s, to_s, done_s=at_s)
 
 
-def _changes(spans: Sequence[Span], now_s: float, window_s: float) -> Iterator[_Change]:
-    polled_s = max((span.to_s for span in spans), default=now_s)
-    for span in spans:
-        for pattern, (beginning, end) in _COMMANDS.items():
-            if found := re.fullmatch(pattern, span.condition.label):
-                change = _Change(span.from_s, beginning.format(found[1]), span.to_s if end else span.from_s)
-                yield _dated_by_silence(change, spans) if end == "heal" else change
-                if end and span.to_s < polled_s:
-                    yield _Change(span.to_s, end.format(found[1]), span.to_s, lead_s=0)
-    leads = [span for span in spans if span.condition.label.endswith(" leads")]
-    harms = [span for span in spans if span not in leads and span.condition.label != "no leader"]
-    for span in leads[1:]:  # A new leader after a fault belongs to that fault's row.
-        if not any(harm.from_s - SAME_EVENT_S <= span.from_s <= harm.to_s + window_s for harm in harms):
-            yield _Change(span.from_s, f"transfer {span.condition.label.split()[0]}", span.from_s)
+def _commands(seen: Seen, window_s: float) -> Iterator[EventWindow]:
+    """Yield a window for each command by hand. That of a pause or a slowdown lasts as long as the fault."""
+    commands: dict[tuple[int, float], list[Act]] = {}
+    for act in seen.acts:
+        if act.pid != seen.listed_by:
+            commands.setdefault((act.pid, act.given_s), []).append(act)
+    for acts in commands.values():
+        first, done_s = acts[0], acts[-1].done_s
+        at_s, lead_s = (done_s, 0.0) if Event(first.command).ends_a_fault else (first.began_s, LEAD_S)
+        until_s = done_s if first.verb in ("kill", "stop") else ended_s(first, seen.acts)
+        window = _window(f"{first.command}, by hand", at_s, lead_s, max(until_s, done_s + window_s))
+        yield replace(window, done_s=done_s, nodes=tuple(dict.fromkeys(name for act in acts for name in act.nodes)))
 
 
-def _dated_by_silence(change: _Change, spans: Sequence[Span]) -> _Change:
-    """Backdate a fault that was first seen just after a node answered again, to when that node fell silent.
+def ended_s(act: Act, acts: Sequence[Act]) -> float:
+    """Return when the fault that ``act`` made was ended, which may be never. Any other act ends when it is done."""
+    if act.verb not in ENDED_BY:
+        return act.done_s
+    left = set(act.nodes)
+    for later in acts:
+        if later.began_s > act.began_s and later.verb == ENDED_BY[act.verb]:
+            left -= set(later.nodes or act.nodes)
+            if not left:
+                return later.done_s
+    return math.inf
 
-    Nodes report their own faults, so a fault that silences a node is reported only afterwards.
-    """
-    for span in spans:
-        if span.condition.label.endswith(" does not answer") and 0 <= change.at_s - span.to_s <= SAME_EVENT_S:
-            return change._replace(at_s=span.from_s, unseen_s=SILENCE_UNSEEN_S)
-    return change
 
-
-def _merged(changes: Sequence[_Change]) -> list[_Change]:
-    merged: list[_Change] = []
-    for change in changes:
-        before = merged[-1] if merged else _Change(-math.inf, "", 0)
-        verb, _, name = change.command.partition(" ")
-        if (before.command, verb) in ((f"start {name}", "add"), (f"leave {name}", "stop"), (f"stop {name}", "stop")):
-            merged[-1] = before._replace(command=change.command if verb == "add" else before.command)
-        elif change.at_s - before.at_s > SAME_EVENT_S:
-            merged.append(change)
+def _polled(seen: Seen, listed: Sequence[EventWindow], window_s: float) -> Iterator[EventWindow]:
+    """Yield the windows of the polled changes that no act, crash or other fault explains."""
+    faults = [(act, ended_s(act, seen.acts)) for act in seen.acts]
+    causes = [(act.began_s, to_s) for act, to_s in faults] + [(crash.at_s, math.inf) for crash in seen.crashes]
+    causes += [(window.at_s, window.done_s) for window in listed if window.error]
+    polled_s = max((span.to_s for span in seen.spans), default=0)
+    first_leader = next((span for span in seen.spans if span.condition.state == LEADS), None)
+    for span in seen.spans:
+        node, state = span.condition.node, span.condition.state
+        if state not in _POLLED or span is first_leader:
+            continue
+        if state == State.PAUSED:
+            periods = [(act.began_s, to_s) for act, to_s in faults if node in act.nodes and act.verb != "start"]
         else:
-            is_restart = (before.command, verb) == (f"stop {name}", "start")
-            command = f"restart {name}" if is_restart else f"{before.command}; {change.command}"
-            merged[-1] = before._replace(command=command, until_s=max(before.until_s, change.until_s))
-    return merged
+            periods = causes + [(each.from_s - UNSEEN_S, each.to_s) for each in seen.spans if _causes(each, span)]
+        if not any(from_s <= span.from_s <= to_s + max(window_s, UNSEEN_S) for from_s, to_s in periods):
+            beginning, end = (name.format(node) for name in _POLLED[state])
+            yield _window(beginning, span.from_s, POLLED_LEAD_S, max(span.from_s + window_s, span.to_s if end else 0))
+            if end and span.to_s < polled_s:
+                yield _window(end, span.to_s, 0, span.to_s + window_s)
+
+
+def _causes(cause: Span, effect: Span) -> bool:
+    """Whether one polled condition explains another: any fault a new leader, and an injected fault a silence."""
+    if cause.condition.state == LEADS or cause.condition.label == "no leader":
+        return False
+    return effect.condition.state == LEADS or (effect.condition.state == SILENT and cause.condition.state != SILENT)

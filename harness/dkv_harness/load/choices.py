@@ -34,6 +34,11 @@ class Ramp(LoadTestShape):
         return users, max(stage.level for stage in self._stages)
 
 
+def is_ours(user: Any) -> bool:
+    """Whether a user class is a ``KvUser``, which sends to the cluster and can keep a rate."""
+    return hasattr(user, "take_turn")
+
+
 def follow_ramp(environment: Any, options: Any) -> None:
     """Install ``--dkv-ramp``, if given, as Locust's load shape. Raises ValueError if it is invalid or there is one."""
     if not options.dkv_ramp:

@@ -21,7 +21,7 @@ from dkv_harness.cluster.status import NO_LEADER
 from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.targets import Access
-from dkv_harness.load.timeline import Condition, Poll, Usage
+from dkv_harness.load.timeline import LEADS, SILENT, Condition, Poll, Usage
 
 STATUS_S = 1.0
 """The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
@@ -39,9 +39,9 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
     except HarnessError:
         return []
     states = {node["name"]: observe.state_of(node) for node in nodes}
-    states_told = [f"{name} {state}" for name, state in states.items() if state not in _NORMAL_STATES]
+    states_told = [Condition.of(name, state) for name, state in states.items() if state not in _NORMAL_STATES]
     stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
-    return [*map(Condition, states_told + stopping)]
+    return [*states_told, *map(Condition, stopping)]
 
 
 def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
@@ -55,22 +55,22 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
         serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
     except HarnessError:
         return Poll([Condition("the testbed does not answer")])
-    faults = broken.sentences()
+    faults = [*map(Condition, broken.sentences())]
     known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:
         if member.pid and member.pid not in known_pids:
-            faults.append(f"{member.name} starting")
+            faults.append(Condition.of(member.name, "starting"))
             continue
         if member.name not in survey.voters or member.state not in _NORMAL_STATES:
             continue  # It is joining or has left, or ``of_processes`` reports it.
         if member.state is State.STOPPED:
-            faults.append(f"{member.name} {member.state}")
+            faults.append(Condition.of(member.name, member.state))
         elif member.status is None and member.pid in serving:
-            faults.append(f"{member.name} does not answer")
+            faults.append(Condition.of(member.name, SILENT))
     troubles = [(name, trouble.code) for name, trouble in survey.troubles if name in survey.voters]
-    faults += [f"{name}: {code}" for name, code in troubles if code != NO_LEADER]
+    faults += [Condition(f"{name}: {code}") for name, code in troubles if code != NO_LEADER]
     leader = survey.leader.name if survey.leader else None
-    return Poll([_leading(leader), *map(Condition, faults)], survey.voters if leader else None)
+    return Poll([_leading(leader), *faults], survey.voters if leader else None)
 
 
 def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
@@ -84,17 +84,19 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
 
     with ThreadPoolExecutor(len(addresses)) as pool:
         bodies = dict(zip(addresses, pool.map(status, addresses), strict=True))
-    faults = [f"{address} does not answer" for address, body in bodies.items() if not body]
+    faults = [Condition.of(address, SILENT) for address, body in bodies.items() if not body]
     if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in bodies.values()):
-        return Poll([Condition("the token may not read /status", is_fault=False), *map(Condition, faults)])
-    faults += [f"{address}: {each['code']}" for address, body in bodies.items() for each in body.get("troubles", ())]
+        return Poll([Condition("the token may not read /status", is_fault=False), *faults])
+    faults += [
+        Condition(f"{address}: {each['code']}") for address, body in bodies.items() for each in body.get("troubles", ())
+    ]
     leaders = [(body["term"], address) for address, body in bodies.items() if body.get("role") == "leader"]
     leader = max(leaders)[1] if leaders else None
-    return Poll([_leading(leader), *map(Condition, faults)], bodies[leader].get("voters") if leader else None)
+    return Poll([_leading(leader), *faults], bodies[leader].get("voters") if leader else None)
 
 
 def _leading(name: str | None) -> Condition:
-    return Condition("no leader") if name is None else Condition(f"{name} leads", is_fault=False)
+    return Condition("no leader") if name is None else Condition.of(name, LEADS)
 
 
 def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:

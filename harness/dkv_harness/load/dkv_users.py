@@ -1,5 +1,7 @@
 """The locustfile with dkv's user classes: ``locust -f "$(dkv-harness loadtests)"`` names this file.
 
+Importing it gives any locustfile the ``--dkv-…`` flags. ``loadtests/`` spells the same users out, to be copied.
+
 Locust puts this directory on ``sys.path`` and imports the file as a top-level module, so the file's name must not clash
 with another module's.
 """
@@ -9,6 +11,8 @@ from typing import Any
 from dkv_harness.load.run import install
 from dkv_harness.load.user import KvUser
 from dkv_harness.load.watching_user import WatchingUser
+
+__all__ = ["KvUser", "MixedUser", "ReadHeavyUser", "WatchUser", "WatchingUser", "WideUser", "WriteHeavyUser", "install"]
 
 install()
 

@@ -62,7 +62,7 @@ class Edits:
                 yield f"{error}; this test goes on as before"
 
     def _change_rate(self, text: str) -> None:
-        if not text or not self.rates[-1] or self._fixed["find_limit"]:
+        if not self._fixed["events"] and (not text or not self.rates[-1] or self._fixed["find_limit"]):
             raise ValueError("--dkv-rate needs a new test to be added, to be removed, or to begin a search elsewhere")
         if self._fixed["events"]:
             raise ValueError("--dkv-rate cannot change, because events compare windows at one rate")

@@ -9,91 +9,111 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from dkv_harness.checker.checker import NAME
-from dkv_harness.experiment.event_driver import TAIL_S, EventDriver
+import gevent
+import gevent.event
+
+from dkv_harness.cluster import acts
+from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.history.records import Check, Validity
-from dkv_harness.load import by_hand
+from dkv_harness.load import by_hand, quiet, recorded_clients
+from dkv_harness.load.event_process import END_S, EventProcess, Order, Setup
 from dkv_harness.load.recorded_clients import RecordedClients
-from dkv_harness.load.restorer import Restorer
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.under_load import UnderLoad
+from dkv_harness.measures import event_costs
 from dkv_harness.measures.event_costs import Cost, EventWindow, RequestLog, costs
 from dkv_harness.measures.measurements import EventList
 
-WRITES = frozenset(f"kv:{name}" for name in ("set", "delete", "txn", "rmw"))
-READS = frozenset(("kv:get", "kv:scan"))
 MARGIN_S = 5.0
 """While a test runs, a row is computed from the requests that ended in its window or within this time of it."""
 
 
 class EventRun:
-    """The events of one test. Every test has one, since events may be made by hand; ``start`` adds listed events.
+    """The events of one test. Every test has one, since events may be made by hand; ``prepare`` adds listed events."""
 
-    A Locust worker uses only ``log``. The rest runs at the master, or in the only process.
-    """
-
-    def __init__(self, timeline: Timeline, window_s: float, requests_max: int) -> None:
-        self.log = RequestLog()
-        self.driver: EventDriver | None = None
-        self.history: Check | None = None
-        """The linearizability verdict on the recorded clients; final after ``finish``."""
-        self._timeline, self._window_s, self._requests_max = timeline, window_s, requests_max
+    def __init__(self, cluster: UnderLoad, timeline: Timeline, log: RequestLog, window_s: float) -> None:
+        self._cluster, self._timeline, self._log, self._window_s = cluster, timeline, log, window_s
+        self.windows: list[EventWindow] = []
+        """The quiet window and those of the listed events, as last reported."""
+        self.error = ""
+        """Why the listed events broke off, if they did."""
+        self.judged: recorded_clients.Judged | None = None
+        """The recorded clients' history and its verdict; final after ``finish``."""
         self._began_s, self._ended_s = time.time(), 0.0
-        self._restore: Callable[[], None] = lambda: None
+        self._process: EventProcess | None = None
+        self._listed_by = 0
+        self._listener: gevent.Greenlet | None = None
         self._recorded: RecordedClients | None = None
         self._rows_so_far: dict[tuple[float, float], Cost] = {}
-        self._rows: tuple[int, list[Cost]] = (-1, [])
-        """The log's length when the table was computed, and the table. A worker's last requests may arrive later."""
-        self.is_finished = False
 
-    def start(self, events: Sequence[Event], cluster: UnderLoad, system: str, say: Callable[[str], None]) -> None:
-        """Create ``driver`` for the listed events, and start the recorded clients. ``finish`` must be called later."""
-        run_dir, operator = cluster.owned(), cluster.operator()
-        self.driver = EventDriver(events, operator, say, self._window_s)
-        # The nodes of another system exit with Locust, so they need no ``Restorer`` process to heal them afterwards.
-        self._restore = operator.restore if cluster.foreign else Restorer(run_dir.path).restore
-        self._recorded = RecordedClients(run_dir, system, cluster.foreign.nodes if cluster.foreign else ())
-        self.history = Check(name=NAME, validity=Validity.UNKNOWN, sentence="Locust ended before they were judged")
+    def prepare(self, events: Sequence[Event], system: str) -> None:
+        """Start the processes of the events and of the recorded clients, until ``finish``. Raises HarnessError."""
+        run_dir, foreign = self._cluster.owned(), self._cluster.foreign
+        self.windows = planned_windows(events, time.time())
+        self.judged = recorded_clients.unjudged("Locust ended before they were judged")
+        starting = gevent.spawn(RecordedClients, run_dir, system, foreign.nodes if foreign else ())
+        try:
+            self._process = (foreign.process if foreign else None) or EventProcess(Setup(str(run_dir.path)))
+        finally:
+            self._recorded = starting.get()
+        self._listed_by = self._process.pid
 
-    def note(self, name: str, took_s: float, code: str) -> None:
-        """Log a request that has just ended, if its Locust ``name`` is in WRITES or READS."""
-        if (name in WRITES or name in READS) and self.has_room():
-            self.log.note(time.time() - took_s, took_s, name in WRITES, code)
+    def carry_out(self, order: Order, say: Callable[[str], None]) -> None:
+        """Have the events carried out, and return when the load may stop."""
+        process, over = self._process, gevent.event.Event()
+        assert process is not None, "the events were not prepared"
+        if self._ended_s:
+            return
 
-    def has_room(self) -> bool:
-        """Return whether more requests may be logged. Once the log is full, later events by hand get no rows.
+        def listen() -> None:
+            for report in process.reports():
+                self.windows, self.error = report.windows or self.windows, report.error
+                if report.kind == "done":
+                    say(event_costs.progress(self.windows, report.number, order.began_s))
+                else:
+                    over.set()
 
-        A test with listed events always has room, because ``flags`` refuses one that would exceed the limit.
-        """
-        if self.driver is None and len(self.log) >= self._requests_max:
-            self.stop_clock()
-            return False
-        return True
+        self._listener = gevent.spawn(listen)
+        self._listener.link(lambda _: over.set())
+        process.send(order)
+        over.wait()
 
     def stop_clock(self) -> None:
-        """Mark the end of the measurement: no window extends past the first call."""
-        self._ended_s = self._ended_s or time.time()
+        """Mark the end of the measurement: no window extends past the first call, and no further event comes."""
+        if not self._ended_s:
+            self._ended_s = time.time()
+            if self._process is not None and self._listener is not None:
+                self._process.send(None)
 
     def finish(self) -> None:
-        """Undo all pauses, cuts and slowdowns, and check the recorded clients' history. Safe to call again."""
-        self._restore()
-        recorded, self._recorded = self._recorded, None
+        """Wait until the cluster has the faults that it had before, and check the recorded clients' history."""
+        self.stop_clock()
+        if self._listener is not None:
+            self._listener.join(END_S)
+            self._listener.kill()
+        process, recorded, self._process, self._recorded = self._process, self._recorded, None, None
+        if process is not None and not self._cluster.foreign:
+            process.close()
         if recorded is not None:
-            self.history = recorded.verdict()
-        self.is_finished = True
+            self.judged = recorded.verdict()
 
-    def rows(self) -> list[Cost]:
-        """Return the table of a finished test; empty if it had no event."""
-        if self._rows[0] != len(self.log):
-            windows = self._windows(self._ended_s or time.time())
-            self._rows = len(self.log), costs(self.log.requests(), windows) if windows else []
-        return self._rows[1]
+    def seen(self) -> by_hand.Seen:
+        """Return what has happened to the cluster since the test began."""
+        done = acts.read(run_dir, self._began_s) if (run_dir := self._cluster.run_dir) else []
+        return by_hand.Seen(self._timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
 
-    def listed(self, title: str, cluster: UnderLoad) -> EventList | None:
+    def rows(self, *, is_closed_loop: bool) -> list[Cost]:
+        """Return the table of a finished test; empty if it had no event, or did not keep its requests."""
+        windows = self._windows(self._ended_s) if self.windows or len(self._log) else []
+        requests = self._log.requests() if windows else []
+        if is_closed_loop and self.windows and (quiet_to_s := self.windows[0].to_s):
+            requests += quiet.unanswered(requests, quiet_to_s, self._ended_s)
+        return costs(requests, windows)
+
+    def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
         """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""
-        commands = tuple(row.command for row in self.rows()[1:])
-        has_kernel, has_fuse = cluster.foreign.means if cluster.foreign else (False, False)
+        commands = tuple(row.command for row in rows[1:])
+        has_kernel, has_fuse = self._cluster.foreign.means if self._cluster.foreign else (False, False)
         return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
 
     def rows_so_far(self) -> list[Cost]:
@@ -104,12 +124,11 @@ class EventRun:
                 rows.append(Cost(window))
                 continue
             if (times_s := (window.from_s, window.to_s)) not in self._rows_so_far:
-                requests = self.log.ended_between(window.from_s - MARGIN_S, window.to_s + MARGIN_S)
+                requests = self._log.ended_between(window.from_s - MARGIN_S, window.to_s + MARGIN_S)
                 (self._rows_so_far[times_s],) = costs(requests, [window], rows[0] if rows else None)
             rows.append(self._rows_so_far[times_s])
         return rows
 
     def _windows(self, now_s: float) -> list[EventWindow]:
-        listed = self.driver.windows if self.driver else []
-        began_s = (listed[0].from_s or now_s) if listed else self._began_s
-        return by_hand.windows(self._timeline.spans, listed, began_s, now_s, self._window_s)
+        began_s = self.windows[0].from_s if self.windows else self._began_s
+        return by_hand.windows(self.seen(), self.windows, began_s, now_s, self._window_s)

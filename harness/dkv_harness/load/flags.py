@@ -42,6 +42,14 @@ LIMITS: dict[str, tuple[float, float]] = {
 """Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
 
 
+class _Joined(argparse.Action):
+    """Joins the values of a flag that is given several times by ``const``, so that none is lost."""
+
+    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+        before = getattr(namespace, self.dest, "")
+        setattr(namespace, self.dest, f"{before}{self.const}{value}" if before and value else value)
+
+
 def add_flags(parser: Any) -> None:
     """Add dkv's flags to Locust's parser.
 
@@ -61,7 +69,7 @@ def add_flags(parser: Any) -> None:
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
     events = "churn, slow, all, @FILE, or the testbed's commands, such as 'kill leader; start all'"
-    add("--dkv-events", events, default="", metavar="LIST")
+    add("--dkv-events", events, default="", metavar="LIST", action=_Joined, const="; ")
     add("--dkv-event-time", "seconds of a window after its command", type=float, default=WINDOW_S)
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
@@ -74,7 +82,9 @@ def add_flags(parser: Any) -> None:
     add("--dkv-think-time", "seconds between a user's requests", type=float, default=0.02)
     add("--dkv-timeout", "seconds that a user waits for a reply", type=float, default=5.0)
     add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
-    add("--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS")
+    add(
+        "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
+    )
     add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
     add("--dkv-step-time", "seconds at each rate, to find the limit", type=float, default=5.0)
 
@@ -113,14 +123,24 @@ class Plan:
     client: str = RAW
 
 
-def plan_of(options: Any) -> Plan:
-    """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict."""
+def plan_of(options: Any, *, can_pace: bool = True) -> Plan:
+    """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
+
+    ``can_pace`` says that some of the users are dkv's, which alone can keep a rate.
+    """
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
     (rate_per_s, stages), required = parse_rate(options.dkv_rate), options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
     events = _events(options, rate_per_s or EVENTS_RATE_PER_S, terms)
+    if not can_pace and (rate_per_s or options.dkv_find_limit):
+        raise ValueError(
+            "--dkv-rate and --dkv-find-limit need a KvUser, since other users keep their own waits: "
+            "set their load by -u and wait_time"
+        )
+    if events and can_pace:
+        rate_per_s = rate_per_s or EVENTS_RATE_PER_S
     if options.dkv_find_limit:
         if stages:
             raise ValueError("--dkv-find-limit chooses the rates itself: give --dkv-rate only the first, and no ramp")

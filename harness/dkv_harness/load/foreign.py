@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import re
-import shutil
+import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -16,18 +16,16 @@ from gevent import sleep
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.experiment.event_operators import SystemOperator, uses_fuse
-from dkv_harness.experiment.target import adapted_target
+from dkv_harness.experiment.event_targets import uses_fuse
 from dkv_harness.load.asyncio_loop import wait
+from dkv_harness.load.event_process import EventProcess, Setup
 from dkv_harness.load.health import CHECK_S
 from dkv_harness.load.targets import NoCluster
-from dkv_harness.load.timeline import Condition, Poll
+from dkv_harness.load.timeline import LEADS, SILENT, Condition, Poll
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapted_client import AdaptedClient, status_of
 from dkv_harness.systems.adapter import Node, Role, Status
-from dkv_harness.systems.network_kernel import KernelNetwork
 
 
 def nodes_of(host: str) -> tuple[Node, ...]:
@@ -56,8 +54,8 @@ class Foreign:
         self._avoided: set[str] = set()
         self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
         """For each client: all nodes in its own random order, and those that it uses now (updated in place)."""
-        self._own: AdaptedSystem | None = None
-        self._kernel: KernelNetwork | None = None
+        self.process: EventProcess | None = None
+        """The process that runs the nodes, if they were started for this test."""
 
     def aim(self, host: str | None, count: int, events: Sequence[Event] = ()) -> str:
         """Use the nodes that ``host`` lists, or else start ``count`` nodes. Return a ``host`` string for the workers.
@@ -72,27 +70,18 @@ class Foreign:
     @property
     def run_dir(self) -> RunDir | None:
         """The nodes' run directory, or None unless this object started them."""
-        return self._own.run_dir if self._own is not None and self.nodes == self._own.layout else None
+        return RunDir(Path(self.process.setup.path)) if self.process and self.nodes == self.process.nodes else None
 
     @property
     def means(self) -> tuple[bool, bool]:
         """Whether the nodes run in kernel network namespaces, and whether their data are on FUSE disks."""
-        return self._kernel is not None, self._own is not None and self._own.fuse
-
-    def operator(self) -> SystemOperator:
-        """Return the object that applies events, such as kills, to the nodes that were started here."""
-        assert self._own is not None, "events were accepted for nodes that this process did not start"
-        return SystemOperator(adapted_target(self._own, self._kernel), wait)
+        return (self.process.setup.has_kernel, self.process.setup.has_fuse) if self.process else (False, False)
 
     def stop(self, **_: Any) -> None:
         """End the nodes that were started here, and delete their data."""
-        if self._own is not None:
-            wait(self._own.stop())
-            shutil.rmtree(self._own.run_dir.path, ignore_errors=True)
-            self._own = None
-        if self._kernel is not None:
-            self._kernel.close()
-            self._kernel = None
+        process, self.process = self.process, None
+        if process is not None:
+            process.close()
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
         """Create a client for one Locust user."""
@@ -143,21 +132,18 @@ class Foreign:
         if self.run_dir:
             statuses = {node.name: statuses[node.address] for node in self.nodes if statuses[node.address]}
         leaders = [address for address, status in statuses.items() if status and status.role == Role.LEADER]
-        silent = [Condition(f"{address} does not answer") for address, status in statuses.items() if status is None]
-        return Poll([*(Condition(f"{address} leads", is_fault=False) for address in leaders), *silent])
+        silent = [Condition.of(address, SILENT) for address, status in statuses.items() if status is None]
+        return Poll([*(Condition.of(address, LEADS) for address in leaders), *silent])
 
     def _statuses(self) -> dict[str, Status | None]:
         return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
 
     def _started(self, count: int, events: Sequence[Event]) -> tuple[Node, ...]:
-        if self._own is None:
+        if self.process is None:
+            path = tempfile.mkdtemp(prefix="dkv-")
+            setup = Setup(path, self._name, count, self._is_in_namespace, uses_fuse(events), sys.path)
             try:
-                self.adapter.require()
-                self._kernel = KernelNetwork() if self._is_in_namespace else None
-                run_dir, fuse = RunDir(Path(tempfile.mkdtemp(prefix="dkv-"))), uses_fuse(events)
-                own = AdaptedSystem(self._name, self.adapter, run_dir, count, kernel=self._kernel, fuse=fuse)
-                wait(own.start())
+                self.process = EventProcess(setup)
             except HarnessError as error:
                 raise NoCluster(str(error)) from error
-            self._own = own
-        return self._own.layout
+        return self.process.nodes

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Any
 
-from dkv_harness.measures import statistics
+from dkv_harness.measures import statistics, wording
+from dkv_harness.terminal import table
 
 LATENCY_MICROS_MAX = statistics.HIGHEST_US
 """The largest latency that is recorded: two minutes, more than any deadline. Longer ones are clamped to it."""
@@ -74,14 +75,10 @@ class Latencies:
 
     def lines(self, seconds: float) -> list[str]:
         """Format a table with one row per request name, then the failures by code. ``seconds`` is the time covered."""
-        heads = "".join(f"{f'p{percentile:g} µs':>12}" for percentile in PERCENTILES)
-        lines = [f"{'succeeded':<12}{'requests':>10}{'per s':>10}{heads}{'max µs':>12}"]
+        rows = [["succeeded", "requests", "per s", *(f"p{percentile:g}" for percentile in PERCENTILES), "max"]]
         for name in [*sorted(self._counts), *([None] if len(self._counts) > 1 else [])]:
             histogram, count = self.histogram(name), self.successes(name)
-            shown = "".join(f"{histogram.get_value_at_percentile(percentile):>12}" for percentile in PERCENTILES)
-            lines.append(
-                f"{name or 'all':<12}{count:>10}{count / seconds:>10.1f}{shown}{histogram.get_max_value():>12}"
-            )
-        lines += [f"{'failed':<12}{'requests':>10}  code"] if self.failures else ["no failures"]
-        lines += [f"{name:<12}{count:>10}  {code}" for (name, code), count in sorted(self.failures.items())]
-        return lines
+            times = (wording.duration(histogram.get_value_at_percentile(at) / 1e3) for at in (*PERCENTILES, 100))
+            rows.append([name or "all", str(count), f"{count / seconds:.1f}", *times])
+        failed = [(name, str(count), code) for (name, code), count in sorted(self.failures.items())]
+        return table(rows, 1) + (table([("failed", "requests", "code"), *failed]) if failed else ["no failures"])

@@ -23,6 +23,7 @@ from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
 from dkv.runtime import linux
+from dkv_harness.load.choices import is_ours
 from dkv_harness.load.mix import Mix
 from dkv_harness.load.schedule import Schedule
 from dkv_harness.load.window import Window
@@ -90,7 +91,7 @@ class Pacer:
     def _add_spare_users(self) -> None:
         self._has_spare_users = True
         runner, classes = self._environment.runner, self._environment.user_classes_by_name
-        ours = [name for name, user in classes.items() if hasattr(user, "take_turn") and not user.fixed_count]
+        ours = [name for name, user in classes.items() if is_ours(user) and not user.fixed_count]
         names = [name for name in ours if runner.user_classes_count.get(name)]
         for name in islice(cycle(names), max(0, TLS_USERS_MIN - runner.user_count)):
             self._add(name)

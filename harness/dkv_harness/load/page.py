@@ -6,8 +6,11 @@ from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any
 
+import gevent
+
 from dkv_harness.load import chart
 from dkv_harness.load.timeline import Timeline
+from dkv_harness.load.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
 from dkv_harness.measures import event_costs
 from dkv_harness.measures.event_costs import Cost
 
@@ -15,12 +18,17 @@ MARK = 'id="dkv-timeline"'
 ROUTE = "dkv/section"
 STYLE = (
     "#dkv-timeline{max-width:1150px;margin:0 auto 70px;padding:0 16px;background:#fff;color:#18181b;"
-    "font-family:system-ui,sans-serif}#dkv-timeline h2{font-weight:400;font-size:2.125rem;margin:0}"
+    "font-family:system-ui,sans-serif}#dkv-timeline h2{font-weight:400;font-size:1.5rem;margin:0}"
     "#dkv-timeline p{margin:10px 0}#dkv-timeline table{border-collapse:collapse;width:100%;font-size:14px}"
     "#dkv-timeline :is(td,th){padding:3px 8px;text-align:right;border-bottom:1px solid #e4e4e7}"
     "#dkv-timeline :is(td,th):is(:nth-child(2),:last-child){text-align:left}"
-    "#dkv-timeline .missed{color:#b91c1c;font-weight:bold}"
+    "#dkv-timeline td:not(:nth-child(2),:last-child){white-space:nowrap}"
 )
+BANNER = "max-width:1118px;margin:12px auto;padding:8px 16px;font:16px/1.5 system-ui,sans-serif;overflow-wrap:anywhere"
+RED, GREEN = "background:#fee2e2;color:#7f1d1d", "background:#dcfce7;color:#14532d"
+AMBER = "background:#fef3c7;color:#78350f"
+START_S = 0.2
+"""How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
 SCRIPT = f"""<style>#root>div{{min-height:0!important}}</style><div id="dkv"></div><script>
 (async function refresh() {{
   try {{
@@ -34,23 +42,36 @@ SCRIPT = f"""<style>#root>div{{min-height:0!important}}</style><div id="dkv"></d
 """The script that refreshes dkv's section in the web UI, as often as Locust refreshes its own statistics."""
 
 
-def section(timeline: Timeline, rows: Sequence[Cost], verdict: Sequence[str]) -> str:
-    """Render the section as HTML, or "" if nothing was recorded. ``verdict`` has the lines to show above the table."""
+def banner(title: str, lines: Sequence[str], colours: str = RED) -> str:
+    """Render a coloured box with a heading, or "" if it has no lines and is not green."""
+    if colours != GREEN and not lines:
+        return ""
+    body = "".join(f"<div>{escape(line)}</div>" for line in lines)
+    style = f"{BANNER};{colours}"
+    return f'<div role="status" style="{style}"><b style="font-size:1.4em">{escape(title)}</b>{body}</div>'
+
+
+def verdict_banner(verdict: Verdict) -> str:
+    return banner(PASSED if verdict.held else FAILED, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
+
+
+def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = False) -> str:
+    """Render the table of events and the chart as HTML, or "" if nothing was recorded."""
     if not timeline.users:
         return ""
-    lines = (*verdict, *event_costs.remarks(rows))
-    paragraphs = "".join(f'<p class="{"missed" if "MISSED" in line else "held"}">{escape(line)}</p>' for line in lines)
+    lines = [*event_costs.remarks(rows), *([CLOSED_LOOP] if rows and is_closed_loop else [])]
+    remarks = "".join(f"<p>{escape(line[0].upper() + line[1:])}.</p>" for line in lines)
     return (
-        f"<section {MARK}><style>{STYLE}</style><h2>Load and Cluster Faults</h2>{paragraphs}{_table(rows)}"
-        f"<p>{chart.caption(timeline)}</p>{chart.svg(timeline, rows)}</section>"
+        f"<section {MARK}><style>{STYLE}</style><h2>Load and Cluster Faults</h2>{_table(rows, timeline.zero_s)}"
+        f"{remarks}<p>{chart.caption(timeline)}</p>{chart.svg(timeline, rows)}</section>"
     )
 
 
-def _table(rows: Sequence[Cost]) -> str:
+def _table(rows: Sequence[Cost], zero_s: float) -> str:
     def row(tag: str, texts: Sequence[str]) -> str:
         return f"<tr>{''.join(f'<{tag}>{escape(text)}</{tag}>' for text in texts)}</tr>"
 
-    body = "".join(row("td", event_costs.cells(number, cost)) for number, cost in enumerate(rows))
+    body = "".join(row("td", event_costs.cells(number, cost, zero_s)) for number, cost in enumerate(rows))
     return f"<table>{row('th', event_costs.TITLES)}{body}</table>" if rows else ""
 
 
@@ -60,17 +81,40 @@ def appended(document: str, markup: str) -> str:
     return document if MARK in document else head + markup + end + tail
 
 
-def extend(web_ui: Any, current: Callable[[], str]) -> None:
-    """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download."""
+def with_report(document: str, markup: str) -> str:
+    """Put ``markup`` before Locust's own part of its HTML report, unless that has dkv's section."""
+    head, root, tail = document.partition('<div id="root">')
+    return head + markup + root + tail if root and MARK not in document else appended(document, markup)
+
+
+def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str]) -> None:
+    """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download.
+
+    ``on_start`` gets the form of Start or Edit after Locust has taken it, and returns why it was refused, or "".
+    """
     import flask  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
 
     def add_to(response: Any) -> Any:
         if response.status_code == 200 and flask.request.path.endswith("/stats/report"):
-            response.set_data(appended(response.get_data(as_text=True), current()))
+            response.set_data(with_report(response.get_data(as_text=True), current()))
         elif response.status_code == 200 and flask.request.endpoint == "locust.index":
             response.set_data(appended(response.get_data(as_text=True), SCRIPT))
+        elif response.status_code == 200 and flask.request.endpoint == "locust.swarm" and response.json["success"]:
+            gevent.sleep(START_S)
+            if refusal := on_start(flask.request.form):
+                return refused(refusal)
         return response
 
+    def refused(message: str) -> Any:
+        return flask.jsonify(success=False, message=message, host=web_ui.environment.host)
+
+    def checked_start() -> Any:
+        try:
+            return start()
+        except ValueError as error:  # Locust converts each field to its flag's type.
+            return refused(f"a field needs a number: {error}")
+
+    start, web_ui.app.view_functions["locust.swarm"] = web_ui.app.view_functions["locust.swarm"], checked_start
     base = getattr(web_ui.environment.parsed_options, "web_base_path", "") or ""
     web_ui.app.add_url_rule(f"{base}/{ROUTE}", "dkv_section", web_ui.auth_required_if_enabled(lambda: current()))
     web_ui.app.after_request(add_to)

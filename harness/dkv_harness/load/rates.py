@@ -14,6 +14,7 @@ from gevent import sleep
 from locust.runners import STATE_RUNNING
 
 from dkv_harness.load import limit
+from dkv_harness.load.choices import is_ours
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import Term
 from dkv_harness.load.window import Window
@@ -22,6 +23,8 @@ SHARE_S = 0.02
 """How often the rate is offered again, which divides it among the processes that can send at that moment."""
 SETTLE_S = 1.0
 """The unmeasured start of each step of a search, in which users are added and connections opened."""
+READY_S = 60.0
+"""How long the first user may take to be ready. A thousand users' TLS handshakes take half as long."""
 MIX_S = 0.25
 """How often the users of each class are counted. Counting is slow, since it visits every user."""
 
@@ -43,11 +46,13 @@ class Rates:
         self._users: dict[str, float] = {}
         self._counted_s = -math.inf
 
-    def wait_until_ready(self) -> None:
-        """Return when some process has users that can send."""
-        sleep(SHARE_S)  # Let newly spawned users start connecting before readiness is checked.
-        while not self._offer(0, {}):
-            sleep(SHARE_S)
+    def wait_until_ready(self) -> bool:
+        """Return True when some process has users that can send, or False after READY_S."""
+        for _ in range(round(READY_S / SHARE_S)):
+            sleep(SHARE_S)  # Let newly spawned users start connecting before readiness is checked.
+            if self._offer(0, {}):
+                return True
+        return False
 
     def follow(self, rate_at: Callable[[float], float | None]) -> None:
         """Keep offering the rate ``rate_at(time.monotonic())``, and return when that is None."""
@@ -69,7 +74,7 @@ class Rates:
             counts = runner.target_user_classes_count
             if runner.state != STATE_RUNNING:
                 counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
-            ours = [user for user in self._environment.user_classes if hasattr(user, "take_turn")]
+            ours = [user for user in self._environment.user_classes if is_ours(user)]
             self._users = {user.__name__: counts[user.__name__] for user in ours if counts.get(user.__name__)}
             self._users = self._users or {user.__name__: user.weight for user in ours if not user.fixed_count}
             self._counted_s = now_s

@@ -2,7 +2,7 @@
 
 The checker is that of ``dkv-harness chaos``. The clients run in a separate process, so that checking never delays the
 load generator. That process works until its standard input closes, then reads every key once more, and prints one
-``Check`` as JSON.
+``Judged`` as JSON.
 """
 
 from __future__ import annotations
@@ -13,18 +13,24 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from dkv_harness.checker import checker
 from dkv_harness.cluster import security
+from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.history.events import Event, EventType
-from dkv_harness.history.records import Check, Validity
+from dkv_harness.experiment import checks, files
+from dkv_harness.history import files as history_files
+from dkv_harness.history.events import Event, EventType, Header
+from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
+from dkv_harness.load.by_hand import ended_s
 from dkv_harness.plan.plan import PlannedOperation
+from dkv_harness.report import files as reports
 from dkv_harness.system import Client
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted_client import AdaptedClient
@@ -47,6 +53,14 @@ UNREAD_S, VERDICT_S = 15.0, 120.0
 """The final reads give up when none has succeeded for UNREAD_S. VERDICT_S is the timeout for the process's verdict."""
 
 
+class Judged(msgspec.Struct):
+    """The verdict on the recorded clients. If it is a violation, ``events`` is their history since ``began_s``."""
+
+    check: Check
+    events: list[Event] = []
+    began_s: float = 0.0
+
+
 class RecordedClients:
     """Starts the process, and waits until its clients are running. ``nodes`` is empty unless the system is not dkv."""
 
@@ -58,20 +72,40 @@ class RecordedClients:
         assert self._process.stdout is not None, "the process has no pipe for stdout"
         self._process.stdout.readline()
 
-    def verdict(self) -> Check:
+    def verdict(self) -> Judged:
         """Stop the clients, wait for the final reads and the checker, and return the result."""
         try:
-            return msgspec.json.decode(self._process.communicate(timeout=VERDICT_S)[0], type=Check)
+            return msgspec.json.decode(self._process.communicate(timeout=VERDICT_S)[0], type=Judged)
         except (subprocess.TimeoutExpired, msgspec.DecodeError):
             self._process.kill()
-            return _check(Validity.UNKNOWN, f"their process gave no verdict (exit code {self._process.wait()})")
+            return unjudged(f"their process gave no verdict (exit code {self._process.wait()})")
+
+
+def unjudged(why: str) -> Judged:
+    return Judged(_check(Validity.UNKNOWN, why))
+
+
+def keep(path: Path, judged: Judged, system: str, acts: Sequence[Act]) -> Path:
+    """Write a history that is not linearizable as ``chaos`` does, and return its page. Raises OSError and Refused."""
+    path.mkdir(parents=True, exist_ok=True)
+    history_files.write(path / files.HISTORY, Header(workload=WORKLOAD, system=system), judged.events)
+    (path / files.VERDICT).write_bytes(msgspec.json.encode(checks.verdict([judged.check], (), {})))
+    (path / files.FAULTS).write_bytes(msgspec.json.Encoder().encode_lines(_faults(acts, judged)))
+    return reports.write(path)
+
+
+def _faults(acts: Sequence[Act], judged: Judged) -> Iterator[FaultRecord]:
+    for number, act in enumerate(acts, 1):
+        for phase, at_s in ((Phase.INJECT, act.began_s), (Phase.HEAL, ended_s(act, acts))):
+            time_s = min(at_s - judged.began_s, judged.events[-1].time_s)
+            yield FaultRecord(fault=number, kind=act.verb, phase=phase, began_s=time_s, ended_s=time_s, nodes=act.nodes)
 
 
 def _check(validity: Validity, sentence: str) -> Check:
     return Check(name=checker.NAME, validity=validity, sentence=sentence)
 
 
-async def record_and_judge(make_client: Callable[[float], Client], wait_for_end: Callable[[], object]) -> Check:
+async def record_and_judge(make_client: Callable[[float], Client], wait_for_end: Callable[[], object]) -> Judged:
     """Run the clients until the blocking function ``wait_for_end`` returns, then check their history.
 
     ``make_client`` creates a client with the given timeout.
@@ -97,7 +131,8 @@ async def record_and_judge(make_client: Callable[[float], Client], wait_for_end:
         await client.close()
 
     await asyncio.gather(*(read_keys() for _ in range(CLIENTS)))
-    return _judge(events, len(unread))
+    check = _judge(events, len(unread))
+    return Judged(check, events if check.validity is Validity.INVALID else [], time.time() - time.monotonic() + began_s)
 
 
 def _judge(events: Sequence[Event], unread: int) -> Check:
@@ -106,7 +141,7 @@ def _judge(events: Sequence[Event], unread: int) -> Check:
     first = checker.checks(judgement, checker.explanations(fed, judgement))[0]
     writes = sum(event.type is EventType.OK and event.f == "write" for event in events)
     if first.validity is not Validity.VALID:
-        return _check(first.validity, first.sentence)
+        return first
     if unread:
         return _check(Validity.UNKNOWN, f"{unread:,} keys could not be read in the end; does a majority still run?")
     if not writes:
@@ -135,7 +170,9 @@ def main() -> None:
         print("ready", flush=True)
         sys.stdin.read()
 
-    print(msgspec.json.encode(asyncio.run(record_and_judge(make_client, wait_for_end))).decode())
+    judged = asyncio.run(record_and_judge(make_client, wait_for_end))
+    with suppress(BrokenPipeError), sys.stdout.buffer as output:  # Locust may have been killed.
+        output.write(msgspec.json.encode(judged))
 
 
 if __name__ == "__main__":

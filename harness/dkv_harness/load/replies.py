@@ -13,11 +13,15 @@ from typing import Any
 
 from dkv import slots
 from dkv.client.http1 import ReplyReader
+from dkv.errors import DkvError
 
 UNREACHABLE = "UNREACHABLE"
 TIMEOUT = "TIMEOUT"
 UNKNOWN_OUTCOME = "UNKNOWN_OUTCOME"
 UNANSWERED = "UNANSWERED"
+READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS"))
+CODE_CHARACTERS_MAX = 60
+"""How much of a locustfile's own message stands for its code. Locust's list of failures has all of it."""
 REFUSED = ("ConnectionRefusedError", "refused", "unreachable")
 LATE = ("timed out", "timeout")
 
@@ -104,6 +108,21 @@ def failure(status: int, body: bytes | None, error: BaseException | None, *, mut
     if status == 404 and code == "KEY_NOT_FOUND":
         return None
     return str(code) if code else f"HTTP_{status}"
+
+
+def code_of(exception: object, response: Any) -> str:
+    """Return the error code of any request that Locust counts as failed. It is never empty."""
+    if isinstance(exception, str) or type(exception).__name__ in ("CatchResponseError", "Exception"):
+        return str(exception)[:CODE_CHARACTERS_MAX] or "FAILED"
+    if isinstance(exception, DkvError):
+        return str(exception.code)
+    status = getattr(response, "status_code", None)
+    return f"HTTP_{status}" if isinstance(status, int) and status >= 300 else type(exception).__name__
+
+
+def is_write(request_type: str, name: str) -> bool:
+    """Return whether a request counts among the writes: by its name if it is dkv's, and else by its method."""
+    return name not in ("kv:get", "kv:scan", "kv:watch", "kv:event") and str(request_type).upper() not in READ_METHODS
 
 
 def found_nothing(response: Response) -> bool:

@@ -12,8 +12,9 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dkv_harness.load.latency import Latencies
+from dkv_harness.load.replies import is_write
 from dkv_harness.measures import wording
-from dkv_harness.measures.event_costs import Cost
+from dkv_harness.measures.event_costs import Cost, KindCost
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
@@ -137,6 +138,23 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
         if number and term.event in (EACH_EVENT, number)
     )
     return [finding for finding in found if finding.value is not None and not finding.held]
+
+
+def allows_failures(terms: Sequence[Term], quiet: Cost) -> bool:
+    """Whether the failures of the quiet window, which no event can have caused, are within a term on failures."""
+
+    def allows(term: Term, failed: int, requests: int) -> bool:
+        return Finding(term, 100 * failed / requests if term.unit else failed).held
+
+    def allows_kind(kind: KindCost | None, of_writes: bool) -> bool:
+        its = [term for term in general if term.name and is_write("", term.name) == of_writes]
+        return not kind or not kind.failed or any(allows(term, kind.failed, kind.requests) for term in its)
+
+    general = [term for term in terms if term.measure == FAILURES and not term.event]
+    if allows_kind(quiet.writes, True) and allows_kind(quiet.reads, False):
+        return True
+    of_all = [allows(term, quiet.failures.total(), quiet.requests) for term in general if not term.name]
+    return bool(of_all) and all(of_all)
 
 
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:

@@ -20,47 +20,44 @@ from typing import Any
 import msgspec
 
 from dkv_harness.errors import how_to_install
+from dkv_harness.history.records import Validity
 from dkv_harness.load import chart, limit
 from dkv_harness.load.flags import RAW, Plan
-from dkv_harness.load.limit import Step
-from dkv_harness.load.requirement import Term
+from dkv_harness.load.page import section, verdict_banner
 from dkv_harness.load.timeline import Timeline
+from dkv_harness.load.verdict import FAILED, PASSED, Verdict
 from dkv_harness.load.window import Window
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.event_costs import Cost, kept_rows
+from dkv_harness.measures.event_costs import kept_rows
 from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.workloads import ycsb
 
 PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
+HISTORY = "recorded-clients"
+"""The folder with the recorded clients' history and its page, if that is not linearizable."""
 ROUNDS_MAX = 10
 """The most stretches per test: enough for a confidence interval, yet each long enough to have a p99."""
 STYLE = (
     "body{max-width:1150px;margin:2em auto;padding:0 1em;font:16px/1.5 system-ui,sans-serif;background:#fff;"
     "color:#18181b}h1{font-size:1.7em}h1,h2{font-weight:500}pre{overflow-x:auto;background:#f4f4f5;padding:1em;font-size:13px}"
-    "img{max-width:100%}code{overflow-wrap:anywhere}"
+    "body #dkv-timeline{padding:0;margin:0}img{max-width:100%}code{overflow-wrap:anywhere}"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Everything that is saved of one test.
-
-    ``lines`` is its printed output, and ``costs`` its table of events. ``steps`` is empty without ``--dkv-find-limit``.
-    """
+    """Everything that is saved of one test. ``figures`` are the printed lines about the test as a whole."""
 
     system: str
     cell: Cell
     manifest: dict[str, Any]
-    window: Window
+    verdict: Verdict
     timeline: Timeline
-    lines: Sequence[str]
-    steps: Sequence[Step] = ()
-    terms: Sequence[Term] = ()
-    costs: Sequence[Cost] = ()
+    figures: Sequence[str]
     listed: EventList | None = None
-    """The events of ``costs`` and their conditions; None if there were none."""
+    """The events of the verdict's table and their conditions; None if there were none."""
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
@@ -119,17 +116,16 @@ def free_place(path: Path) -> Path:
 
 def write(path: Path, outcome: Outcome) -> None:
     """Write all files of the run. Raises Refused and OSError."""
-    files, kept = RunFiles(path, outcome.manifest), list(samples(outcome))
+    judged = {"held": outcome.verdict.held, "missed": outcome.verdict.missed}
+    files, kept = RunFiles(path, outcome.manifest | judged), list(samples(outcome))
     for sample in kept:
         files.sample(sample)
-    if outcome.steps:
+    if outcome.verdict.steps:
         files.figure(_highest_rate(outcome))
     _write_rows(path / SECONDS, _seconds(outcome.timeline))
     if outcome.listed:
-        files.events(
-            kept_rows(outcome.listed, outcome.system, 1, outcome.costs, min(outcome.timeline.users, default=0))
-        )
-    images = {"timeline": chart.svg(outcome.timeline, outcome.costs)} if outcome.timeline.users else {}
+        files.events(kept_rows(outcome.listed, outcome.system, 1, outcome.verdict.costs, outcome.timeline.zero_s))
+    images = {"timeline": chart.svg(outcome.timeline, outcome.verdict.costs)} if outcome.timeline.users else {}
     lacking = ""
     try:
         images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
@@ -149,20 +145,21 @@ def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
 
 def _highest_rate(outcome: Outcome) -> Figure:
     """Return the highest rate that held in a search as a ``Figure``; its value is 0 if no rate held."""
-    held = limit.best(outcome.steps)
+    held = limit.best(outcome.verdict.steps)
     return Figure(
         system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
         nodes=outcome.cell.nodes, keys=outcome.cell.keys,
-        note="" if limit.next_rate(outcome.steps) is None else "the test ended before the search did",
+        note="" if limit.next_rate(outcome.verdict.steps) is None else "the test ended before the search did",
     )  # fmt: skip
 
 
 def samples(outcome: Outcome) -> Iterator[Sample]:
     """Yield one sample per stretch of the test. In a search, each step's rate is a separate cell."""
-    windows = {outcome.cell: outcome.window}
-    if outcome.steps:
+    windows = {outcome.cell: outcome.verdict.window}
+    if outcome.verdict.steps:
         windows = {
-            msgspec.structs.replace(outcome.cell, offered_per_s=step.rate_per_s): step.window for step in outcome.steps
+            msgspec.structs.replace(outcome.cell, offered_per_s=step.rate_per_s): step.window
+            for step in outcome.verdict.steps
         }
     for cell, window in windows.items():
         for number, seconds in enumerate(stretches(window.began_s, window.ended_s), 1):
@@ -182,7 +179,7 @@ def _sample(outcome: Outcome, cell: Cell, window: Window, number: int, seconds: 
     p50, p90, p99, p999, longest = (requests.percentile_ms(at) or 0.0 for at in (50, 90, 99, 99.9, 100))
     cores = [fmean(node.get(at_s, 0.0) for at_s in seconds) for node in timeline.cores.values()]
     return Sample(
-        system=outcome.system, cell=cell, round=number, started_s=seconds.start - min(timeline.users, default=0),
+        system=outcome.system, cell=cell, round=number, started_s=seconds.start - timeline.zero_s,
         duration_s=len(seconds), generator="locust", completed=requests.succeeded, failed=requests.failed,
         p50_ms=p50, p90_ms=p90, p99_ms=p99, p999_ms=p999, max_ms=longest,
         generator_cores=round(sum(window.cpu_s.values()) / window.seconds, 3), server_cores=round(sum(cores), 3),
@@ -193,7 +190,7 @@ def _sample(outcome: Outcome, cell: Cell, window: Window, number: int, seconds: 
 
 def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
     """Yield the chart's data as one dict per second, for ``seconds.jsonl``."""
-    times = range(min(timeline.users, default=0), max(timeline.users, default=0))
+    times = range(timeline.zero_s, max(timeline.users, default=0))
     for at_s in times[1:]:
         requests = timeline.during([at_s])
         yield {
@@ -211,10 +208,14 @@ def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
 
 def _over_rate(outcome: Outcome) -> Iterator[Curves]:
     """Yield a search's plot of latency against offered rate: the median, the required percentile, and its limit."""
-    steps = sorted((step for step in outcome.steps if step.window.latencies.successes()), key=lambda step: step[0])
+    steps = sorted(
+        (step for step in outcome.verdict.steps if step.window.latencies.successes()), key=lambda step: step[0]
+    )
     if not steps:
         return
-    bounded = next((term for term in outcome.terms if term.measure.startswith("p") and not term.name), None)
+    bounded = next(
+        (term for term in outcome.verdict.plan.terms if term.measure.startswith("p") and not term.name), None
+    )
     tail = bounded.measure if bounded and bounded.measure != "p50" else "p99"
     median = "median" if wording.style("p50").light == wording.style(tail).light else "p50"
 
@@ -235,7 +236,7 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
     yield Curves(
         "latency-over-rate",
         "Latency by the rate that is offered",
-        next(limit.conclusion(outcome.steps)).removeprefix("limit: ").capitalize(),
+        next(limit.conclusion(outcome.verdict.steps)).removeprefix("limit: ").capitalize(),
         "requests a second   (open loop; latency from the intended start)",
         "ms",
         tuple((rate, f"{rate:,}") for rate in ticks),
@@ -247,9 +248,9 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
 def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
     """Yield the plot of latency by percentile, as ``bench`` draws it. A search has none."""
     answered = [sample for sample in kept if sample.completed]
-    if outcome.steps or not answered:
+    if outcome.verdict.steps or not answered:
         return
-    window = outcome.window
+    window = outcome.verdict.window
     whole = _sample(outcome, outcome.cell, window, 1, range(math.ceil(window.began_s), math.floor(window.ended_s)))
     points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.percentile_curve(whole))
     yield Curves(
@@ -273,9 +274,9 @@ def _title(outcome: Outcome) -> str:
 
 def abstract(outcome: Outcome) -> str:
     """Summarise the test in a sentence, for the report and for the index of all results."""
-    if outcome.steps:
-        return f"Search for the {next(limit.conclusion(outcome.steps))}."
-    window, cell = outcome.window, outcome.cell
+    if outcome.verdict.steps:
+        return f"Search for the {next(limit.conclusion(outcome.verdict.steps))}."
+    window, cell = outcome.verdict.window, outcome.cell
     latencies = window.latencies
     load = (
         f"{cell.offered_per_s:,} requests a second offered"
@@ -292,7 +293,7 @@ def abstract(outcome: Outcome) -> str:
 
 def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
     manifest, timeline = outcome.manifest, outcome.timeline
-    events = (f"{span.condition.label} ({span.when(min(timeline.users))})" for span in timeline.spans)
+    events = (f"{span.condition.label} ({span.when(timeline.zero_s)})" for span in timeline.spans)
     host = manifest["host"]
     facts = {
         "events": "; ".join(events),
@@ -312,13 +313,16 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
     Only the timeline is embedded as markup, and ``chart`` escapes its texts. The other plots are data URLs.
     """
     title = escape(_title(outcome))
-    parts = [f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
+    verdict = outcome.verdict
+    parts = [f"<h1>{title}</h1>{verdict_banner(verdict)}<p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
+    if verdict.history and verdict.history.validity is Validity.INVALID:
+        parts.append(f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>')
     for stem, image in images.items():
         if stem == "timeline":
-            parts.append(f"<h2>Over time</h2><p>{chart.caption(outcome.timeline)}</p>{image}")
+            parts.append(section(outcome.timeline, verdict.costs, is_closed_loop=not verdict.plan.rate_per_s))
         else:
             parts.append(f'<p><img alt="{stem}" src="data:image/svg+xml;base64,{b64encode(image.encode()).decode()}">')
-    table = escape("\n".join(outcome.lines))
+    table = escape("\n".join(outcome.figures))
     facts = "".join(f"<li>{name}: {escape(value)}</li>" for name, value in _facts(outcome))
     return (
         f'<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
@@ -329,9 +333,13 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 
 def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
     """Render ``summary.md``, the report as Markdown. Text that comes from users or nodes is put in code blocks."""
-    blocks = [f"# {escape(_title(outcome))}", f"> {abstract(outcome)}"]
+    verdict = outcome.verdict
+    blocks = [f"# {escape(_title(outcome))}", f"> {PASSED if verdict.held else FAILED}. {abstract(outcome)}"]
+    blocks.append(_code([*verdict.conclusion(), *verdict.table(outcome.timeline.zero_s)]))
     blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
-    for lines in (outcome.lines, [f"{name}: {value}" for name, value in _facts(outcome)]):
-        blocks.append("\n".join(f"    {line}".rstrip() for line in "\n".join(lines).splitlines()))
-        blocks.append("## Set-up")
-    return "\n\n".join(blocks[:-1]) + "\n"
+    blocks += [_code(outcome.figures), "## Set-up", _code([f"{name}: {value}" for name, value in _facts(outcome)])]
+    return "\n\n".join(blocks) + "\n"
+
+
+def _code(lines: Sequence[str]) -> str:
+    return "\n".join(f"    {line}".rstrip() for line in "\n".join(lines).splitlines())

@@ -10,7 +10,7 @@ import random
 import ssl
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -91,7 +91,11 @@ class Target:
 def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
     """Find the cluster to test. Raises NoneNamed if none is named or running, and NoCluster for other problems."""
     if host:
-        return _named(host, "--host", environ)
+        target = _named(host, "--host", environ)
+        with suppress(NoneNamed):
+            if run_dir and set(target.addresses) <= set(_started(run_dir)):
+                return replace(target, run_dir=_directory(run_dir))
+        return replace(target, source="--host (not those of --dkv-run-dir)") if run_dir else target
     try:
         addresses = _started(run_dir)
     except NoneNamed as error:
@@ -102,6 +106,11 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
         raise
     directory, access = _directory(run_dir), find_access(None, run_dir, environ)
     return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
+
+
+def is_url(host: str) -> bool:
+    """Whether an ordinary ``HttpUser`` can take ``host`` as it is. Anything else can only name nodes."""
+    return "://" in host and "," not in host
 
 
 def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:

@@ -10,7 +10,8 @@ import time
 from pathlib import Path
 
 from dkv_harness.cluster import startup
-from dkv_harness.cluster.cluster import GRACE_S, Cluster
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.operator import GRACE_S
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.targets import OPEN, NoCluster, Target

@@ -17,6 +17,7 @@ from dkv_harness.load.shares import Shares
 
 BITS = 7
 """The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
+LEADS, JOINS, LEAVES, SILENT = "leads", "joins", "leaves", "does not answer"
 
 
 class Second(NamedTuple):
@@ -43,6 +44,13 @@ class Condition(NamedTuple):
 
     label: str
     is_fault: bool = True
+    node: str = ""
+    state: str = ""
+
+    @classmethod
+    def of(cls, node: str, state: str) -> Condition:
+        """Return the condition that one node is in ``state``."""
+        return cls(f"{node} {state}", state not in (LEADS, JOINS, LEAVES), node, state)
 
 
 class Poll(NamedTuple):
@@ -95,6 +103,18 @@ class Timeline:
         self._open: dict[Condition, Span] = {}
         self._voters: Collection[str] | None = None
         self._used: tuple[float, Mapping[str, Usage]] = (0.0, {})
+
+    @property
+    def zero_s(self) -> int:
+        """The time from which the chart, the table and the kept files count."""
+        return next(iter(self.users), 0)
+
+    def begin_at(self, zero_s: int) -> None:
+        """Leave out what was polled before ``zero_s``, which has just passed."""
+        self.users = {zero_s: 0} | {at_s: count for at_s, count in self.users.items() if at_s >= zero_s}
+        self.spans = list(self._open.values())
+        for span in self.spans:
+            span.from_s, span.to_s = max(span.from_s, zero_s), max(span.to_s, zero_s)
 
     def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
         """Count a request that ended at ``now_s``."""
@@ -164,9 +184,9 @@ class Timeline:
                 self.spans.append(self._open[condition])
         if voters is not None:
             before = voters if self._voters is None else self._voters
-            changes = [f"{name} joins" for name in voters if name not in before]
-            changes += [f"{name} leaves" for name in before if name not in voters]
-            self.spans += [Span(Condition(change, is_fault=False), now_s, now_s) for change in changes]
+            changes = [Condition.of(name, JOINS) for name in voters if name not in before]
+            changes += [Condition.of(name, LEAVES) for name in before if name not in voters]
+            self.spans += [Span(change, now_s, now_s) for change in changes]
             self._voters = voters
 
     def used(self, now_s: float, usage: Mapping[str, Usage]) -> None:

@@ -18,11 +18,10 @@ from locust.runners import LocalRunner, WorkerRunner
 
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
-from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.experiment.event_operators import ClusterOperator, Operator, prepare_network
+from dkv_harness.experiment.event_targets import prepare_network
 from dkv_harness.load import asyncio_loop, choices, conditions, flags, records, targets
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
@@ -30,6 +29,8 @@ from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
 from dkv_harness.load.temporary import Temporary
 from dkv_harness.load.timeline import Condition, Poll, Usage
 from dkv_harness.measures import wording
+from dkv_harness.systems import crashes
+from dkv_harness.systems.adapted import exits_of
 
 FOLLOW_S = 1.0
 """The interval at which the cluster is asked for its members."""
@@ -50,7 +51,12 @@ class UnderLoad:
         self.foreign: Foreign | None = None
         self.nodes: Nodes
         self.health = Health(lambda: self.nodes)
-        self._host = ""
+        self._host: str | None = None
+        """Locust's ``host`` as ``aim`` has left it."""
+        self._for_application = False
+        self._classes = {*environment.user_classes, *(environment.available_user_classes or {}).values()}
+        self._with_host = {user for user in self._classes if user.host and not choices.is_ours(user)}
+        """The ordinary user classes that name their own host."""
         self._known_pids: set[int] = set()
         self._names: dict[str, str] = {}
         self._target: Target | None = None
@@ -59,12 +65,17 @@ class UnderLoad:
     @property
     def has_nodes(self) -> bool:
         """Whether ``aim`` has found the cluster for Locust's current ``host``."""
-        return bool(self._host) and self._host == self._environment.host
+        return self._host == (self._environment.host or "")
 
     @property
     def addresses(self) -> tuple[str, ...]:
         """The nodes' addresses, as they are known now."""
         return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
+
+    @property
+    def url(self) -> str:
+        """The first node's URL."""
+        return f"{self.access.scheme}://{self.addresses[0]}"
 
     def aim(self, events: Sequence[Event], *, may_start: bool = True) -> str | None:
         """Find or start the cluster. Return a message that describes it, or None if there is nothing new to say.
@@ -72,44 +83,77 @@ class UnderLoad:
         Raises NoCluster.
         """
         environment, options = self._environment, self._options
-        if isinstance(environment.runner, WorkerRunner) and (description := getattr(options, "dkv_target", None)):
+        users, host = environment.user_classes, environment.host or ""
+        is_ordinary = not any(map(choices.is_ours, users))
+        has_own_hosts = not self._with_host.isdisjoint(users)
+        if self.has_nodes and (is_ordinary or not self._for_application):
+            return None
+        self._for_application = is_ordinary and (targets.is_url(host) if host else has_own_hosts)
+        if options.dkv_system == "dkv":
+            source = self._aim_at_dkv(host, may_start)
+        else:
+            source = self._aim_at_foreign("" if self._for_application else host, events)
+        if not self._for_application:  # Locust gives its host to every class, so one's own stays only if it has none.
+            environment.host = None if has_own_hosts else options.dkv_target if self.foreign else self.url
+        self._give_hosts()
+        nodes, verb = wording.count(len(self.addresses), "node"), "watching" if self._for_application else "loading"
+        return f"{options.dkv_system}: {verb} {nodes} of {source}: {', '.join(self.addresses)}"
+
+    def follow_master(self) -> None:
+        """At a worker: use the cluster that the master has found. Raises NoCluster."""
+        self._host, options = None, self._options
+        if not (description := getattr(options, "dkv_target", None)):  # A script's master may have no ``Run``.
+            self.aim((), may_start=False)
+        elif options.dkv_system == "dkv":
             self._adopt(targets.of_master(description, options.dkv_run_dir, os.environ))
-            return None
-        if self.has_nodes:
-            return None
-        if options.dkv_system != "dkv":
-            return self._aim_at_foreign(events)
+        else:
+            self._aim_at_foreign(description, ())
+        self._give_hosts()
+
+    def _give_hosts(self) -> None:
+        self._host = self._environment.host or ""
+        for user in self._classes - self._with_host:
+            user.host = self._host or self.url
+
+    def _aim_at_dkv(self, host: str, may_start: bool) -> str:
+        options = self._options
         try:
-            target = targets.find_target(environment.host, options.dkv_run_dir, os.environ)
+            target = targets.find_target("" if self._for_application else host, options.dkv_run_dir, os.environ)
         except NoneNamed:
-            if not (options.dkv_nodes or options.dkv_events or (may_start and _is_at_terminal())):
+            # An application would not know a temporary cluster, so it gets one only on request.
+            is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
+            if options.dkv_nodes or is_wanted:
+                target = self._started()
+            elif host and not options.dkv_events:
+                target = targets.find_target(host, None, os.environ)
+            else:
                 raise
-            if self._temporary is None:
-                self._temporary = Temporary(options.dkv_nodes or flags.NODES)
-                atexit.register(self.stop)
-            target = self._temporary.target
         self._adopt(target)
         is_temporary = self._temporary is not None and target is self._temporary.target
         options.dkv_target = target.for_workers(is_temporary=is_temporary)  # Locust sends its options to workers.
-        unused = "; --dkv-nodes starts none beside it" if options.dkv_nodes and not is_temporary else ""
-        return self._sentence(target.source) + unused
+        unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
+        return target.source + unused
+
+    def _started(self) -> Target:
+        if self._temporary is None:
+            self._temporary = Temporary(self._options.dkv_nodes or flags.NODES)
+            atexit.register(self.stop)
+        return self._temporary.target
 
     def _adopt(self, target: Target) -> None:
         self._target, self.access = target, target.access
         self.nodes = Nodes(target.addresses, random.Random())
-        self._environment.host = self._host = f"{target.access.scheme}://{target.addresses[0]}"
 
-    def _aim_at_foreign(self, events: Sequence[Event]) -> str:
-        host = self._environment.host
+    def _aim_at_foreign(self, host: str, events: Sequence[Event]) -> str:
         if isinstance(self._environment.runner, WorkerRunner) and not host:
             raise NoCluster("the master has named no nodes")
         if self.foreign is None:
-            foreign = Foreign(self._options.dkv_system, is_in_namespace=not host and self._enter_namespace(events))
+            is_in_namespace = not host and not self._for_application and self._enter_namespace(events)
+            foreign = Foreign(self._options.dkv_system, is_in_namespace=is_in_namespace)
             choices.fit_users(self._environment, foreign.adapter.operations)
             self.foreign = foreign
-        self._environment.host = self._host = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES, events)
-        started = self.foreign.run_dir
-        return self._sentence(f"a temporary cluster in {started.path}" if started else "--host")
+        self._options.dkv_target = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES, events)
+        return f"a temporary cluster in {started.path}" if (started := self.foreign.run_dir) else "--host"
 
     def _enter_namespace(self, events: Sequence[Event]) -> bool:
         """Re-execute Locust in its own network namespace if ``events`` cut or slow links. Return whether it is in one.
@@ -121,10 +165,6 @@ class UnderLoad:
         is_command = hasattr(self._options, "locustfile")
         return is_alone and is_command and prepare_network(events, [sys.executable, *sys.orig_argv[1:]])
 
-    def _sentence(self, source: str) -> str:
-        nodes = wording.count(len(self.addresses), "node")
-        return f"{self._options.dkv_system}: loading {nodes} of {source}: {', '.join(self.addresses)}"
-
     def stop(self, **_: Any) -> None:
         """Stop any cluster that this object started."""
         if self.foreign is not None:
@@ -134,24 +174,25 @@ class UnderLoad:
 
     def owned(self) -> RunDir:
         """Return the cluster's run directory, which events need. Raises NoCluster if the testbed does not run it."""
-        if self._run_dir is None:
+        if self.run_dir is None:
             raise NoCluster(
                 "--dkv-events: the testbed does not run the nodes of --host or DKV_NODES, so it cannot break them. "
                 "Name a cluster of `dkv-harness up` by --dkv-run-dir, or none for a temporary one"
             )
-        return self._run_dir
+        return self.run_dir
 
-    def operator(self) -> Operator:
-        """Return the object that applies events, such as kills, to the cluster. Raises NoCluster as ``owned`` does."""
-        run_dir = self.owned()
-        if self.foreign is not None:
-            return self.foreign.operator()
-        return ClusterOperator(Cluster(run_dir, random.Random(), lambda _: None))
+    def crashes(self, since_s: float) -> list[crashes.Crash]:
+        """Return the exits since ``since_s`` that nobody asked for. A node of dkv that has left exits with 0."""
+        exits = exits_of(self.foreign.adapter) if self.foreign else crashes.Exits(usual=frozenset({0}))
+        with suppress(FileNotFoundError):
+            if self.run_dir is not None:
+                return crashes.since(self.run_dir.supervisor_log.read_text(errors="replace"), since_s, exits)
+        return []
 
     def names(self) -> dict[str, str]:
         """Map every address that a testbed node has had to that node's name. Empty if the testbed runs no nodes."""
         with suppress(HarnessError):
-            if (run_dir := self._run_dir) and (roster := run_dir.load()):
+            if (run_dir := self.run_dir) and (roster := run_dir.load()):
                 self._names |= {node.rest: node.name for node in roster.nodes}
         return self._names
 
@@ -214,17 +255,17 @@ class UnderLoad:
         self.names()
         return (
             conditions.of_testbed(own, self._known_pids)
-            if (own := self._run_dir)
+            if (own := self.run_dir)
             else conditions.of_nodes(self.addresses, self.access)
         )
 
     def harmed(self) -> list[Condition]:
         """Return the paused, stopping or dead processes of a testbed cluster. Unlike ``poll``, it waits for no node."""
-        return conditions.of_processes(own) if (own := self._run_dir) else []
+        return conditions.of_processes(own) if (own := self.run_dir) else []
 
     def usage(self) -> dict[str, Usage]:
         """Return the CPU time and memory of each node for which they can be read."""
-        if own := self._run_dir:
+        if own := self.run_dir:
             return conditions.used_by_processes(own)
         return {} if self.foreign else conditions.used_by_metrics(self.addresses, self.access)
 
@@ -237,7 +278,8 @@ class UnderLoad:
         return ""
 
     @property
-    def _run_dir(self) -> RunDir | None:
+    def run_dir(self) -> RunDir | None:
+        """The run directory, if the testbed runs the cluster."""
         return self.foreign.run_dir if self.foreign else self._target.run_dir if self._target else None
 
 

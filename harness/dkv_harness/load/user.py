@@ -7,6 +7,7 @@ until it is ready again. "At a given rate" means an open loop, in which ``Pacer`
 from __future__ import annotations
 
 import random
+import sys
 import time
 from itertools import count
 from typing import Any
@@ -33,6 +34,7 @@ UNANSWERED_S = 1.0
 """In an open loop, a request that is older than this when its user is stopped counts as failed. Otherwise a stall at
 the end of a test would not show.
 """
+_EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
 
 _numbers = count()
 _encode = msgspec.json.Encoder().encode
@@ -49,6 +51,16 @@ class KvUser(FastHttpUser):
     takes_workload = True
     """Whether ``--dkv-workload`` replaces this class's tasks."""
 
+    def __init_subclass__(cls, **options: Any) -> None:
+        """Let a class of ``loadtests/`` stand for its namesake in ``dkv_users``, so that one test may have both files.
+
+        Locust refuses two classes of one name unless they claim the same file.
+        """
+        super().__init_subclass__(**options)
+        packaged = sys.modules.get("dkv_harness.load.dkv_users")
+        if packaged and cls.__module__.rpartition(".")[2] in _EXAMPLES and hasattr(packaged, cls.__name__):
+            cls.__module__ = packaged.__name__
+
     def __init__(self, environment: Any) -> None:
         self.run_of = run = run_of(environment)
         self.network_timeout = self.connection_timeout = run.options.dkv_timeout
@@ -64,10 +76,9 @@ class KvUser(FastHttpUser):
         if access.tls is not None:
             self.insecure = False  # By default Locust accepts any certificate.
             self.ssl_context_factory = lambda **_: access.tls
-        self.host = environment.host
+        self.host = run.cluster.url if run.has_nodes else environment.host or "http://localhost"  # Locust needs a URL.
         if run.foreign:
             self._store = run.foreign.client(self.rng, self.network_timeout)
-            self.host = f"http://{run.foreign.nodes[0].address}"  # Locust insists on a URL.
         if run.records and self.takes_workload:
             self.tasks = [KvUser.ycsb]
         super().__init__(environment)
@@ -126,19 +137,19 @@ class KvUser(FastHttpUser):
                 self._connect(node).exchange("GET", "/readyz", b"")
 
     @tag("get", "read")
-    def get(self) -> None:
-        """Read a key, at any node unless the level needs the leader."""
-        self._get(self._key())
+    def get(self, key: str | None = None) -> None:
+        """Read ``key`` or a drawn one, at any node unless the level needs the leader."""
+        self._get(self._key() if key is None else key)
 
     @tag("set", "write")
-    def set(self) -> None:
-        """Write a key."""
-        self._set(self._key())
+    def set(self, key: str | None = None, value: Any = None) -> None:
+        """Write ``key`` or a drawn one. Without a ``value`` it gets one of ``--dkv-value-size``."""
+        self._set(self._key() if key is None else key, value)
 
     @tag("delete", "write")
-    def delete(self) -> None:
-        """Delete a key."""
-        self._do({"cmd": "delete", "key": self._key()}, at_leader=True)
+    def delete(self, key: str | None = None) -> None:
+        """Delete ``key`` or a drawn one."""
+        self._do({"cmd": "delete", "key": self._key() if key is None else key}, at_leader=True)
 
     @tag("scan", "read")
     def scan(self) -> None:
@@ -190,8 +201,10 @@ class KvUser(FastHttpUser):
         level = self.run_of.options.dkv_level
         return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"))
 
-    def _set(self, key: str) -> bool:
-        return self._do({"cmd": "set", "key": key, "val": self.run_of.value}, at_leader=True)
+    def _set(self, key: str, value: Any = None) -> bool:
+        return self._do(
+            {"cmd": "set", "key": key, "val": self.run_of.value if value is None else value}, at_leader=True
+        )
 
     def _scan(self, after: str, keys: int) -> bool:
         level = self.run_of.options.dkv_level

@@ -1,15 +1,18 @@
-"""Judges a finished load test, and produces its printed tables and its exit code. Pure."""
+"""Judges a finished load test, and produces its printed tables and its exit code. Pure.
+
+``Verdict.missed`` alone decides. The terminal, the exit code, the pages and the kept files all show its result.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load import limit
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
-from dkv_harness.load.requirement import FAILURES, Finding, judge, verdict_lines
+from dkv_harness.load.requirement import FAILURES, Finding, allows_failures, judge, verdict_lines
 from dkv_harness.load.window import Window
 from dkv_harness.measures import event_costs
 
@@ -17,6 +20,10 @@ LOST_USERS_S_MAX = 1.5
 """The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
 It allows for one of two workers dying and its users being moved to the other.
 """
+PASSED, FAILED = "PASSED", "FAILED"
+CLOSED_LOOP = (
+    "users wait for their answers, so they send less during a stall: that hides a part of it, in slow % and p99"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +42,12 @@ class Verdict:
     """The linearizability verdict on the recorded clients, if there were any."""
     lost_users_s: float = 0
     """The load lost to silent workers, in seconds of full load. It is used in a closed loop, which has no rate."""
+    troubles: Sequence[str] = ()
+    """The lines of what else fails the test, such as a crash."""
+    failed: int = 0
+    """The number of failed requests, as Locust counts them."""
+    code_on_error: int = 1
+    """Locust's ``--exit-code-on-error``. 0 excuses failed requests, and nothing else."""
 
     @property
     def shortfall(self) -> str:
@@ -56,26 +69,47 @@ class Verdict:
         return judge(self.plan.terms, self.window.latencies, self.window.seconds, self.costs)
 
     @property
+    def missed(self) -> list[str]:
+        """A line for each reason why the test has failed."""
+        lines = [*self.troubles, *self._missed_events()]
+        if self.history is not None and self.history.validity is not Validity.VALID:
+            lines.append(f"recorded clients MISSED linearizability ({self.history.validity}): {self.history.sentence}")
+        lines += verdict_lines([finding for finding in self.findings if not finding.held])
+        if self.plan.finds_limit and limit.best(self.steps) is None:
+            lines.append("limit MISSED: no rate held")
+        if self.code_on_error and (failures := self._unexcused_failures()):
+            lines.append(f"requests MISSED: {failures}; a term such as failures<1% in --dkv-require allows some")
+        return lines + ([f"load MISSED: {self.shortfall}"] if self.shortfall else [])
+
+    def _missed_events(self) -> Iterator[str]:
+        numbers: dict[str, list[int]] = {}
+        for number, cost in enumerate(self.costs[1:], 1):
+            if cost.error:
+                numbers.setdefault(cost.error, []).append(number)
+        for error, (first, *others) in numbers.items():
+            yield f"event {first}{f' and {len(others)} more' if others else ''} MISSED: {error}"
+        if self.plan.events and self.costs and not numbers and not any(cost.requests for cost in self.costs):
+            yield "load MISSED: no request ended in any window, so nothing was measured"
+
+    def _unexcused_failures(self) -> str:
+        """Describe the failed requests that neither an event, a search nor a term allows; "" if there are none."""
+        if self.plan.events:
+            if not self.costs or allows_failures(self.plan.terms, quiet := self.costs[0]):
+                return ""
+            return f"{quiet.failures.total():,} of {quiet.requests:,} failed before the first event"
+        has_term = any(term.measure == FAILURES and not term.name for term in self.plan.terms)
+        return f"{self.failed:,} failed" if self.failed and not has_term and not self.plan.finds_limit else ""
+
+    @property
     def held(self) -> bool:
-        has_limit = not self.plan.finds_limit or limit.best(self.steps) is not None
-        is_whole = not self.shortfall and not any(cost.error for cost in self.costs)
-        is_valid = self.history is None or self.history.validity is Validity.VALID
-        return has_limit and is_whole and is_valid and all(finding.held for finding in self.findings)
+        return not self.missed
 
-    def exit_code(self, *, is_broken: bool) -> int | None:
-        """Return Locust's exit code, or None to leave it to Locust, which exits with 1 if any request failed.
+    @property
+    def exit_code(self) -> int:
+        return 0 if self.held else self.code_on_error or 1
 
-        Failed requests are acceptable in a search, in a test with events, and if the requirement has a term on all
-        failures. The code is then 0 if the test held, unless a task or a listener raised an exception (``is_broken``).
-        """
-        if not self.held:
-            return 1
-        allows = self.plan.finds_limit or any(term.measure == FAILURES and not term.name for term in self.plan.terms)
-        allows |= bool(self.plan.events)
-        return 0 if allows and not is_broken else None
-
-    def lines(self, cluster: str, shares: Sequence[str]) -> list[str]:
-        """Return all lines of the printed report. ``shares`` is the table of requests by node.
+    def figures(self, cluster: str, shares: Sequence[str]) -> list[str]:
+        """Return the lines about the test as a whole. ``shares`` is the table of requests by node.
 
         After a search, the first table shows the highest step that held.
         """
@@ -90,18 +124,25 @@ class Verdict:
         lines += [*window.empty_lines(), *shares, *window.generator_lines()]
         if self.lost_users_s and not rate_per_s and not self.shortfall:
             lines.append(f"WARNING: {self._lost_users}")
-        if self.costs:
-            lines += ["", *event_costs.lines(self.costs)]
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
-        return lines + self.conclusion()
+        return lines
+
+    def table(self, zero_s: float) -> list[str]:
+        """Return the lines of the table of events, if there is one. Its times count from ``zero_s``."""
+        if not any(cost.requests for cost in self.costs):
+            return []
+        return ["", *event_costs.lines(self.costs, zero_s), *([] if self.plan.rate_per_s else [CLOSED_LOOP])]
+
+    @property
+    def met(self) -> list[str]:
+        """The lines of what was checked and has held: the recorded clients' history, and terms of the requirement."""
+        lines = verdict_lines([finding for finding in self.findings if finding.held])
+        if self.history is not None and self.history.validity is Validity.VALID:
+            lines.insert(0, f"recorded clients: {self.history.sentence}")
+        return lines
 
     def conclusion(self) -> list[str]:
-        """Return the verdict lines: on the recorded clients, the requirement, and any shortfall of the load."""
-        lines = []
-        if self.history is not None:
-            validity = self.history.validity
-            missed = "" if validity is Validity.VALID else f" MISSED linearizability ({validity})"
-            lines.append(f"recorded clients{missed}: {self.history.sentence}")
-        return lines + verdict_lines(self.findings) + ([f"load MISSED: {self.shortfall}"] if self.shortfall else [])
+        """Return the last lines of a test: what has held, what was missed, and the verdict."""
+        return [*self.met, *self.missed, f"verdict: {PASSED if self.held else FAILED}"]

@@ -5,18 +5,23 @@
 
 from __future__ import annotations
 
+import atexit
 import uuid
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from itertools import count
 from time import monotonic
 from typing import Any
 
 import gevent
+import psutil
 from locust.runners import STATE_RUNNING
 
 RATE, ASK, REPORT = "dkv_rate", "dkv_ask", "dkv_report"
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
+QUIT_S = 5.0
+"""How long a forked worker may take to end after its master, besides ``--stop-timeout``. It needs a tenth of that."""
 POLL_S = 0.01
 REPORT_S = 0.25
 """How often a worker reports during a test. If it dies, at most this much of its measurements is lost."""
@@ -116,6 +121,32 @@ class Workers:
             self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
             self._answered[msg.node_id] = question
+
+
+def end_forked_workers_at_exit(stop_timeout_s: float) -> None:
+    """Kill the workers of ``--processes`` that outlive this master. Call it before any other process is started.
+
+    Locust leaves behind those that it could not tell to quit, and they would join the next test at this port.
+    """
+    own = psutil.Process()
+    forked = [child for child in own.children() if _runs(child, own.cmdline())]
+
+    def end() -> None:
+        until_s = monotonic() + QUIT_S + stop_timeout_s
+        while any(_runs(child, own.cmdline()) for child in forked) and monotonic() < until_s:
+            gevent.sleep(POLL_S)
+        for child in forked:
+            with suppress(psutil.Error):
+                child.kill()
+
+    atexit.register(end)
+
+
+def _runs(process: psutil.Process, command: list[str]) -> bool:
+    try:
+        return bool(process.cmdline() == command)
+    except psutil.Error:
+        return False
 
 
 class Master:

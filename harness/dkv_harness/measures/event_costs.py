@@ -10,17 +10,18 @@ processes share no other clock.
 from __future__ import annotations
 
 import math
+import textwrap
 from array import array
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 from dkv_harness.measures import wording
 from dkv_harness.measures.measurements import EventList, EventRow
-from dkv_harness.terminal import table
+from dkv_harness.terminal import clean, table
 
 SLOW_S = 0.05
 """A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
@@ -31,6 +32,14 @@ and more than DISTURBED_SHARE, of its requests are late.
 """
 END_S = 1.0
 """Latency never recovered if a window's last slice is disturbed, and so are its last END_S seconds as a whole."""
+HELD_SHARE_MAX = 0.5
+"""The greatest share of a window's requests whose delay by the load generator is left out. Beyond it too few are left
+to show a stall, so all latencies count in full.
+"""
+LATE_S = 0.05
+"""A timed event that comes later than this gets a remark."""
+COLUMNS_MAX, TITLE_MAX = 120, 32
+"""The widths in a terminal of a row and of its title. A remark has what is cut off."""
 
 
 class Request(NamedTuple):
@@ -40,6 +49,8 @@ class Request(NamedTuple):
     took_s: float
     is_write: bool
     code: str
+    held_s: float = 0.0
+    """The part of ``took_s`` for which the load generator stood still or caught up, and not the system."""
 
 
 class RequestLog:
@@ -50,15 +61,15 @@ class RequestLog:
 
     def __init__(self) -> None:
         self._numbers = array("d")
-        """Three numbers per request: its start, its duration, and 1 if it is a write."""
+        """Four numbers per request: its start, its duration, 1 if it is a write, and ``held_s``."""
         self._codes: list[str] = []
 
     def __len__(self) -> int:
         return len(self._codes)
 
-    def note(self, began_s: float, took_s: float, is_write: bool, code: str) -> None:
+    def note(self, began_s: float, took_s: float, is_write: bool, code: str, held_s: float = 0.0) -> None:
         """Add a request that has ended; the arguments are the fields of ``Request``."""
-        self._numbers.extend((began_s, took_s, is_write))
+        self._numbers.extend((began_s, took_s, is_write, held_s))
         self._codes.append(code)
 
     def take(self) -> Sequence[Any]:
@@ -80,14 +91,15 @@ class RequestLog:
         """
         numbers, indexes = self._numbers, range(len(self))
         first, end = (
-            bisect_left(indexes, s, key=lambda i: numbers[3 * i] + numbers[3 * i + 1]) for s in (from_s, to_s)
+            bisect_left(indexes, s, key=lambda i: numbers[4 * i] + numbers[4 * i + 1]) for s in (from_s, to_s)
         )
         return self.requests(first, end)
 
     def requests(self, first: int = 0, end: int | None = None) -> list[Request]:
         """Return the requests in the slice ``[first:end]`` of the log; by default all of them."""
-        numbers = self._numbers[3 * first : None if end is None else 3 * end]
-        return [*map(Request, numbers[::3], numbers[1::3], map(bool, numbers[2::3]), self._codes[first:end])]
+        numbers = self._numbers[4 * first : None if end is None else 4 * end]
+        codes = self._codes[first:end]
+        return [*map(Request, numbers[::4], numbers[1::4], map(bool, numbers[2::4]), codes, numbers[3::4])]
 
 
 @dataclass(slots=True)
@@ -97,7 +109,7 @@ class EventWindow:
     command: str
     from_s: float = 0
     at_s: float = 0
-    """When the event began, or 0 if it has not: ``given_s``, or ``done_s`` for a command that ends a fault."""
+    """When the command's first act began, or ``done_s`` for a command that ends a fault; 0 before it has come."""
     to_s: float | None = None
     """None while the window is open."""
     error: str = ""
@@ -106,9 +118,11 @@ class EventWindow:
     """Why the system under test does not support this event, if so. Unlike ``error``, this does not fail a test."""
     nodes: tuple[str, ...] = ()
     """The nodes that the command acted upon."""
-    given_s: float = 0
+    due_s: float = 0
     done_s: float = 0
-    """``given_s`` is when the command was issued, and ``done_s`` is when it finished."""
+    """``due_s`` is the time that the list names for the command, if any, and ``done_s`` is when it finished."""
+    warnings: tuple[str, ...] = ()
+    """What the command could not do in full."""
 
     @property
     def title(self) -> str:
@@ -152,6 +166,8 @@ class Cost:
     """The scheduled start of the first request that the event delayed; None if no slice was disturbed."""
     failures: Counter[str] = field(default_factory=Counter)
     error: str = ""
+    held: int = 0
+    """The number of requests that the load generator delayed."""
 
     @property
     def command(self) -> str:
@@ -198,6 +214,11 @@ def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Co
 def _cost(
     window: EventWindow, own: Sequence[Request], stalls_s: Sequence[float], rate_per_s: float, quiet: Cost | None
 ) -> Cost:
+    held = sum(each.held_s > 0 for each in own)
+    if held <= HELD_SHARE_MAX * len(own):
+        stalls_s = [stall_s - each.held_s for each, stall_s in zip(own, stalls_s, strict=True)]
+        own = [each._replace(took_s=each.took_s - each.held_s) if each.held_s else each for each in own]
+
     def kind(is_write: bool, usual: KindCost | None) -> KindCost | None:
         stall_s = max((s for each, s in zip(own, stalls_s, strict=True) if each.is_write == is_write), default=None)
         those = [each for each in own if each.is_write == is_write]
@@ -216,6 +237,7 @@ def _cost(
         recovery_ms=recovery_ms,
         disturbed_from_s=from_s,
         failures=Counter(each.code for each in own if each.code),
+        held=held,
     )
 
 
@@ -234,7 +256,7 @@ def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usua
 
 
 def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None:
-    took_s = sorted(each.took_s for each in requests if not each.code)
+    took_s = sorted(each.took_s for each in requests if each.took_s and not each.code)
     return took_s[math.ceil(len(took_s) * per_cent / 100) - 1] * 1e3 if took_s else None
 
 
@@ -246,7 +268,7 @@ def _stalls_s(ordered: Sequence[Request]) -> list[float]:
     wait.
     """
     served_s, stalls_s = {True: math.inf, False: math.inf}, []
-    for began_s, took_s, is_write, code in reversed(ordered):
+    for began_s, took_s, is_write, code, _ in reversed(ordered):
         if not code:
             served_s[is_write] = min(served_s[is_write], began_s + took_s)
         stalls_s.append(max(took_s, served_s[is_write] - began_s) if code else took_s)
@@ -285,40 +307,74 @@ def _disturbance(
 
 
 HEAD = (
-    ("", "", "stall ms", "", "slow %", "", "", "", "", ""),
-    ("", "event", "writes", "reads", "writes", "reads", "p99 ms", "per s", "recovery", "failures"),
+    ("", "", "", "stall", "", "slow %", "", "", "", "", ""),
+    ("", "event", "at", "writes", "reads", "writes", "reads", "p99", "per s", "recovery", "failures"),
 )
-TITLES = (
-    *("", "event", "write stall ms", "read stall ms", "slow writes %", "slow reads %"),
-    *HEAD[1][-4:],
-)
+TITLES = ("", "event", "at", "write stall", "read stall", "slow writes %", "slow reads %", *HEAD[1][-4:])
 """The columns of HEAD with one-line titles, for the HTML table."""
 
 
-def lines(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield the lines of the table, followed by the ``remarks``."""
-    yield from table([*HEAD, *(cells(number, row) for number, row in enumerate(rows))])
-    yield from remarks(rows)
+def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
+    """Return the line that is printed when the command of event ``number`` has ended."""
+    window = windows[number]
+    took_s = window.done_s - window.at_s
+    what = window.error or window.title + (f", done after {took_s:.1f} s" if took_s >= 0.1 else "")
+    return f"event {number} of {len(windows) - 1} at {window.at_s - zero_s:.1f} s: {what}"
+
+
+def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
+    """Yield the lines of the table, followed by the ``remarks``. Times count from ``zero_s``."""
+    shown, cut_off = list[Sequence[str]](HEAD), []
+    for number, row in enumerate(rows):
+        label, title, *figures, failures = cells(number, row, zero_s)
+        if len(title) > TITLE_MAX:
+            cut_off.append(f"event {number} is {title}")
+            title = f"{title[: TITLE_MAX - 1]}…"
+        if failures:
+            cut_off.append(f"failures in {_called(number)}: {failures}")
+        shown.append((label, title, *figures, f"{row.failures.total():,}" if failures else ""))
+    yield from table(shown)
+    for remark in (*cut_off, *remarks(rows)):
+        yield from textwrap.wrap(clean(remark), COLUMNS_MAX, subsequent_indent="  ")
 
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence for each event that was skipped or failed, with the reason."""
+    """Yield a sentence for each event that was skipped or late, and on requests that the load generator delayed."""
+    excused = 0
     for number, row in enumerate(rows):
-        if row.window.left_out:
-            yield f"event {number}, {row.command}, is left out: {row.window.left_out}"
-        elif row.error and number:
-            yield f"event {number} MISSED: {row.error}"
+        window = row.window
+        if window.left_out:
+            yield f"event {number}, {row.command}, is left out: {window.left_out}"
+        elif window.due_s and window.at_s - window.due_s > LATE_S:
+            yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
+        yield from (f"event {number}: {warning}" for warning in window.warnings)
+        if row.held > HELD_SHARE_MAX * row.requests:
+            yield f"WARNING: the load generator delayed most requests of {_called(number)}, and its row contains that"
+        else:
+            excused += row.held
+    if excused:
+        yield f"the load generator itself delayed {wording.count(excused, 'request')}; the rows leave that delay out"
 
 
-def cells(number: int, row: Cost) -> tuple[str, ...]:
+def _called(number: int) -> str:
+    return f"event {number}" if number else "the quiet window"
+
+
+def cells(number: int, row: Cost, zero_s: float) -> tuple[str, ...]:
     """Format a row as one string per column of HEAD."""
-    slow = (kind.slow_per_cent if kind else None for kind in (row.writes, row.reads))
-    figures = (row.write_stall_ms, row.read_stall_ms, *slow, row.p99_ms, row.rate_per_s)
-    recovery = "" if row.recovery_ms is None else f"{row.recovery_ms / 1e3:.2f} s"
+
+    def shown(figure: float | None, as_text: Callable[[float], str]) -> str:
+        return wording.NOTHING if figure is None else as_text(figure)
+
+    recovery = "" if row.recovery_ms is None else wording.duration(row.recovery_ms)
     return (
         str(number or ""),
         row.window.title,
-        *(wording.NOTHING if figure is None else wording.number(figure) for figure in figures),
+        f"{row.window.at_s - zero_s:.1f} s" if row.window.at_s else "",
+        *(shown(ms, wording.duration) for ms in (row.write_stall_ms, row.read_stall_ms)),
+        *(shown(kind.slow_per_cent if kind else None, "{:.1f}".format) for kind in (row.writes, row.reads)),
+        shown(row.p99_ms, wording.duration),
+        shown(row.rate_per_s, wording.number),
         "never" if row.recovery_ms == math.inf else recovery,
         ", ".join(f"{count:,} {code}" for code, count in row.failures.most_common()),
     )
@@ -345,6 +401,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         "nodes": window.nodes,
         **plain({name: at_s - zero_s if at_s else None for name, at_s in times_s.items()}),
         **plain({name: getattr(row, name) for name in names}),
+        "delayed_by_generator": row.held,
         "failures": dict(row.failures),
         "writes": row.writes and plain(asdict(row.writes)),
         "reads": row.reads and plain(asdict(row.reads)),

@@ -26,6 +26,15 @@ def number(value: float) -> str:
     return f"{value:.{min(digits, 4)}f}"
 
 
+def duration(ms: float) -> str:
+    """Format a time in the unit that suits it: 850 µs, 13.3 ms, 1.20 s."""
+    if math.isinf(ms) or not ms:
+        return number(ms)
+    if ms < 0.9995:
+        return f"{ms * 1e3:.0f} µs"
+    return f"{number(ms)} ms" if ms < 999.5 else f"{number(ms / 1e3)} s"
+
+
 def short(value: float) -> str:
     """Format a number for an axis: 1k, 25k, 1M, 0.5."""
     for unit, size in (("M", 1e6), ("k", 1e3)):

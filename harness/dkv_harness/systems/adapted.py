@@ -94,6 +94,12 @@ def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
     return frozenset(disks | links | clocks)
 
 
+def exits_of(adapter: Adapter) -> crashes.Exits:
+    """Return which exits of the adapter's nodes are not crashes."""
+    stopped, usual = crashes.STOPPED.union(adapter.stop_exit_codes), frozenset(adapter.usual_exit_codes)
+    return crashes.Exits(stopped, usual, advice=USUAL_EXIT, stop_advice=USUAL_STOP)
+
+
 class AdaptedSystem(Supervised):
     """A ``system.System`` made from an adapter. Raises Refused if the system is not installed.
 
@@ -115,9 +121,7 @@ class AdaptedSystem(Supervised):
         clock: str | None = None,
     ) -> None:
         adapter.require()
-        stopped, usual = crashes.STOPPED.union(adapter.stop_exit_codes), frozenset(adapter.usual_exit_codes)
-        exits = crashes.Exits(stopped, usual, advice=USUAL_EXIT, stop_advice=USUAL_STOP)
-        super().__init__(run_dir, adapter.crash, exits, fuse=fuse)
+        super().__init__(run_dir, adapter.crash, exits_of(adapter), fuse=fuse)
         self.name, self.adapter = name, adapter
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
         means = {Ability.DISK: fuse, Ability.SHAPE: kernel is not None}
@@ -253,7 +257,7 @@ class AdaptedSystem(Supervised):
         try:
             while what := await lacking():
                 self._awaited = what
-                for facts in await self._refresh():
+                for facts in await self.refresh():
                     if (code := facts["exit_code"]) is not None:
                         raise NodeDied(facts["name"], code, self.run_dir.log_tail(facts["name"], LOG_LINES))
                 if deadline.is_over:

@@ -24,7 +24,7 @@ from dkv_harness.errors import Refused, Undecided
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import SERVE_S, AdaptedSystem, lay_out
 from dkv_harness.systems.adapted_client import status_of
-from dkv_harness.systems.adapter import Node, Role
+from dkv_harness.systems.adapter import Adapter, Node, Role
 
 
 def prepare(
@@ -54,13 +54,16 @@ def prepare(
 class AdaptedCluster(Cluster):
     """A ``Cluster`` whose nodes are queried through an adapter. Raises UsageError if that cannot be loaded."""
 
-    def __init__(self, run_dir: RunDir, roster: Roster, rng: random.Random, say: Say) -> None:
+    def __init__(
+        self, run_dir: RunDir, roster: Roster, rng: random.Random, say: Say, adapter: Adapter | None = None
+    ) -> None:
         super().__init__(run_dir, rng, say)
-        self._roster, self._adapter = roster, registry.find(roster.system)(roster.command)
+        self._roster, self._adapter = roster, adapter or registry.find(roster.system)(roster.command)
         self._nodes: dict[str, Node] = {}
         for number, name in enumerate(roster.names, 1):
             its, home = ports.ports_of(number, roster.offset), str(run_dir.data(name).absolute())
-            self._nodes[name] = Node(number, ports.HOST, its.rest, its.raft, its.fault, home)
+            host = roster.node(name).rest.rpartition(":")[0]
+            self._nodes[name] = Node(number, host, its.rest, its.raft, its.fault, home)
 
     def status(self, name: str) -> NodeStatus | None:
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""
@@ -86,7 +89,7 @@ class AdaptedCluster(Cluster):
             statuses = (survey.member(name).status for name in names)
             return all(status is not None and status.role != Role.CANDIDATE for status in statuses)
 
-        ask(self.run_dir, "start", names=list(names))
+        self.operator.start(names)
         self.say(f"waiting until {', '.join(names)} can serve")
         bound_s = max(READY_S, self._adapter.recovery_s)
         survey = self.wait(lambda now: is_ready(now) or not quorum_runs(now), bound_s, ", ".join(names), names)

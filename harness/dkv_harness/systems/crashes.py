@@ -13,7 +13,7 @@ import json
 import signal
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from dkv.errors import NodeExit
 from dkv_harness.errors import describe_exit
@@ -70,6 +70,8 @@ class Life:
     end: int | None = None
     exit_code: int | None = None
     asked: str = "start"
+    ended_s: float = 0.0
+    """The wall-clock time of the exit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,10 +93,23 @@ def lives(supervisor_log: str) -> list[Life]:
     for line in supervisor_log.splitlines():
         event = _document(line)
         if event is not None and event.get("event") == "ended" and "log_end" in event:
-            found.append(
-                Life(event["node"], event["log_start"], event["log_end"], event["exit_code"], str(event["asked"]))
-            )
+            facts = event["node"], event["log_start"], event["log_end"], event["exit_code"], str(event["asked"])
+            found.append(Life(*facts, ended_s=event.get("ts", 0.0)))
     return found
+
+
+class Crash(NamedTuple):
+    """An exit that nobody asked for. ``at_s`` is a wall-clock time."""
+
+    node: str
+    at_s: float
+    how: str
+
+
+def since(supervisor_log: str, from_s: float, exits: Exits) -> list[Crash]:
+    """Return the crashes after ``from_s`` in a cluster whose nodes are not armed. Their own logs are not read."""
+    ended = [life for life in lives(supervisor_log) if life.ended_s >= from_s]
+    return [Crash(life.node, life.ended_s, how) for life in ended if (how := _ending(life, set(), exits))]
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:

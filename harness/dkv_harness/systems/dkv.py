@@ -149,6 +149,7 @@ class DkvSystem(Supervised):
         # A membership change fails at once during an election, and the caller retries. If it waited, it could take
         # effect at a later point of the run than the caller intended.
         self.cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
+        self.cluster.places = self._place
         self.make_client: MakeClient = DkvClient
         self._addresses: dict[str, str] = {}
         self._refusing: set[str] = set()
@@ -418,7 +419,7 @@ class DkvSystem(Supervised):
         try:
             await asyncio.to_thread(verb, self.cluster, whom, CHANGE_S)
         finally:
-            await self._refresh()
+            await self.refresh()
 
     def _place(self, number: int) -> Place:
         return self._on_disk(number, HERE if self.kernel is None else self.kernel.place(number))

@@ -14,10 +14,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol
 
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
+from dkv_harness.cluster.injectors import FAULT_S
 from dkv_harness.errors import Refused, Undecided
-
-FAULT_S = 1.0
-"""The timeout of a request to a fault port, which only has to store the fault. A paused node does so on resuming."""
 
 Call = Callable[[], Reply]
 Within = Callable[[str, Call], Reply]

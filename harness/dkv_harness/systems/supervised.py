@@ -17,9 +17,9 @@ from contextlib import closing, suppress
 from typing import Any
 
 from dkv_harness.cluster import startup
-from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.observe import cpu_share, is_paused
+from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.roster import Place, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -29,12 +29,8 @@ from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Exits, Sign
 
-GRACE_S = 10.0
-"""How long a node that was asked to stop may take before it is killed."""
 END_GRACE_S = 2.0
-"""The shorter grace period that replaces GRACE_S at the end of a run, when the node is no longer needed."""
-STILL_S, POLL_S = 2.0, 0.01
-"""The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
+"""How long a node may take to stop at the end of a run. It is short, because the node is no longer needed."""
 LOG_BYTES_MAX = 256 << 20
 """How much of a node's log is searched for crashes. A run of an hour writes some megabytes."""
 
@@ -48,6 +44,7 @@ class Supervised:
 
     def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
         self.run_dir, self.fuse = run_dir, fuse
+        self.operator = Operator(run_dir)
         self.writeback_s = math.inf
         self._mounts: dict[str, Mount] = {}
         self._sign, self._exits = sign, exits
@@ -75,11 +72,11 @@ class Supervised:
 
     async def kill(self, names: Sequence[str]) -> None:
         """Send SIGKILL to all these nodes at once, and return when they have exited."""
-        await self._signal(names, signal.SIGKILL)
+        await asyncio.to_thread(self.operator.signal, names, signal.SIGKILL)
 
     async def terminate(self, names: Sequence[str]) -> None:
         """Stop these nodes with SIGTERM, as an operator would, and with SIGKILL after a grace period."""
-        await self._ask("stop", GRACE_S + ANSWER_S, names=list(names), grace_s=GRACE_S)
+        await asyncio.to_thread(self.operator.stop, names)
 
     async def launch(self, names: Sequence[str]) -> None:
         """Restart those of these nodes that do not run, from their data. Waits only for processes still exiting."""
@@ -88,26 +85,20 @@ class Supervised:
 
     async def pause(self, names: Sequence[str]) -> None:
         """Send SIGSTOP, and wait until the nodes are paused. One in the middle of an fsync takes a little longer."""
-        await self._signal(names, signal.SIGSTOP)
-        deadline = AwakeDeadline(STILL_S)
-        while not deadline.is_over:
-            processes = await self._processes()
-            if all(processes[name][1] != "running" for name in names if name in processes):
-                return
-            await asyncio.sleep(POLL_S)
+        await asyncio.to_thread(self.operator.pause, names)
 
     async def resume(self, names: Sequence[str]) -> None:
         """Send SIGCONT to these nodes."""
-        await self._signal(names, signal.SIGCONT)
+        await asyncio.to_thread(self.operator.signal, names, signal.SIGCONT)
 
     async def throttle(self, names: Sequence[str], share: float) -> None:
         """Let these nodes run for only the fraction ``share`` of the time. A share of 1 ends the throttling."""
-        await self._ask("throttle", names=list(names), share=share)
+        await asyncio.to_thread(self.operator.throttle, names, share)
 
     async def write_off(self, names: Sequence[str]) -> None:
         """Treat these nodes as lost for good: they no longer count as members, even if they are started again."""
         self._written_off.update(names)
-        await self._refresh()
+        await self.refresh()
 
     def arm(self, name: str, by: str) -> None:
         """Record that the fault ``by`` may make the node exit from now on, so that such an exit is not a crash.
@@ -156,7 +147,7 @@ class Supervised:
         """
         cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
         async with self._on_files:
-            await self._ask("signal", names=list(names), signal=int(signal.SIGKILL), wait=False)
+            await asyncio.to_thread(self.operator.signal, names, signal.SIGKILL, wait=False)
             losses = await asyncio.gather(*(asyncio.to_thread(cut, seed, self.writeback_s) for cut, seed in cuts))
             await self.kill(names)
             for name in names:
@@ -183,11 +174,11 @@ class Supervised:
         return Place(place.host, (*place.entry, *self._mounts[name].entry))
 
     async def _start(self, names: Sequence[str]) -> None:
-        await self._ask("start", GRACE_S + ANSWER_S, names=list(names))
+        await asyncio.to_thread(self.operator.start, names)
 
     async def _require_stopped(self, name: str) -> None:
         """Prepare for changing a node's files from outside: raise Refused unless it is stopped, and flush its disk."""
-        await self._refresh()
+        await self.refresh()
         if name not in self._facts or self._facts[name]["running"]:
             raise Refused("the node is running again, or is no longer a member")
         await self._flush_disk(name)
@@ -199,7 +190,7 @@ class Supervised:
 
     async def _exited_on_damage(self, name: str) -> bool:
         """Whether the node has exited by itself after a start on damaged files."""
-        await self._refresh()
+        await self.refresh()
         if (facts := self._facts.get(name)) is None or facts["running"] or facts["asked"] != "start":
             return False
         return crashes.is_damaged(crashes.Life(name, facts["log_start"]), self._armed)
@@ -226,12 +217,12 @@ class Supervised:
         assert self._supervisor is not None, "the supervisor was awaited before it was launched"
         try:
             await asyncio.to_thread(wait, self._supervisor)
-            await self._refresh()
+            await self.refresh()
         except (HarnessError, asyncio.CancelledError):
             await self.stop()
             raise
 
-    async def _refresh(self) -> list[dict[str, Any]]:
+    async def refresh(self) -> list[dict[str, Any]]:
         """Fetch and return the supervisor's facts about each node. Raises Refused if the supervisor is gone."""
         facts = [node for node in (await self._ask("state"))["nodes"] if node["name"] not in self._written_off]
         self._facts = {node["name"]: node for node in facts}
@@ -240,13 +231,10 @@ class Supervised:
     async def _processes(self) -> dict[str, tuple[dict[str, Any], str]]:
         """Return each node's facts and the state of its process: "running", "paused" or "dead"."""
         try:
-            facts = await self._refresh()
+            facts = await self.refresh()
         except HarnessError:
             return {name: (node, "dead") for name, node in self._facts.items()}
         return {node["name"]: (node, _process(node)) for node in facts}
-
-    async def _signal(self, names: Sequence[str], number: int) -> None:
-        await self._ask("signal", ANSWER_S + GRACE_S, names=list(names), signal=int(number))
 
     async def _ask(self, verb: str, timeout_s: float = ANSWER_S, **arguments: Any) -> dict[str, Any]:
         return await asyncio.to_thread(ask, self.run_dir, verb, timeout_s, **arguments)

@@ -145,7 +145,10 @@ def test_what_never_came_is_left_out_and_not_drawn_at_infinity() -> None:
         synthetic.sample(Random(1), "zookeeper", cell, number, completed=0) for cell in cells for number in range(5)
     ]
     for chart in charts_of(Recording("run", {}, (*samples, *dead), ()), Random(1)):
-        ElementTree.fromstring(plots.svg(chart))
+        image = ElementTree.fromstring(plots.svg(chart))
+        outlines = " ".join(path.get("d", "") for path in image.iterfind(".//{*}path"))
+        assert outlines.strip()
+        assert not re.search(r"\b(inf|nan)\b", " ".join([outlines, *image.itertext()])), chart.stem
 
 
 def luminance(colour: str) -> float:
@@ -178,5 +181,5 @@ def test_no_two_systems_look_alike() -> None:
     styles = [*wording.SYSTEMS.values(), *wording.OTHER_STYLES]
     for kind in ("light", "dark", "mark"):
         assert len({getattr(style, kind) for style in styles}) == len(styles), kind
-    assert wording.style("consul") == wording.style("consul")
+    assert wording.style("consul").light not in {style.light for style in wording.SYSTEMS.values()}
     assert wording.style("consul").label == "consul"

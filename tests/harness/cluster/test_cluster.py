@@ -7,8 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.cluster import cluster as verbs
-from dkv_harness.cluster import membership
+from dkv_harness.cluster import membership, operator
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State, Survey
@@ -36,7 +35,13 @@ class Scripted(Cluster):
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Whom the supervisor is asked to send signals to."""
     names: list[Any] = []
-    monkeypatch.setattr(verbs, "ask", lambda *_, **arguments: names.append(arguments["names"]))
+
+    def ask(_: RunDir, verb: str, *__: float, **arguments: Any) -> dict[str, Any]:
+        if verb != "state":
+            names.append(arguments["names"])
+        return {"nodes": []}
+
+    monkeypatch.setattr(operator, "ask", ask)
     return names
 
 

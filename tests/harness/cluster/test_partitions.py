@@ -96,6 +96,14 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     cluster.wait(lambda now: now.member("n3").state is State.PAUSED, 60, "the pause")
     assert (partitions.current_faults(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
 
+    partitions.throttle(cluster, "n1", "90%")
+    with cluster.operator.restoring():
+        cluster.resume("n3")
+        partitions.isolate(cluster, "n2")
+        cluster.pause("n1")
+    assert partitions.current_faults(cluster.run_dir).sentences() == ["n1 runs 90% of the time"]
+    assert [member.state for member in cluster.survey().members] == [State.RUNNING, State.RUNNING, State.PAUSED]
+
     cluster.resume("n3")
     told = cluster.restart_in_turn("n2,n3")
     assert [" ".join(line.split()[:2]) for line in told] == ["stopped n2", "started n2", "stopped n3", "started n3"]

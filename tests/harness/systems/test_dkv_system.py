@@ -162,7 +162,7 @@ async def test_two_nodes_that_are_added_at_once_get_a_place_each(
     async def refresh() -> None: ...
 
     monkeypatch.setattr(system, "_place", place)
-    monkeypatch.setattr(system, "_refresh", refresh)
+    monkeypatch.setattr(system, "refresh", refresh)
     monkeypatch.setattr(membership, "add", add)
     assert await asyncio.gather(system.add(), system.add()) == ["n4", "n5"]
     assert (prepared, used) == ([4, 5], ["n4 at 10.0.0.4", "n5 at 10.0.0.5"])

@@ -7,14 +7,13 @@ is in place from the start, so its overhead is also in the quiet window, the bas
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import tempfile
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from contextlib import ExitStack, suppress
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from threading import Thread
 from typing import Any
 
 from dkv_harness.bench.events import steady_load
@@ -30,7 +29,7 @@ from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.experiment import event_driver, event_list
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.experiment.event_operators import SystemOperator, uses_fuse
+from dkv_harness.experiment.event_targets import cluster_of, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
 from dkv_harness.measures import event_costs, wording
 from dkv_harness.measures.event_costs import Cost
@@ -127,7 +126,7 @@ class EventRounds:
                 async with runner.part(what):
                     costs = await self._round(runner, system, kernel, has_fuse)
                     runner.files.events(event_costs.kept_rows(listed, system, number, costs, costs[0].window.from_s))
-                    runner.progress.say("\n".join([what, *event_costs.lines(costs)]))
+                    runner.progress.say("\n".join([what, *event_costs.lines(costs, costs[0].window.from_s)]))
                     if missed := [cost.error for cost in costs if cost.error]:
                         raise HarnessError(f"{wording.count(len(missed), 'event')} did not happen: {missed[0]}")
 
@@ -170,35 +169,15 @@ class EventRounds:
         return next((build for build in self.programs.builds if build.name == name), None)
 
     async def _drive(self, target: Target, say: Callable[[str], None]) -> EventDriver:
-        """Run the blocking driver in a daemon thread, so that an interrupt need not wait for the end of a window."""
-        loop, ended = asyncio.get_running_loop(), asyncio.Event()
-        errors: list[HarnessError] = []
-
-        def wait(work: Coroutine[Any, Any, Any]) -> Any:
-            if ended.is_set():
-                work.close()
-                raise SystemExit  # The round was interrupted. This ends only the thread.
-            return asyncio.run_coroutine_threadsafe(work, loop).result()
-
-        def drive() -> None:
-            try:
-                driver.run()
-                operator.restore()
-            except HarnessError as error:
-                errors.append(error)
-            finally:
-                with suppress(RuntimeError):  # The loop is closed after an interrupt.
-                    loop.call_soon_threadsafe(ended.set)
-
-        operator = SystemOperator(target, wait)
-        driver = EventDriver(self.events, operator, say, self.window_s, min(self.window_s, HEALED_S))
-        Thread(target=drive, name="events", daemon=True).start()
-        try:
-            await ended.wait()
-        finally:
-            ended.set()
-        if errors:
-            raise errors[0]
+        driver: EventDriver = EventDriver(
+            self.events,
+            cluster_of(target),
+            lambda number: say(event_costs.progress(driver.windows, number, driver.windows[0].from_s)),
+            began_s=time.time(),
+            window_s=self.window_s,
+            healed_s=min(self.window_s, HEALED_S),
+        )
+        await driver.run()
         return driver
 
 

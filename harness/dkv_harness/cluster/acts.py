@@ -1,0 +1,44 @@
+"""The record of what was done to a cluster: one JSON line for each ``Act``, in the run directory.
+
+Every process that acts on the cluster appends to it. So a load test knows which faults were its own and which were made
+by hand, however short they were. Times are wall-clock times, because the processes share no other clock.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+
+from dkv_harness.cluster.rundir import RunDir
+
+
+class Act(msgspec.Struct, frozen=True):
+    """One basic act on ``nodes``, such as ``kill`` or ``start``. It took effect between ``began_s`` and ``done_s``.
+
+    It is a step of ``command``, such as ``roll all``, which the process ``pid`` was given at ``given_s``.
+    """
+
+    verb: str
+    nodes: tuple[str, ...]
+    began_s: float
+    done_s: float
+    command: str
+    given_s: float
+    pid: int
+
+
+def append(run_dir: RunDir, act: Act) -> None:
+    """Add an act to the record. A full disk is no error, since it must not keep a node from being stopped."""
+    with suppress(OSError), run_dir.acts.open("ab", buffering=0) as file:
+        file.write(msgspec.json.encode(act) + b"\n")
+
+
+def read(run_dir: RunDir, since_s: float) -> list[Act]:
+    """Return the acts that were done after ``since_s``, in the order in which they began."""
+    found = []
+    with suppress(FileNotFoundError):
+        for line in run_dir.acts.read_bytes().splitlines():
+            with suppress(msgspec.DecodeError):  # The line is being written, or the disk was full.
+                found.append(msgspec.json.decode(line, type=Act))
+    return sorted((act for act in found if act.done_s >= since_s), key=lambda act: act.began_s)

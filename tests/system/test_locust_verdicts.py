@@ -1,0 +1,132 @@
+"""Load tests with events on real nodes: the manual's web shop, crashes, rates that are too high, and lost workers."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psutil
+import pytest
+from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.cluster import acts, partitions
+from dkv_harness.measures import recording
+
+from dkv.client import Client
+from tests.free_ports import free_pair
+from tests.system.test_locust_habits import LOCUST, clean, run
+from tests.system.testbed import PATIENCE_S, Testbed
+
+pytestmark = pytest.mark.slow
+
+SHOP = Path(__file__).parents[2] / "harness" / "docs" / "shop"
+
+
+def wait(condition: Callable[[], object]) -> None:
+    until_s = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < until_s, "it did not come to that"
+        time.sleep(0.1)
+
+
+@contextmanager
+def started(folder: Path, *command: str, **environ: str) -> Iterator[subprocess.Popen[bytes]]:
+    """A process in a group of its own, whose output goes to the file ``told``."""
+    with (folder / "told").open("wb") as told:
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": told, "stderr": told}
+        with subprocess.Popen(command, cwd=folder, env=clean(**environ), process_group=0, **pipes) as process:
+            try:
+                yield process
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+
+
+def locust(testbed: Testbed, events: str, flags: str, file: Path = LOADTESTS) -> tuple[str, ...]:
+    cluster = ("--dkv-run-dir", str(testbed.run_dir.path))
+    return (*LOCUST, "-f", str(file), "--headless", *cluster, "--dkv-events", events, *flags.split())
+
+
+def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed, tmp_path: Path) -> None:
+    def listens() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    testbed.up(1)
+    partitions.slow_disk(testbed.cluster, "n1", "1ms")
+    port, _ = free_pair()
+    flags = f"-H http://127.0.0.1:{port} -u 10 -r 10 --dkv-event-time 2 --dkv-require 1.stall<1s --dkv-out out"
+    command = locust(testbed, "pause leader; resume all; heal", f"{flags} --exit-code-on-error 7", SHOP / "shop.py")
+    with started(tmp_path, sys.executable, str(SHOP / "app.py"), str(port), DKV_NODES=testbed.addresses[0]):
+        wait(listens)
+        code, out = run(tmp_path, *command)
+    assert (code, "requirement MISSED: 1.stall<1s (was " in out, "hides a part" in out) == (7, True, True), out
+    assert "GET /cart/" in (tmp_path / "told").read_text()
+    paused = recording.read(tmp_path / "out").events[1].cost
+    assert paused["nodes"] == ["n1"]
+    assert float(out.partition("event 1 of 3 at ")[2].split()[0]) == pytest.approx(paused["at_s"], abs=0.06)
+    assert partitions.current_faults(testbed.run_dir).flush_delays_s == {"n1": 0.001}
+
+
+def test_events_go_on_while_locust_stands_still_and_a_crash_fails_the_test(testbed: Testbed, tmp_path: Path) -> None:
+    def has_done(verb: str) -> bool:
+        return any(act.verb == verb for act in acts.read(testbed.run_dir, 0))
+
+    testbed.up(1)
+    command = locust(testbed, "at 1s pause n1; at 2s resume n1; at 600s heal", "--dkv-rate 5 --dkv-out out")
+    with started(tmp_path, *command) as process:
+        wait(lambda: has_done("pause"))
+        process.send_signal(signal.SIGSTOP)
+        wait(lambda: has_done("resume"))
+        os.kill(testbed.cluster.survey().members[0].pid, signal.SIGKILL)
+        wait(lambda: testbed.cluster.survey().members[0].pid is None)
+        testbed.cluster.start("n1")
+        process.send_signal(signal.SIGCONT)
+        process.terminate()
+        assert process.wait(2 * PATIENCE_S) == 1
+    kept = recording.read(tmp_path / "out")
+    assert kept.manifest["missed"][0].startswith("cluster MISSED: n1 crashed")
+    assert {"n1 dies", "start n1, by hand"} <= {row.cost["command"] for row in kept.events}
+    assert "verdict: FAILED" in (tmp_path / "told").read_text()
+
+
+ONE_USER = """
+import gevent
+from locust import task
+from dkv_harness.load.dkv_users import KvUser
+
+class Slow(KvUser):
+    fixed_count = 1
+
+    @task
+    def write(self):
+        self.set("colour", "green")
+        gevent.sleep(0.1)
+"""
+
+
+def test_a_rate_that_is_not_held_ends_the_test_before_any_event(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.up(1)
+    (file := tmp_path / "one.py").write_text(ONE_USER)
+    code, out = run(tmp_path, *locust(testbed, "kill n1", "--dkv-event-time 2 --dkv-require stall<1s", file))
+    assert (code, "try --dkv-rate " in out, acts.read(testbed.run_dir, 0)) == (1, True, []), out
+    with Client(testbed.addresses, PATIENCE_S) as client:
+        assert client.get("colour") == "green"
+
+
+def test_a_master_ends_when_its_last_worker_hangs_and_takes_it_along(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.up(1)
+    with started(tmp_path, *locust(testbed, "at 1s heal; at 600s heal", "--dkv-rate 5 --processes 1")) as process:
+        wait(lambda: acts.read(testbed.run_dir, 0))
+        (worker,) = (child for child in psutil.Process(process.pid).children() if "--processes" in child.cmdline())
+        worker.suspend()
+        assert process.wait(2 * PATIENCE_S) == 1
+        with suppress(psutil.NoSuchProcess):
+            wait(lambda: worker.status() == psutil.STATUS_ZOMBIE)
+    assert "the last worker was lost" in (tmp_path / "told").read_text()
