@@ -20,6 +20,8 @@ def write(run_directory: Path) -> Path:
     if not files:
         raise Refused(f"{run_directory} is not the directory of a chaos run: it has none of {', '.join(FILES)}")
     recording = parse(str(run_directory), files)
+    if recording.manifest.get("kind") == "locust":
+        raise Refused(f"{run_directory} holds a load test, not a chaos run: its verdict is in its own {PAGE}")
     read = partial(_read, run_directory / "cluster" / "nodes")
     recording = replace(recording, logs=logs.excerpt(recording.log_sizes, summary.moment_s(recording), read))
     for name, content in rendered(recording).items():
