@@ -21,7 +21,7 @@ import msgspec
 
 from dkv.errors import CompareExit
 from dkv_harness.bench import machine, whole_runs
-from dkv_harness.bench.events.tables import EventTable, tables_of
+from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.bench.whole_runs import Failures
 from dkv_harness.measures import statistics, wording
@@ -48,6 +48,8 @@ times the other and also exceeds it by the margin. The factor is 2 because elect
 margins allow for a busy machine, which adds 0.1 s to a stall and makes a few per cent of the requests slow. One such
 hiccup anywhere in an event's window postpones its recovery, so that margin is half of a usual window.
 """
+QUIET_MARGIN_MS = 10.0
+"""The least difference that counts in the median of a quiet window. It is wide, because that is only a few seconds."""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
@@ -155,15 +157,17 @@ def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample],
     before, after = [*map(whole_runs.Stretch, a)], [*map(whole_runs.Stretch, b)]
     for measure in whole_runs.measures(a, b, 1 + MATTERS):
         interval = statistics.of_ratio_of_wholes(after, before, measure.of, rng)
+        values = measure.of(before), measure.of(after)
         if min(len(a), len(b)) < ROUNDS_MIN:
             verdict = Change.FEW
+        elif measure.margin_ms and not whole_runs.differ(*values, measure.margin_ms):
+            verdict = Change.SAME
         elif measure.is_beyond(after, before):
             verdict = Change.SLOWER
         elif measure.is_beyond(before, after):
             verdict = Change.FASTER
         else:
             verdict = _verdict(interval, measure.more_is_better)
-        values = measure.of(before), measure.of(after)
         yield ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
 
 
@@ -235,8 +239,19 @@ def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
         are_alike = loads[0] == loads[1] and one.listed.conditions == other.listed.conditions
         for system in [system for system in one.systems if system in other.systems]:
             before, after = one.numbers(system), other.numbers(system)
+            if loads[0] and are_alike:
+                yield from _quiet_writes(system, one, other)
             for name in [name for name in before if name in after]:
                 yield from _event(system, (one, before[name]), (other, after[name]), are_alike)
+
+
+def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[ComparedRow]:
+    """Yield the row of the writes before a load test's first event. Reads and events would hide a slower flush."""
+    before, after = (table.median(0, system, "p50_ms", "writes") for table in (a, b))
+    if before and after:
+        change = Change.SLOWER if after > before else Change.FASTER
+        verdict = change if whole_runs.differ(before, after, QUIET_MARGIN_MS) else Change.SAME
+        yield ComparedRow("quiet window, writes", system, "ms p50", before, after, NO_INTERVAL, "", None, None, verdict)
 
 
 Place = tuple[EventTable, int]
@@ -255,13 +270,24 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
             yield ComparedRow(what, system, unit, before or 0, after or 0, NO_INTERVAL, "", None, None, Change.FEW)
             return
         less, verdict = min(before, after), Change.SAME
-        if max(before, after) > max(EVENT_FACTOR * less, less + margin):
+        if max(before, after) > max(EVENT_FACTOR * less, less + margin) and not _is_chance(figure, system, a, b):
             verdict = Change.SLOWER if after > before else Change.FASTER
         if before or after:
             yield ComparedRow(what, system, unit, before, after, NO_INTERVAL, "", None, None, verdict)
     in_a, in_b = (table.failures(number, system) for table, number in (a, b))
     if in_a.failed or in_b.failed:
         yield _failures(what, system, in_a, in_b)
+
+
+def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
+    """Whether a single round's recovery differs although its medians do not.
+
+    A recovery is measured against its own run's quiet p99, so it also grows if that happened to be low.
+    """
+    if figure != "recovery_ms" or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
+        return False
+    medians = ([table.median(number, system, "p50_ms", kind) or 0 for table, number in (a, b)] for kind in KINDS)
+    return not any(whole_runs.differ(*both) for both in medians)
 
 
 def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:

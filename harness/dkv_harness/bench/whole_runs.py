@@ -18,7 +18,12 @@ from typing import NamedTuple
 from dkv_harness.measures import statistics
 from dkv_harness.measures.measurements import Sample
 
-PERCENTILES = (50, 99, 99.9)
+PERCENTILES = {50: 1.0, 99: 10.0, 99.9: 100.0}
+"""Maps each compared percentile to its margin in ms. One hiccup of the machine can move it by that much."""
+LATENCY_FACTOR = 1.5
+"""Two tests' latencies differ only beyond this factor. The stretches of one test share its leader, connections and
+memory, so their interval is narrower than the differences between equal tests.
+"""
 TAIL_FACTOR = 2.0
 """A test's percentile is worse if it exceeds TAIL_FACTOR times that of the other test's worst stretch. This catches a
 single stall, which a bootstrap misses because a third of its resamples omit it. Equal tests differ by less.
@@ -91,6 +96,8 @@ class Measure:
     of: Callable[[Sequence[Stretch]], float]
     more_is_better: bool
     factor: float
+    margin_ms: float | None = None
+    """For a latency, the least difference that counts."""
 
     def is_beyond(self, one: Sequence[Stretch], other: Sequence[Stretch]) -> bool:
         """Whether ``one`` as a whole is worse by ``factor`` than even the worst stretch of ``other``."""
@@ -98,9 +105,15 @@ class Measure:
         return whole * self.factor < min(stretches) if self.more_is_better else whole > self.factor * max(stretches)
 
 
+def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50]) -> bool:
+    """Whether two latencies are further apart than those of equal tests."""
+    less, more = sorted((a_ms, b_ms))
+    return more > max(LATENCY_FACTOR * less, less + margin_ms)
+
+
 def measures(a: Sequence[Sample], b: Sequence[Sample], rate_factor: float) -> Iterator[Measure]:
     """Yield the rate, and each percentile that has TAIL_COUNT_MIN requests above it in both tests."""
     yield Measure("/s", rate, True, rate_factor)
-    for per_cent in PERCENTILES:
+    for per_cent, margin_ms in PERCENTILES.items():
         if round(min(_ended(a), _ended(b)) * (100 - per_cent) / 100) >= statistics.TAIL_COUNT_MIN:
-            yield Measure(f"ms p{per_cent:g}", partial(percentile_ms, per_cent), False, TAIL_FACTOR)
+            yield Measure(f"ms p{per_cent:g}", partial(percentile_ms, per_cent), False, TAIL_FACTOR, margin_ms)

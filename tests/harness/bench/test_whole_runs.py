@@ -48,8 +48,18 @@ def run(*stretches: Stretch, figures: tuple[Figure, ...] = (), **manifest: Any) 
         ([QUIET] * 7 + [({900_000: 200}, 0)], ["ms p99"]),
         ([QUIET] * 6 + [({}, 0)] * 2, ["/s"]),
         ([QUIET] * 7 + [({1_000: 190, 2_000: 8}, 2)], []),
+        ([({1_400: 190, 6_000: 10}, 0)] * 8, []),
+        ([({1_000: 130, 22_000: 70}, 0)] * 8, ["ms p99"]),
     ],
-    ids=["the same", "quicker but dead at the end", "one stall", "no answers at the end", "two failures"],
+    ids=[
+        "the same",
+        "quicker but dead at the end",
+        "one stall",
+        "no answers at the end",
+        "two failures",
+        "noise",
+        "slow flush",
+    ],
 )
 def test_a_load_test_is_judged_as_a_whole(after: list[Stretch], worse: list[str]) -> None:
     found = compare(run(*[QUIET] * 8), run(*after), Random(1))
@@ -116,6 +126,8 @@ def killed(
         (killed(range(0, 60, 2), 0.002, "NO_LEADER"), ["% failed"], 1),
         (killed(range(100), 0.06), ["% slow"], 1),
         (killed(range(100), 0.02), [], 0),
+        (killed(range(280, 320), 0.02), [], 0),
+        (killed(range(-400, 0), 0.022), ["ms p50"], 1),
         (killed(range(300), 0.02), ["ms to recover"], 1),
         (killed(range(400), 0.02), ["ms to recover"], 1),
         (killed(error="there is no leader"), [], 2),
