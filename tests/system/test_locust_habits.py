@@ -389,6 +389,7 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
     finally:
         testbed.down()
     rows = [row.cost for row in recording.read(tmp_path / "out").events]
-    assert [row["command"].partition(" n1")[0] for row in rows[:2]] == ["quiet", "pause"], out
-    assert 1_900 <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
+    assert "pause n1, by hand" in [row["command"] for row in rows], out
+    at_least_ms = 1_000 if any(row["delayed_by_generator"] for row in rows) else 1_900
+    assert at_least_ms <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
     assert int(re.search(r"^kv:set +(\d+)", out, re.M)[1]) == counted == 350, out

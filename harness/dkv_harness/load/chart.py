@@ -95,10 +95,9 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
 
 
 def _cost_span(number: int, row: Cost) -> Span:
-    """Return an event's span: from the first request that it delayed, or else its command, until latency recovered."""
+    """Return an event's span: from its command, or a request under way that it delayed, until latency recovered."""
     window = row.window
-    is_its_cost = row.disturbed_from_s is not None and row.disturbed_from_s <= window.done_s + 1
-    from_s = row.disturbed_from_s if row.disturbed_from_s and is_its_cost else window.at_s
+    from_s = min(row.disturbed_from_s or math.inf, window.at_s)
     recovered_s = min(window.at_s + (row.recovery_ms or 0) / 1e3, window.to_s or math.inf)
     return Span(Condition(f"{number}. {window.title}"), from_s, max(from_s, window.done_s, recovered_s))
 

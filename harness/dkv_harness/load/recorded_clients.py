@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import shlex
 import subprocess
 import sys
 import time
@@ -89,6 +90,7 @@ def keep(path: Path, judged: Judged, system: str, acts: Sequence[Act]) -> Path:
     """Write a history that is not linearizable as ``chaos`` does, and return its page. Raises OSError and Refused."""
     path.mkdir(parents=True, exist_ok=True)
     history_files.write(path / files.HISTORY, Header(workload=WORKLOAD, system=system), judged.events)
+    (path / files.MANIFEST).write_bytes(msgspec.json.encode({"again": f"dkv-harness check {shlex.quote(str(path))}"}))
     (path / files.VERDICT).write_bytes(msgspec.json.encode(checks.verdict([judged.check], (), {})))
     (path / files.FAULTS).write_bytes(msgspec.json.Encoder().encode_lines(_faults(acts, judged)))
     return reports.write(path)

@@ -74,6 +74,8 @@ class Finding(NamedTuple):
     def __str__(self) -> str:
         if self.value is None:
             return f"{self.term.text} (nothing to measure{self.where})"
+        if math.isinf(self.value):
+            return f"{self.term.text} (was endless{self.where})"
         is_count = self.term.measure == FAILURES and not self.term.unit
         shown = f"{self.value:.0f}" if is_count else wording.number(self.value)
         return f"{self.term.text} (was {shown}{self.term.unit}{self.where})"

@@ -142,7 +142,7 @@ class KvUser(FastHttpUser):
         self._get(self._key() if key is None else key)
 
     @tag("set", "write")
-    def set(self, key: str | None = None, value: Any = None) -> None:
+    def set(self, key: str | None = None, value: str | None = None) -> None:
         """Write ``key`` or a drawn one. Without a ``value`` it gets one of ``--dkv-value-size``."""
         self._set(self._key() if key is None else key, value)
 
@@ -201,7 +201,7 @@ class KvUser(FastHttpUser):
         level = self.run_of.options.dkv_level
         return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"))
 
-    def _set(self, key: str, value: Any = None) -> bool:
+    def _set(self, key: str, value: str | None = None) -> bool:
         return self._do(
             {"cmd": "set", "key": key, "val": self.run_of.value if value is None else value}, at_leader=True
         )

@@ -340,7 +340,7 @@ def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
     """Yield a sentence for each event that was skipped or late, and on requests that the load generator delayed."""
-    excused = 0
+    excused, overloaded = 0, []
     for number, row in enumerate(rows):
         window = row.window
         if window.left_out:
@@ -349,9 +349,11 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
             yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
         yield from (f"event {number}: {warning}" for warning in window.warnings)
         if row.held > HELD_SHARE_MAX * row.requests:
-            yield f"WARNING: the load generator delayed most requests of {_called(number)}, and its row contains that"
+            overloaded.append(_called(number))
         else:
             excused += row.held
+    if overloaded:
+        yield f"WARNING: the load generator delayed most requests, and these rows contain that: {', '.join(overloaded)}"
     if excused:
         yield f"the load generator itself delayed {wording.count(excused, 'request')}; the rows leave that delay out"
 

@@ -1,5 +1,6 @@
 """A small web shop that keeps its carts in dkv: ``python app.py PORT``, with the nodes in ``DKV_NODES``."""
 
+import json
 import os
 import sys
 
@@ -13,12 +14,12 @@ store = Client(os.environ.get("DKV_NODES", "127.0.0.1:30001,127.0.0.1:30002,127.
 
 @app.get("/cart/<user>")
 def cart(user: str) -> dict[str, object]:
-    return {"items": store.get(f"cart/{user}") or []}
+    return {"items": json.loads(store.get(f"cart/{user}") or "[]")}
 
 
 @app.put("/cart/<user>")
 def fill_cart(user: str) -> dict[str, object]:
-    return {"revision": store.set(f"cart/{user}", request.get_json())}
+    return {"revision": store.set(f"cart/{user}", json.dumps(request.get_json()))}
 
 
 @app.errorhandler(DkvError)
