@@ -341,7 +341,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
         yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
     for name, run in (("A", a), ("B", b)):
         if run.manifest.get("held") is False:
-            yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}."
+            yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}"
         if failed := sum(sample.failed for sample in run.samples):
             share = failed / (failed + sum(sample.completed for sample in run.samples))
             yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%})."

@@ -26,7 +26,8 @@ def in_flags(options: Any, plan: flags.Plan, *, has_our_users: bool) -> Iterator
     defaults = flags.completed(None)
     for name, reason in reasons.items():
         if getattr(options, f"dkv_{name}") != getattr(defaults, f"dkv_{name}"):
-            yield f"--dkv-{name.replace('_', '-')} has no effect: {reason}"
+            flag = f"--dkv-{name.replace('_', '-')}"
+            yield f"{flag} has no effect: {reason}"
 
 
 def in_configuration(file: str, text: str, options: Any) -> Iterator[str]:
