@@ -19,7 +19,7 @@ from typing import TypeVar
 import msgspec
 import uvloop
 
-from dkv_harness.cluster.process import die_with_parent, module_command, without_settings
+from dkv_harness.cluster.process import die_with_parent, module_command, without_settings, write_output
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0
@@ -113,7 +113,7 @@ def serve(kind: type[Job], work: Callable[[Job], Awaitable[LoadResult]]) -> None
         report = uvloop.run(_as_coroutine(work, job))
     except OSError as error:
         report = LoadResult(error=f"no load: {str(error) or 'the servers did not answer in time'}")
-    sys.stdout.buffer.write(msgspec.msgpack.encode(report))
+    write_output(msgspec.msgpack.encode(report))
 
 
 async def _as_coroutine(work: Callable[[Job], Awaitable[LoadResult]], job: Job) -> LoadResult:

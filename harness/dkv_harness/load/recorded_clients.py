@@ -23,7 +23,7 @@ import msgspec
 from dkv_harness.checker import checker
 from dkv_harness.cluster import security
 from dkv_harness.cluster.acts import Act
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.process import module_command, write_output
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.experiment import checks, files
 from dkv_harness.history import files as history_files
@@ -173,8 +173,8 @@ def main() -> None:
         sys.stdin.read()
 
     judged = asyncio.run(record_and_judge(make_client, wait_for_end))
-    with suppress(BrokenPipeError), sys.stdout.buffer as output:  # Locust may have been killed.
-        output.write(msgspec.json.encode(judged))
+    with suppress(BrokenPipeError):  # Locust may have been killed.
+        write_output(msgspec.json.encode(judged))
 
 
 if __name__ == "__main__":

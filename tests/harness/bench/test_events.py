@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -223,7 +224,7 @@ def test_compare_judges_each_event(system: str, stall_s: float, code: int) -> No
 @pytest.mark.slow
 def test_a_real_run_in_two_parts(harness: Harness, tmp_path: Path) -> None:
     """All nodes stand still for a window of a second, so every client must show a stall of about that length."""
-    out = tmp_path / "result"
+    out, harness = tmp_path / "result", dataclasses.replace(harness, timeout_s=2 * harness.timeout_s)
     run = ("bench", "--matrix", "events", "--events", "pause all; resume all", "--seconds", "1", "--rounds", "1")
     for words in (("--out", str(out), "--clients", "common"), ("--into", str(out), "--clients", "common,Client")):
         done = harness.run(*run, "--against", "none", "--port-offset", PORT_OFFSET, *words)

@@ -27,7 +27,7 @@ from dkv_harness.bench.generator_process import SLACK_S, finish, started
 from dkv_harness.bench.matrix import KEYS
 from dkv_harness.bench.openloop import PeriodicTimer
 from dkv_harness.bench.traffic import key
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.process import module_command, write_output
 from dkv_harness.errors import HarnessError
 from dkv_harness.measures.event_costs import Request, RequestLog
 from dkv_harness.system import NotApplied, Unknown, Version
@@ -202,6 +202,4 @@ async def _work(job: Job) -> list[Request]:
 
 
 if __name__ == "__main__":
-    sys.stdout.buffer.write(
-        msgspec.json.encode(uvloop.run(_work(msgspec.json.decode(sys.stdin.buffer.readline(), type=Job))))
-    )
+    write_output(msgspec.json.encode(uvloop.run(_work(msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)))))
