@@ -1,6 +1,6 @@
 """The lock workload: registers in the testbed's own memory, protected only by locks of the system under test.
 
-A change takes the lock named after its register, reads the register, pauses, and then writes based on what it read. As
+A change takes the lock that guards its register, reads the register, pauses, and then writes based on what it read. As
 long as one client at a time holds the lock, the history is linearizable. If two held it at once, one would overwrite a
 value that it has not seen, and the checker would find no valid order. Holders rarely meet in so short a pause, so
 ``dkv_harness.checker.leases`` also compares the times that dkv has promised them.
@@ -21,6 +21,9 @@ from dkv_harness.systems.dkv_client import DkvClient, as_outcome
 
 TTL_S = 1.0
 """The TTL of a lock. It is about as long as an election, so that some holders lose their lock."""
+
+LOCKS = 4
+"""The registers share this many locks. So a client that lags behind the plan, at older registers, still has rivals."""
 
 WORK_S = 0.005
 """The pause between reading a register and changing it."""
@@ -75,7 +78,7 @@ class LockClient(DkvClient):
         """
         done: tuple[Version, Version] | None = None
         try:
-            async with self._holding(f"of {key}") as check:
+            async with self._holding(f"lock-{sum(key.encode()) % LOCKS}") as check:
                 seen = self._registers.get(key)
                 await asyncio.sleep(WORK_S)
                 check()

@@ -27,7 +27,8 @@ GRANT_TIMEOUT_S = 5.0
 """How long a caller waits for the answer about a lock. It outlasts any pause, so a deposed leader's answer is heard."""
 OUTLASTING_SHARE = 0.01
 """The share of holders that pause until their lock has expired. Each holds up all others for that time."""
-RENEWING_SHARE = 0.3
+RENEWALS_MAX = 3
+"""A pause of the leader that meets a renewal makes its answer late, so holders renew more often than they need to."""
 
 
 class RoughClient(DkvClient):
@@ -124,7 +125,7 @@ class RoughLockClient(LockClient, RoughClient):
 
         try:
             lease = await self._lease(name, holder, f"{path}&wait={self._timeout_s}")
-            if self.rng.random() < RENEWING_SHARE:
+            for _ in range(self.rng.randint(0, RENEWALS_MAX)):
                 lease = await self._lease(name, holder, f"{path}&token={lease.token}")
             await asyncio.sleep(1.2 * TTL_S if self.rng.random() < OUTLASTING_SHARE else self.rng.uniform(0, MOMENT_S))
             yield check
@@ -135,8 +136,9 @@ class RoughLockClient(LockClient, RoughClient):
 
     async def _lease(self, name: str, holder: str, path: str) -> Lease:
         """Take or renew the lock, and record what was promised. Raises ``NotApplied``, as no register was changed."""
+        request = Request("PUT", f"{path}&ttl={TTL_S}")
         try:
-            result = await self._caller.ask(Request("PUT", f"{path}&ttl={TTL_S}"), GRANT_TIMEOUT_S, needs_id=True)
+            result = await self._caller.ask(request, GRANT_TIMEOUT_S, needs_id=True, waits="&wait=" in path)
         except Unknown as error:
             raise NotApplied(error.code, error.node) from error
         self.node, grant = result.node, result.body

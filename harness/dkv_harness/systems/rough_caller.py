@@ -24,6 +24,8 @@ HASTY_SHARE, HASTY_S = 0.3, (0.01, 0.018)
 """The share of attempts to write that give a follower a timeout from HASTY_S, which a commit often exceeds."""
 LEADER_SHARE = 0.7
 """The share of the other attempts that go straight to the leader."""
+IMPATIENT_SHARE, IMPATIENT_S = 0.5, (0.01, 0.08)
+"""The share of waits for a lock that end after a time from IMPATIENT_S, which is about one holder's turn."""
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 ATTEMPTS_MAX = 8
@@ -59,10 +61,11 @@ class RoughCaller:
         self._connections: set[asyncio.Task[None]] = set()
         """The open connections, each of which ends within seconds."""
 
-    async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False) -> Result:
+    async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False, waits: bool = False) -> Result:
         """Return the answer to a request. Raises ``NotApplied`` or ``Unknown``.
 
         Beside it, one connection with only fillers breaks off at some node. That costs the history no unknown outcome.
+        If the request ``waits`` for a lock, some attempts hang up in the middle of the wait.
         """
         rng, headers, give_up = self._rng, dict(request.headers), locks.now() + timeout_s
         is_repeatable, is_in_doubt = request.method == "GET", False
@@ -75,7 +78,8 @@ class RoughCaller:
         for _ in range(ATTEMPTS_MAX):
             address, routed = self._routed(request, headers)
             node, sent_s = self._name_of(address), locks.now()
-            body = await self._attempt(address, routed, give_up - sent_s)
+            is_impatient = waits and rng.random() < IMPATIENT_SHARE
+            body = await self._attempt(address, routed, rng.uniform(*IMPATIENT_S) if is_impatient else give_up - sent_s)
             code = body.get("code", "") if isinstance(body, dict) else ""
             if not code or code in RESULTS:
                 return Result(code, body, node, sent_s)
