@@ -33,11 +33,12 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.plan.operations import keys_of
-from dkv_harness.plan.plan import Plan, PlannedOperation
+from dkv_harness.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.workloads.clients import Clients
 from dkv_harness.workloads.large_writes import press
+from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.node_reads import LastWrite
 from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.watchers import Watchers
@@ -210,7 +211,7 @@ class Run:
         )
         async with asyncio.TaskGroup() as group:
             nemesis = group.create_task(self._inject_faults())
-            beside = (self._renewals, self._backups, self._audit, self._pipelines)
+            beside = (self._renewals, self._backups, self._audit, self._pipelines, self._late_grants())
             chores = [chore.run() for chore in beside if chore is not None]
             tasks = [*map(group.create_task, (reading, *chores, self._run_clients(nemesis)))]
             await asyncio.wait((nemesis,))
@@ -223,6 +224,11 @@ class Run:
         self._experiment.announce("last faults")
         await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
         nemesis.cancel()
+
+    def _late_grants(self) -> LateGrants | None:
+        if self._target.leases is None or self._target.rough_client is None or ROUGH_EVERY not in self._plan.mix:
+            return None
+        return LateGrants(self._target.rough_client, self._plan, self._experiment.clock)
 
     def _own_violations(self) -> list[Check]:
         return [*(self._audit.violations if self._audit else ()), *self._lease_checks()]

@@ -27,8 +27,7 @@ GRANT_TIMEOUT_S = 5.0
 """How long a caller waits for the answer about a lock. It outlasts any pause, so a deposed leader's answer is heard."""
 OUTLASTING_SHARE = 0.01
 """The share of holders that pause until their lock has expired. Each holds up all others for that time."""
-RENEWALS_MAX = 3
-"""A pause of the leader that meets a renewal makes its answer late, so holders renew more often than they need to."""
+RENEWING_SHARE = 0.3
 
 
 class RoughClient(DkvClient):
@@ -114,6 +113,14 @@ class RoughTxnClient(TxnClient, RoughClient):
 class RoughLockClient(LockClient, RoughClient):
     """A ``LockClient`` that is a rough caller. When it has hung up on a wait, it asks again as the same holder."""
 
+    async def keep_renewing(self, name: str, duration_s: float) -> None:
+        """Ask the leader for a lock, again and again for ``duration_s``, and leave it to expire."""
+        holder = locks.random_id()
+        request = Request("PUT", f"/v1/locks/{name}?id={holder}&ttl={TTL_S}")
+        with suppress(OSError):  # This includes the timeout.
+            async with asyncio.timeout(GRANT_TIMEOUT_S):
+                await self._caller.repeat(request, duration_s, lambda result: self._record(name, holder, result))
+
     @asynccontextmanager
     async def _holding(self, name: str) -> AsyncIterator[Callable[[], None]]:
         holder = locks.random_id()
@@ -125,7 +132,7 @@ class RoughLockClient(LockClient, RoughClient):
 
         try:
             lease = await self._lease(name, holder, f"{path}&wait={self._timeout_s}")
-            for _ in range(self.rng.randint(0, RENEWALS_MAX)):
+            if self.rng.random() < RENEWING_SHARE:
                 lease = await self._lease(name, holder, f"{path}&token={lease.token}")
             await asyncio.sleep(1.2 * TTL_S if self.rng.random() < OUTLASTING_SHARE else self.rng.uniform(0, MOMENT_S))
             yield check
@@ -141,11 +148,15 @@ class RoughLockClient(LockClient, RoughClient):
             result = await self._caller.ask(request, GRANT_TIMEOUT_S, needs_id=True, waits="&wait=" in path)
         except Unknown as error:
             raise NotApplied(error.code, error.node) from error
-        self.node, grant = result.node, result.body
+        self.node = result.node
         if result.code:
             raise NotApplied(result.code, self.node)
+        return self._record(name, holder, result)
+
+    def _record(self, name: str, holder: str, result: Result) -> Lease:
+        grant = result.body
         until_s = result.sent_s + grant["ttl"] + grant["waited"]
-        lease = Lease(name, holder, grant["token"], result.sent_s, locks.now(), until_s, self.node)
+        lease = Lease(name, holder, grant["token"], result.sent_s, locks.now(), until_s, result.node)
         self._registers.leases.grant(lease)
         return lease
 

@@ -13,10 +13,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from dkv.client import locks
+from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Request
+from dkv.runtime import transports
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.system import NotApplied, Unknown
-from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, Conversation, Script, draw_script
+from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, READ_BYTES, Conversation, Script, draw_script
 
 ROUGH_SHARE = 0.3
 """The share of connections that break off."""
@@ -91,6 +93,32 @@ class RoughCaller:
             if (is_in_doubt and not is_repeatable) or locks.now() >= give_up:
                 break
         raise Unknown(code, node) if is_in_doubt else NotApplied(code, node)
+
+    async def repeat(self, request: Request, duration_s: float, hear: Callable[[Result], object]) -> None:
+        """Send a request to the leader again and again on one connection, which is fast enough to keep it busy.
+
+        ``hear`` gets each success, and any error but one redirect ends it. Raises ``OSError``, and has no timeout.
+        """
+        address, end_s = self._rng.choice(self._addresses), locks.now() + duration_s
+        request = Request(request.method, f"{request.path}&forward=0", request.body, self._headers)
+        for _ in range(2):
+            target = Target(address)
+            reader, writer = await asyncio.open_connection(target.host, target.port, ssl=self._tls)
+            try:
+                while True:
+                    sent_s, parser, reply = locks.now(), ReplyReader(), None
+                    transports.write(writer, encoded(target, request))
+                    while reply is None:
+                        reply = parser.feed(await reader.read(READ_BYTES))
+                    if reply.status == 200:
+                        hear(Result("", json.loads(reply.body), self._name_of(address), sent_s))
+                    if reply.status != 200 or locks.now() >= end_s:
+                        break
+            finally:
+                writer.transport.abort()
+            if reply.status != 307:
+                return
+            address = json.loads(reply.body)["leader"]["rest"]
 
     async def close(self) -> None:
         for task in self._connections:
