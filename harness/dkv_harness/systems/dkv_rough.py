@@ -113,6 +113,14 @@ class RoughTxnClient(TxnClient, RoughClient):
 class RoughLockClient(LockClient, RoughClient):
     """A ``LockClient`` that is a rough caller. When it has hung up on a wait, it asks again as the same holder."""
 
+    async def keep_renewing(self, name: str, duration_s: float) -> None:
+        """Ask the leader for a lock, again and again for ``duration_s``, and leave it to expire."""
+        holder = locks.random_id()
+        request = Request("PUT", f"/v1/locks/{name}?id={holder}&ttl={TTL_S}")
+        with suppress(OSError):  # This includes the timeout.
+            async with asyncio.timeout(GRANT_TIMEOUT_S):
+                await self._caller.repeat(request, duration_s, lambda result: self._record(name, holder, result))
+
     @asynccontextmanager
     async def _holding(self, name: str) -> AsyncIterator[Callable[[], None]]:
         holder = locks.random_id()
@@ -135,15 +143,20 @@ class RoughLockClient(LockClient, RoughClient):
 
     async def _lease(self, name: str, holder: str, path: str) -> Lease:
         """Take or renew the lock, and record what was promised. Raises ``NotApplied``, as no register was changed."""
+        request = Request("PUT", f"{path}&ttl={TTL_S}")
         try:
-            result = await self._caller.ask(Request("PUT", f"{path}&ttl={TTL_S}"), GRANT_TIMEOUT_S, needs_id=True)
+            result = await self._caller.ask(request, GRANT_TIMEOUT_S, needs_id=True, waits="&wait=" in path)
         except Unknown as error:
             raise NotApplied(error.code, error.node) from error
-        self.node, grant = result.node, result.body
+        self.node = result.node
         if result.code:
             raise NotApplied(result.code, self.node)
+        return self._record(name, holder, result)
+
+    def _record(self, name: str, holder: str, result: Result) -> Lease:
+        grant = result.body
         until_s = result.sent_s + grant["ttl"] + grant["waited"]
-        lease = Lease(name, holder, grant["token"], result.sent_s, locks.now(), until_s, self.node)
+        lease = Lease(name, holder, grant["token"], result.sent_s, locks.now(), until_s, result.node)
         self._registers.leases.grant(lease)
         return lease
 

@@ -13,10 +13,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from dkv.client import locks
+from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Request
+from dkv.runtime import transports
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.system import NotApplied, Unknown
-from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, Conversation, Script, draw_script
+from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, READ_BYTES, Conversation, Script, draw_script
 
 ROUGH_SHARE = 0.3
 """The share of connections that break off."""
@@ -24,6 +26,8 @@ HASTY_SHARE, HASTY_S = 0.3, (0.01, 0.018)
 """The share of attempts to write that give a follower a timeout from HASTY_S, which a commit often exceeds."""
 LEADER_SHARE = 0.7
 """The share of the other attempts that go straight to the leader."""
+IMPATIENT_SHARE, IMPATIENT_S = 0.5, (0.01, 0.08)
+"""The share of waits for a lock that end after a time from IMPATIENT_S, which is about one holder's turn."""
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 ATTEMPTS_MAX = 8
@@ -59,10 +63,11 @@ class RoughCaller:
         self._connections: set[asyncio.Task[None]] = set()
         """The open connections, each of which ends within seconds."""
 
-    async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False) -> Result:
+    async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False, waits: bool = False) -> Result:
         """Return the answer to a request. Raises ``NotApplied`` or ``Unknown``.
 
         Beside it, one connection with only fillers breaks off at some node. That costs the history no unknown outcome.
+        If the request ``waits`` for a lock, some attempts hang up in the middle of the wait.
         """
         rng, headers, give_up = self._rng, dict(request.headers), locks.now() + timeout_s
         is_repeatable, is_in_doubt = request.method == "GET", False
@@ -75,7 +80,8 @@ class RoughCaller:
         for _ in range(ATTEMPTS_MAX):
             address, routed = self._routed(request, headers)
             node, sent_s = self._name_of(address), locks.now()
-            body = await self._attempt(address, routed, give_up - sent_s)
+            is_impatient = waits and rng.random() < IMPATIENT_SHARE
+            body = await self._attempt(address, routed, rng.uniform(*IMPATIENT_S) if is_impatient else give_up - sent_s)
             code = body.get("code", "") if isinstance(body, dict) else ""
             if not code or code in RESULTS:
                 return Result(code, body, node, sent_s)
@@ -87,6 +93,32 @@ class RoughCaller:
             if (is_in_doubt and not is_repeatable) or locks.now() >= give_up:
                 break
         raise Unknown(code, node) if is_in_doubt else NotApplied(code, node)
+
+    async def repeat(self, request: Request, duration_s: float, hear: Callable[[Result], object]) -> None:
+        """Send a request to the leader again and again on one connection, which is fast enough to keep it busy.
+
+        ``hear`` gets each success, and any error but one redirect ends it. Raises ``OSError``, and has no timeout.
+        """
+        address, end_s = self._rng.choice(self._addresses), locks.now() + duration_s
+        request = Request(request.method, f"{request.path}&forward=0", request.body, self._headers)
+        for _ in range(2):
+            target = Target(address)
+            reader, writer = await asyncio.open_connection(target.host, target.port, ssl=self._tls)
+            try:
+                while True:
+                    sent_s, parser, reply = locks.now(), ReplyReader(), None
+                    transports.write(writer, encoded(target, request))
+                    while reply is None:
+                        reply = parser.feed(await reader.read(READ_BYTES))
+                    if reply.status == 200:
+                        hear(Result("", json.loads(reply.body), self._name_of(address), sent_s))
+                    if reply.status != 200 or locks.now() >= end_s:
+                        break
+            finally:
+                writer.transport.abort()
+            if reply.status != 307:
+                return
+            address = json.loads(reply.body)["leader"]["rest"]
 
     async def close(self) -> None:
         for task in self._connections:
