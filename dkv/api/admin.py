@@ -62,8 +62,6 @@ class TransferRequest(msgspec.Struct, forbid_unknown_fields=True):
     target: str | None = None
 
 
-"""``/readyz`` must not refuse a health probe for its query, so ``verbose`` is found by a pattern and not parsed."""
-
 _transfer: Final = msgspec.json.Decoder(TransferRequest)
 _join: Final = msgspec.json.Decoder(JoinRequest)
 

@@ -15,18 +15,10 @@ from collections.abc import Collection
 from typing import Final
 
 from dkv.api.exchange import (
-    AUTHORIZATION,
-    CLUSTER,
-    CLUSTER_STRICT,
-    CONTENT_TYPE,
+    END_TO_END,
     FETCH_SITE,
     HOST,
-    IDEMPOTENCY_KEY,
-    IF_MATCH,
-    IF_NONE_MATCH,
     KEEPS_TOKEN,
-    MARK,
-    MIN_INDEX,
     ORIGIN,
     REQUEST_ID,
     TIMEOUT,
@@ -41,23 +33,7 @@ KEPT_S: Final = 600
 """How long a browser may cache the answer to a preflight request. Some browsers allow no longer."""
 
 _METHOD: Final = "Access-Control-Request-Method"
-_ALLOWED_HEADERS: Final = ", ".join(
-    (
-        AUTHORIZATION,
-        CLUSTER,
-        CLUSTER_STRICT,
-        CONTENT_TYPE,
-        IDEMPOTENCY_KEY,
-        IF_MATCH,
-        IF_NONE_MATCH,
-        KEEPS_TOKEN,
-        "Last-Event-ID",
-        MARK,
-        MIN_INDEX,
-        TIMEOUT,
-        REQUEST_ID,
-    )
-)
+_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", TIMEOUT, REQUEST_ID))
 _EXPOSED_HEADERS: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
     "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"

@@ -45,6 +45,19 @@ _CONTENT_ENCODING: Final = istr("Content-Encoding")
 _CONTENT_RANGE: Final = istr("Content-Range")
 _EXPECT: Final = istr("Expect")
 
+END_TO_END: Final = (
+    AUTHORIZATION,
+    CLUSTER,
+    CLUSTER_STRICT,
+    CONTENT_TYPE,
+    IDEMPOTENCY_KEY,
+    IF_MATCH,
+    IF_NONE_MATCH,
+    MARK,
+    MIN_INDEX,
+)
+"""The headers that belong to a request's meaning. A forwarding node passes them on, and a web page may send them."""
+
 SMALL_BODY_BYTES: Final = 64 * 1024
 """Bodies up to this size are not counted against ``in_flight_body_bytes_max``. Even the default maximum of 1024
 requests in flight then holds only 64 MiB of uncounted bodies.

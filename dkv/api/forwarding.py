@@ -20,16 +20,11 @@ import aiohttp
 import msgspec
 
 from dkv.api.exchange import (
-    AUTHORIZATION,
     CLUSTER,
-    CLUSTER_STRICT,
     CONTENT_TYPE,
+    END_TO_END,
     FORWARDED_BY,
-    IDEMPOTENCY_KEY,
-    IF_MATCH,
-    IF_NONE_MATCH,
     MARK,
-    MIN_INDEX,
     REQUEST_ID,
     TIMEOUT,
     Exchange,
@@ -63,17 +58,6 @@ CLIENT_POLL_INTERVAL_S: Final = 0.2
 because it sees only this node's connection.
 """
 
-_PASSED_ON: Final = (
-    AUTHORIZATION,
-    CLUSTER,
-    CLUSTER_STRICT,
-    CONTENT_TYPE,
-    IDEMPOTENCY_KEY,
-    IF_MATCH,
-    IF_NONE_MATCH,
-    MARK,
-    MIN_INDEX,
-)
 _PASSED_BACK: Final = (
     "X-DKV-Node",
     CLUSTER,
@@ -158,7 +142,7 @@ class Forwarder:
         if self._session is None:
             self._session = _session(self._egress)
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))
-        headers = {name: text for name in _PASSED_ON if (text := exchange.header(name)) is not None}
+        headers = {name: text for name in END_TO_END if (text := exchange.header(name)) is not None}
         headers |= {FORWARDED_BY: node, REQUEST_ID: exchange.request_id, TIMEOUT: f"{leader_s:.3f}"}
         request = self._egress.request(self._session, exchange.method, leader.rest, exchange.target, body, headers)
         async with await request as answer:
