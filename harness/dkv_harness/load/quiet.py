@@ -27,9 +27,9 @@ def rate_to_try(rate_per_s: float, ended: int, seconds: float) -> float | None:
 
 
 def is_strained(requests: Sequence[Request], generator_share: float) -> bool:
-    """Whether a rate that was held leaves no room for events: the generator is busy, or most requests are slow."""
+    """Whether a rate that was held leaves no room for events: the generator is busy, or the p99 is slow already."""
     slow = sum(each.took_s - each.held_s > SLOW_S for each in requests)
-    return bool(requests) and (generator_share > GENERATOR_SHARE_MAX or slow > len(requests) / 2)
+    return bool(requests) and (generator_share > GENERATOR_SHARE_MAX or slow > len(requests) / 100)
 
 
 def lead_s(requests: Sequence[Request]) -> float:
