@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from dkv.cli.main import program
-from dkv.client import AsyncClient, CasMismatch, Client, Get, Retry, Set, Unauthorized
+from dkv.client import AsyncClient, CasMismatch, Client, Get, LockLost, Retry, Set, Unauthorized
 from dkv.slots import slot_of
 from tests.pki import Pki
 from tests.system.commands import dkv
@@ -136,6 +136,21 @@ def single_keys_by_command(dkv, key, value):
     assert dkv.json("delete", key)["found"]
 
 
+def counting(client, key, value):
+    assert [client.incr(key, 2, ttl=3600) for _ in range(2)] == [2, 4]
+    client.set(key, value, keep_ttl=True)
+    assert (client.wait(key).value, client.get_row(key, meta=True).ttl > 0) == (value, True)
+    client.batch([Set(each, value) for each in spread(key)])
+    assert (client.count(key), list(client.keys(key, delimiter="/"))) == (7, [key, f"{key}/"])
+
+
+def counting_by_command(dkv, key, value):
+    assert dkv("incr", key, "--by", 2) == b"2\n"
+    dkv.put(f"{key}/a", value, "--keep-ttl")
+    assert dkv("wait", f"{key}/a") == raw(value)
+    assert (dkv("count", key), dkv("ls", key).decode()) == (b"2\n", f"{key}\n{key}/\n")
+
+
 def many_keys(client, key, value):
     keys = spread(key)
     client.batch([Set(each, value) for each in keys])
@@ -215,9 +230,12 @@ def locks_by_command(dkv, key, value):
 
 
 def unlocking(client, key, value):
-    with client.lock(key, ttl=600) as lock:
+    with ExitStack() as block:
+        lock = block.enter_context(client.lock(key, ttl=600))
         assert client.unlock(key).token == client.unlock(key, token=lock.token, now=True).token == lock.token
         assert client.lock_state(key).holder is None
+        with pytest.raises(LockLost, match="taken away"):
+            block.close()
 
 
 def unlocking_by_command(dkv, key, value):
@@ -284,6 +302,7 @@ class Operation(NamedTuple):
 OPERATIONS = {
     "get, set, renew, delete": Operation(single_keys, single_keys_by_command),
     "batch, scan, export, import": Operation(many_keys, many_keys_by_command),
+    "incr, wait, count, ls": Operation(counting, counting_by_command),
     "txn": Operation(transactions, transactions_by_command),
     "watch": Operation(watches, watches_by_command),
     "lock, election": Operation(locks, locks_by_command, has_value=False),

@@ -46,7 +46,7 @@ class Twin:
                 del self.groups[0]
 
     def _once(self, index: int, command: Command, fresh: dict[str, tuple[object, Result]]) -> Result:
-        if not command.id or command.op not in (Op.SET, Op.DELETE, Op.TXN, Op.DELETE_PREFIX, Op.RENEW):
+        if not command.id or command.op is Op.CLOCK:
             return self._execute(index, command)
         what = (command.op, command.key, command.value, command.cas, command.ttl_ms)
         known = {**self.ids, **fresh}.get(command.id)
@@ -56,7 +56,12 @@ class Twin:
         return self._again(command, known[1]) if known[0] == what else Result(Code.ID_REUSED, 0, False)
 
     def _again(self, command: Command, result: Result) -> Result:
-        """What a transaction read is told again as long as it is still there."""
+        """What a get or a transaction read is told again as long as it is still there."""
+        if command.op is Op.GET and result.found:
+            row = self.rows.get(command.key)
+            return Result(
+                Code.OK, result.revision, True, row.value if row and row.revision == result.revision else None
+            )
         if not isinstance(result.value, list):
             return result
         transaction, results = transaction_of(command), []
