@@ -1,0 +1,143 @@
+"""What the benchmarks of users' programs share: a cluster of the testbed, and calls at a steady rate."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.request import urlopen
+
+import aiohttp
+
+from dkv.errors import DkvError
+
+BUILD_HELP = "the nodes' build of dkv, a checkout or an unpacked wheel (default: this Python's)"
+
+
+class Cluster:
+    def __init__(self, directory):
+        self.directory = directory
+
+    def run(self, *words):
+        """Run a command of ``dkv-harness`` on this cluster, and return its JSON."""
+        command = [sys.executable, "-m", "dkv_harness", "--dir", str(self.directory / "run"), "-o", "json", *words]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+        assert done.returncode == 0 or words[0] == "status", f"{words}: {done.stdout}{done.stderr}"
+        return json.loads(done.stdout)
+
+    def nodes(self):
+        """The nodes as ``status`` shows them, the leader first."""
+        nodes = [{**node, "rest": node["url"].partition("://")[2]} for node in self.run("status")["nodes"]]
+        return sorted(nodes, key=lambda node: node["role"] != "leader")
+
+
+@contextmanager
+def three_nodes(*flags):
+    with tempfile.TemporaryDirectory() as folder:
+        cluster = Cluster(Path(folder))
+        cluster.run("up", "3", "--detach", "--force", *flags)
+        try:
+            yield cluster
+        finally:
+            cluster.run("down")
+
+
+def node_command(build, *flags):
+    python = ["env", f"PYTHONPATH={Path(build).resolve()}", sys.executable, "-P"] if build else [sys.executable]
+    return shlex.join([*python, "-m", "dkv", "serve", *flags])
+
+
+def metric(address, name):
+    """The sum of a metric's series at one node."""
+    with urlopen(f"http://{address}/metrics", timeout=60) as reply:
+        lines = reply.read().decode().splitlines()
+    return sum(float(line.rpartition(" ")[2]) for line in lines if line.startswith((f"{name} ", f"{name}{{")))
+
+
+class Refused(Exception):
+    """An error reply. Its argument has the code and the outcome."""
+
+
+async def ask(session, url, body=None):
+    """One request of a program that sends no id and repeats nothing."""
+    async with session.request("GET" if body is None else "POST", url, data=body) as reply:
+        content = await reply.read()
+    if reply.status != 200:
+        error = json.loads(content) if content.startswith(b"{") else {}
+        raise Refused(f"{error.get('code', reply.status)} {error.get('outcome', 'unknown')}")
+
+
+def plain_session(**connector):
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(limit=0, **connector), timeout=aiohttp.ClientTimeout(total=15)
+    )
+
+
+class Tally:
+    """The times of calls, each from its intended start, and their failures."""
+
+    def __init__(self):
+        self.calls, self.failures = [], Counter()
+
+    async def time(self, call, due):
+        try:
+            await call
+        except Refused as error:
+            self.failures[str(error)] += 1
+        except DkvError as error:
+            self.failures[f"{error.code} {error.outcome}"] += 1
+        except (aiohttp.ClientError, OSError) as error:
+            self.failures[f"{type(error).__name__} unknown"] += 1
+        else:
+            self.calls.append((due, time.monotonic() - due))
+
+    def quantile_ms(self, share):
+        times = sorted(took_s for _, took_s in self.calls) or [float("inf")]
+        return 1000 * times[min(len(times) - 1, int(share * len(times)))]
+
+
+async def steadily(call, rate, is_over):
+    """Make ``call(number)`` ``rate`` times a second, however long the calls take, for an hour at most."""
+    tally, began = Tally(), time.monotonic()
+    async with asyncio.TaskGroup() as group:
+        for number in range(3600 * rate):
+            due = began + number / rate
+            if due > time.monotonic():
+                await asyncio.sleep(due - time.monotonic())
+            if is_over():
+                break
+            group.create_task(tally.time(call(number), due))
+    return tally
+
+
+async def constantly(call, in_flight, until):
+    """Keep ``in_flight`` calls open until the monotonic time ``until``, and wait for their ends."""
+    tally, numbers = Tally(), iter(range(10**9))
+
+    async def repeat():
+        while time.monotonic() < until:
+            await tally.time(call(next(numbers)), time.monotonic())
+
+    await asyncio.gather(*(repeat() for _ in range(in_flight)))
+    return tally
+
+
+def median_of(runs, name):
+    return statistics.median(run[name] for run in runs)
+
+
+def print_row(*cells):
+    print("|", " | ".join(f"{each:,.1f}" if isinstance(each, float) else str(each) for each in cells), "|", flush=True)
+
+
+def print_header(*names):
+    print_row(*names)
+    print_row(*["---"] * len(names))
