@@ -164,7 +164,13 @@ class Candidate:
         self.elections.heard_leader(self._clock.now())
 
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
-        """Answer a pre-vote, without changing any state."""
+        """Answer a pre-vote, without changing term or vote.
+
+        A pre-vote from the leader itself says that it has stepped down, as one does that is heard but hears nobody. Its
+        followers need not wait out the election timeout as well.
+        """
+        if sender == self._library.leader and request.term == self._library.term and self.refuses_votes:
+            self.elections.lost_leader(self._clock.now())
         up_to_date = LogPosition(request.last_term, request.last_index) >= self._log.last_position
         granted = request.next_term > self._library.term and up_to_date and not self.refuses_votes
         self._send(sender, PreVoteReply(self._library.term, request.next_term, granted))

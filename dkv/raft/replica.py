@@ -18,7 +18,7 @@ from dkv.errors import DkvError, NotLeader
 from dkv.raft import messages as m
 from dkv.raft.configuration import ChangeOp, decode_change
 from dkv.raft.contracts import CheckpointFile, CheckpointStore, Entry, GroupId, GroupLog, NodeId, StateMachine, Ticket
-from dkv.raft.election import Candidate, Elections
+from dkv.raft.election import Candidate, Elections, is_majority
 from dkv.raft.follower import Follower
 from dkv.raft.guard import Guard
 from dkv.raft.leader import Handover, Leader, Proposals
@@ -341,9 +341,12 @@ class Replica(Generic[M]):
             self._changes.step(now)
             if not self._handover.is_pending:
                 self._proposals.hand_over()
+        has_led = self._library.is_leader
         self._library.tick(applies=not defers)
         if self._library.is_leader:
             self._leading.replicate(now, hurries=self._is_reconfiguring)
+        elif has_led:  # No majority has answered. A pre-vote tells the followers that still hear this replica.
+            self.elections.deadline = now
         self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
         self._read_step(now)
         self._state.tick(self._library.term, now)
@@ -537,6 +540,15 @@ class Replica(Generic[M]):
             stands_still = now - self._last_tick_at > self._options.check_quorum_s
             return None if stands_still and not self._is_alone else self.me
         return self._library.leader if self.elections.hears_leader(now) else None
+
+    @property
+    def expects_leader(self) -> bool:
+        """Whether a leader is worth waiting for: this replica has links to a majority, and has not been without a
+        leader for longer than an election with one split vote takes.
+        """
+        silent_s = self._clock.now() - self._following.heard_at
+        is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
+        return is_recent and is_majority({self.me, *self._up}, self._log.voters)
 
     def last_unapplied_payload(self) -> bytes | None:
         """Return the newest payload in the log, or None if this replica has applied it."""
