@@ -241,6 +241,8 @@ class NotLeader(DkvError):
     """Writes go to the leader; ``leader`` says where it is."""
 
     code, status, retryable = "NOT_LEADER", 307, True
+    group = 1
+    """Set by nodes only: the Raft group whose leader is meant."""
 
 
 class HistoryElsewhere(DkvError):

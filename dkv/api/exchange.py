@@ -12,6 +12,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 from dkv.api.connection import Connection
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
+from dkv.api.stamps import Stamp
 from dkv.errors import BadRequest, SlowRequest
 from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, marks, pipelining
@@ -26,6 +27,7 @@ IDEMPOTENCY_KEY: Final = istr("Idempotency-Key")
 MARK: Final = istr(marks.HEADER)
 REQUEST_ID: Final = istr("X-Request-Id")
 FORWARDED_BY: Final = istr("X-DKV-Forwarded-By")
+STAMP: Final = istr("X-DKV-Stamp")
 CONTENT_TYPE: Final = istr("Content-Type")
 AUTHORIZATION: Final = istr("Authorization")
 KEEPS_TOKEN: Final = istr(auth.KEEPS_TOKEN)
@@ -85,6 +87,7 @@ class Exchange:
     - ``waited_s``: the time spent waiting for another client's lock, which does not count as this node's latency.
     - ``may_wait_s``: the limit for that wait.
     - ``grant``: what the request's access token allows.
+    - ``stamp``: the id and mark that this node, or the forwarding one, has given the write.
     """
 
     __slots__ = (
@@ -101,6 +104,7 @@ class Exchange:
         "request_id",
         "reserved_bytes",
         "scheme",
+        "stamp",
         "started",
         "target",
         "waited_s",
@@ -125,6 +129,7 @@ class Exchange:
         self.may_wait_s = 0.0
         self.scheme = "http"
         self.grant = auth.NOBODY
+        self.stamp: Stamp | None = None
 
     def header(self, name: str) -> str | None:
         """A header's value as received, or None."""
@@ -193,6 +198,13 @@ class Exchange:
         curl, requests and most other clients drop their access token when they are redirected to another host.
         """
         return self.grant is not auth.ANYBODY and KEEPS_TOKEN not in self.headers
+
+    @property
+    def repeats_itself(self) -> bool:
+        """Whether the caller follows a new leader by itself: a forwarding node, or a client like dkv's own, whose
+        writes have marks and whose reads name the cluster.
+        """
+        return FORWARDED_BY in self.headers or (MARK if self.progress.is_submitted else CLUSTER) in self.headers
 
     @property
     def is_read(self) -> bool:

@@ -17,7 +17,6 @@ from http import HTTPStatus
 from typing import Any, Final
 
 import aiohttp
-import msgspec
 
 from dkv.api.exchange import (
     CLUSTER,
@@ -26,13 +25,14 @@ from dkv.api.exchange import (
     FORWARDED_BY,
     MARK,
     REQUEST_ID,
+    STAMP,
     TIMEOUT,
     Exchange,
 )
 from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN, URL_BYTES_MAX
 from dkv.api.peer_calls import Egress, why_unreachable
 from dkv.api.response import JSON, Response
-from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, ShuttingDown, Timeout
+from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
 from dkv.runtime.clock import Clock
 
 CONNECTIONS_MAX: Final = 256
@@ -98,14 +98,11 @@ class Forwarder:
                 outcome=Outcome.NOT_APPLIED,
                 leader=leader,
             )
-        # A request with ``Expect`` is forwarded before its body was looked at, so only its method can show a read.
-        is_unseen = exchange.content is None and exchange.method not in ("GET", "HEAD")
         body, waits = await exchange.body(), exchange.may_wait_s > 0
         if waits and self._waiting >= WAITING_MAX:
             text = f"{WAITING_MAX} requests wait for locks by way of this node. Nothing was sent; ask the leader."
             raise Busy(text, leader=leader)
         self._waiting += waits
-        exchange.progress.is_submitted |= is_unseen
         try:
             async with asyncio.timeout(remaining_s):
                 proxied = self._proxy(exchange, leader, node, body, remaining_s)
@@ -144,6 +141,8 @@ class Forwarder:
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))
         headers = {name: text for name in END_TO_END if (text := exchange.header(name)) is not None}
         headers |= {FORWARDED_BY: node, REQUEST_ID: exchange.request_id, TIMEOUT: f"{leader_s:.3f}"}
+        if exchange.stamp is not None:
+            headers[STAMP] = exchange.stamp.header(self._clock.now() - exchange.started)
         request = self._egress.request(self._session, exchange.method, leader.rest, exchange.target, body, headers)
         async with await request as answer:
             try:
@@ -167,18 +166,6 @@ class Forwarder:
             lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
         head = "".join(f"{line}\r\n" for line in lines)
         return Response(answer.status, head, content)
-
-
-def is_from_former_leader(response: Response) -> bool:
-    """Whether a reply says that nothing of the request was done, because its node has stopped leading."""
-    if response.status not in (HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.SERVICE_UNAVAILABLE):
-        return False
-    try:
-        refusal = msgspec.json.decode(response.body, type=dict)
-    except ValueError:
-        return False
-    codes = (NotLeader.code, NoLeader.code, LeadershipLost.code, ShuttingDown.code)
-    return refusal.get("code") in codes and refusal.get("outcome") == Outcome.NOT_APPLIED and "replies" not in refusal
 
 
 async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, Response]) -> Response:

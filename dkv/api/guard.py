@@ -13,17 +13,20 @@ Tokens are stored in the replicated state, and a node's copy of that may be stal
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, MARK, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, MARK, STAMP, Exchange
 from dkv.api.parameters import parse_flag
 from dkv.api.routes import Need
-from dkv.errors import BadRequest, Forbidden, MarkExpired, NoLeader, TlsRequired, Unauthorized
+from dkv.api.stamps import ID_BYTES, Stamp, parse_stamp
+from dkv.errors import BadRequest, Forbidden, MarkExpired, NoLeader, TlsRequired, TooLarge, Unauthorized
 from dkv.kv import features
+from dkv.kv.batches import BATCH_BYTES_MAX, validate_request
 from dkv.kv.commands import NO_MARK, Command, MarkedId, Op, Row, text_of
 from dkv.protocol import cluster_header, marks
 from dkv.protocol.auth import ANYBODY, ROOT, ROW_PREFIX, Grant, TokenRow, bearer, hash_of
@@ -88,13 +91,22 @@ def _marked(command: Command, name: str, mark: int) -> Command:
 class Guard:
     """Checks a node's requests against the access tokens, and keeps the idempotency ids of different tokens apart."""
 
-    def __init__(self, store: Store, policy: Policy, metrics: Metrics, *, has_tls: bool) -> None:
+    def __init__(
+        self,
+        store: Store,
+        policy: Policy,
+        metrics: Metrics,
+        *,
+        has_tls: bool,
+        is_forwardable: Callable[[Exchange], bool],
+    ) -> None:
+        self._is_forwardable = is_forwardable
         self._store, self._policy, self._metrics, self._has_tls = store, policy, metrics, has_tls
         self._system: Mapping[str, Row] | None = None
         self._roots: Sequence[str] = ()
         self._by_hash: dict[str, Grant] = {}
         self._by_header: dict[str, Grant] = {}
-        self._scopes_ids = self._takes_marks = False
+        self._scopes_ids = self._takes_marks = self._takes_stamps = False
         self._last_mark = ("0", marks.EARLIEST)
         """The last accepted ``X-DKV-Mark`` header and its parsed value. Most requests within 0.1 s have the same
         mark.
@@ -109,6 +121,7 @@ class Guard:
             self._system, self._roots, self._by_header = system, roots, {}
             self._scopes_ids = features.level_in(system) >= features.SCOPED_IDS
             self._takes_marks = features.level_in(system) >= features.MARKED_CALLS
+            self._takes_stamps = features.level_in(system) >= features.TRANSIENT_IDS
         return self._by_hash
 
     def grant_of(self, header: str) -> Grant:
@@ -180,13 +193,17 @@ class Guard:
         """Return the commands as they go into the log, with the token's name and the mark added to each idempotency id.
 
         The name keeps the ids of different tokens apart. All root tokens share one name. The mark is the request's
-        ``X-DKV-Mark``. Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+        ``X-DKV-Mark``, or that of its stamp. Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
 
         Every write passes through here, so from here on the request counts as submitted.
         """
+        is_first = not exchange.progress.is_submitted  # The claim of a lock is a second write of one request.
         exchange.progress.is_submitted = True
         name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
         header = exchange.headers.get(MARK)
+        if header is None and is_first and (stamp := exchange.stamp or self._stamp(exchange, commands, name)):
+            exchange.stamp = stamp
+            return stamp.on(commands, name)
         if header is not None and any([each.id for each in commands]):  # noqa: C419 - faster for a single command
             mark = self._mark_in(header)
             if self._takes_marks:
@@ -196,6 +213,35 @@ class Guard:
         if not name:
             return commands
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
+
+    def _stamp(self, exchange: Exchange, commands: Sequence[Command], name: str) -> Stamp | None:
+        """Return the stamp that came with the request, or a new one if the write may go to another node."""
+        if STAMP in exchange.headers:
+            stamp = parse_stamp(exchange.headers[STAMP])
+            if not self._takes_stamps:
+                self._refuse_early(features.TRANSIENT_IDS)
+            self._mark_in(str(stamp.mark))
+            return stamp
+        keys = self._store.keys
+        view = keys.view()
+        leads_all = not view.shards and view.leader is not None and view.leader.id == view.node
+        if leads_all or not self._takes_stamps or not self._is_forwardable(exchange):
+            return None
+        stamp = Stamp(os.urandom(ID_BYTES).hex(), keys.mark() or marks.EARLIEST)
+        if len(exchange.content or b"") > BATCH_BYTES_MAX // 2:
+            try:
+                validate_request(stamp.on(commands, name))
+            except TooLarge:  # A batch that just fits into an entry is sent once, without ids.
+                return None
+        return stamp
+
+    def _refuse_early(self, level: int) -> None:
+        self._store.keys.check_leader()
+        raise NoLeader(
+            f"This node's log has not come to feature level {level}, from which the request's mark is. Nothing was "
+            "done; ask again in a moment, or another node.",
+            retry_after_s=0.05,
+        )
 
     def _mark_in(self, header: str) -> int:
         if header == self._last_mark[0]:
@@ -209,12 +255,7 @@ class Guard:
         if mark != marks.EARLIEST and not self._takes_marks:
             # The request has a real mark, but this node has not applied the feature level for marks yet. Ignoring the
             # mark would be unsafe: the cluster could later forget the id, and not notice that a retry is too old.
-            self._store.keys.check_leader()
-            raise NoLeader(
-                f"This node's log has not come to feature level {features.MARKED_CALLS}, from which the request's mark "
-                "is. Nothing was done; ask again in a moment, or another node.",
-                retry_after_s=0.05,
-            )
+            self._refuse_early(features.MARKED_CALLS)
         if mark > (self._store.keys.mark() or 0) + MARK_AHEAD_MS_MAX:
             refusal = MarkExpired(
                 f"The mark {mark} is more than a year ahead of this cluster's log, so the node cannot judge it. This "

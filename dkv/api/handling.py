@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import re
 import secrets
 from collections.abc import Callable
@@ -18,7 +17,7 @@ from typing import Final
 
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import FORWARDED_BY, MARK, Exchange
+from dkv.api.exchange import FORWARDED_BY, Exchange
 from dkv.api.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.response import Response
 from dkv.errors import (
@@ -27,6 +26,7 @@ from dkv.errors import (
     Forbidden,
     InternalError,
     LeadershipLost,
+    MarkExpired,
     NoLeader,
     NotLeader,
     Outcome,
@@ -39,12 +39,6 @@ from dkv.kv.commands import BeyondCeiling
 from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant
 from dkv.runtime.logs import Complaints
-
-HOLD_S: Final = 0.25
-"""Until this age a refused write is served again. A handover takes a few commits. The store waits longer than this for
-a leader, so a node without a majority does not wait twice.
-"""
-HOLD_PAUSE_S: Final = 0.02
 
 _logger = logging.getLogger("dkv.api")
 
@@ -109,30 +103,31 @@ class Handling:
             self.drained.set()
 
     def forwards(self, exchange: Exchange, error: DkvError, node: str) -> bool:
-        """Whether to forward the request to the leader instead of redirecting the client. ``node`` is this node's name.
+        """Whether to forward the request after ``error`` instead of redirecting the client. ``node`` is this node."""
+        if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
+            return False
+        return exchange.progress.outcome_of(error) is Outcome.NOT_APPLIED and self.is_forwardable(exchange)
 
-        A request is forwarded at most once, so one that another node has forwarded gets a redirect. A web page's
+    def is_forwardable(self, exchange: Exchange) -> bool:
+        """Whether the request is forwarded if another node leads. Raises ``BadRequest``.
+
+        A request goes over one hop at most, so one that another node has forwarded gets a redirect. A web page's
         request is forwarded by default, because a browser follows a redirect with ``Origin: null``, which the leader
         would refuse.
         """
-        if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
-            return False
-        if exchange.header(FORWARDED_BY) is not None or exchange.progress.outcome_of(error) is Outcome.UNKNOWN:
+        if FORWARDED_BY in exchange.headers:
             return False
         if "forward" in exchange.parameters:
             return exchange.flag("forward")
         return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
 
-    def holds(self, exchange: Exchange) -> bool:
-        """Whether to serve a write again that a change of leader has refused, instead of telling the caller.
-
-        A caller that sends a mark repeats by itself, and is better served by a quick refusal. A node that forwards
-        holds the request itself.
-        """
-        if not exchange.progress.is_submitted or MARK in exchange.headers or FORWARDED_BY in exchange.headers:
+    def may_repeat(self, exchange: Exchange, error: DkvError) -> bool:
+        """Whether ``dkv.api.failover`` should consider another attempt after an error of this node."""
+        if exchange.repeats_itself:
             return False
-        until = min(exchange.started + HOLD_S, exchange.deadline(math.inf) - 2 * HOLD_PAUSE_S)
-        return self._clock.now() < until and not self.admission.draining
+        if exchange.stamp is not None and (isinstance(error, NotLeader | MarkExpired) or "replies" in error.details):
+            return True
+        return isinstance(error, NoLeader | LeadershipLost)
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:
         """Turn any exception into a response."""
@@ -196,10 +191,3 @@ class Handling:
             duration_s=round(now - exchange.started - exchange.waited_s, 4),
             request_id=exchange.request_id,
         )
-
-
-def lacks_leader(exchange: Exchange, error: DkvError) -> bool:
-    """Whether the whole request had no effect, and only for want of a leader."""
-    if not isinstance(error, NoLeader | LeadershipLost) or "replies" in error.details:
-        return False
-    return exchange.progress.outcome_of(error) is Outcome.NOT_APPLIED

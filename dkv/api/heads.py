@@ -36,6 +36,7 @@ from dkv.api.exchange import (
     MIN_INDEX,
     ORIGIN,
     REQUEST_ID,
+    STAMP,
     TIMEOUT,
 )
 from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method
@@ -77,6 +78,7 @@ _KEPT_HEADERS: Final = {
         MIN_INDEX,
         ORIGIN,
         REQUEST_ID,
+        STAMP,
         TIMEOUT,
     )
 }

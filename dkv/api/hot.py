@@ -11,20 +11,21 @@ be served in its group's queue is *taken back*: it has had no effect, and is ser
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
-from dkv.api.exchange import AUTHORIZATION, REQUEST_ID
+from dkv.api.exchange import AUTHORIZATION, REQUEST_ID, Exchange
 from dkv.api.guard import Guard, UnknownToken
-from dkv.api.handling import Handling, lacks_leader
+from dkv.api.handling import Handling
 from dkv.api.heads import Head
 from dkv.api.kv import KeyValueRoutes
 from dkv.api.pipeline import ALONE, LOG_READ, ROUND_READ, Pipeline, Pipelined, Way
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method, Plan, WatchPlan, WritePlan
 from dkv.api.response import Response
-from dkv.api.routes import Handler
 from dkv.api.watches import WatchRoutes
 from dkv.errors import Busy, Compacted, DkvError, LeadershipLost, Misdirected, NotLeader, Outcome, SlotMoved
 from dkv.protocol.levels import Level
+from dkv.protocol.progress import Progress
 from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import is_broken_invariant
 from dkv.runtime.counters import RouteMeter
@@ -122,7 +123,7 @@ class HotRoutes:
         store: Store,
         metrics: Metrics,
         clock: Clock,
-        route: Handler,
+        route: Callable[[Exchange, DkvError | None], Awaitable[Response]],
     ) -> None:
         """``route`` is the full path's handler, which finds a request's route and serves it."""
         self._route = route
@@ -150,7 +151,7 @@ class HotRoutes:
 
     def serve_again(self, exchange: HotExchange) -> bool:
         """Like ``serve``, for a request that has waited in the pipeline. Its timeout starts anew."""
-        exchange.started = self._clock.now()
+        exchange.started, exchange.progress = self._clock.now(), Progress()
         return self.serve(exchange)
 
     def serve(self, exchange: HotExchange) -> bool:
@@ -234,9 +235,9 @@ class HotRoutes:
         exchange.plan = plan = method.plan(exchange, exchange.content or b"")
         return plan
 
-    async def _serve_routed(self, exchange: HotExchange) -> None:
+    async def _serve_routed(self, exchange: HotExchange, failure: DkvError | None = None) -> None:
         try:
-            response = await self._route(exchange)
+            response = await self._route(exchange, failure)
         except Exception as error:
             response = self._handling.explain(exchange, error)
         del self._tasks[exchange]
@@ -274,8 +275,11 @@ class HotRoutes:
     def refuse(self, exchange: HotExchange, error: Exception) -> None:
         """Handle an error of the store or of ``answer``.
 
-        Reply with the error, or take the request back to serve it alone, or hand it to aiohttp to be held or forwarded.
+        Reply with the error, or take the request back to serve it alone, or let a task forward or repeat it.
         """
+        if isinstance(error, DkvError) and self._fails_over(exchange, error):
+            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange, error))
+            return
         self._leave(exchange)
         if isinstance(error, DkvError):
             if _may_succeed_alone(error) and exchange.head.shared_group and exchange.refusal is None:
@@ -284,7 +288,7 @@ class HotRoutes:
                 if _may_succeed_alone(error):
                     self._take_back(exchange, error)
                     return
-            elif self._forwards(exchange, error):
+            elif isinstance(error, Compacted | UnknownToken):  # The full path can ask other nodes, which may know more.
                 exchange.connection.hand_over(exchange)
                 return
         self._reply(exchange, self._handling.explain(exchange, error))
@@ -306,14 +310,14 @@ class HotRoutes:
         exchange.pipeline.take_back(exchange, refusal.with_traceback(None))
         exchange.connection.ended()
 
-    def _forwards(self, exchange: HotExchange, error: DkvError) -> bool:
-        if isinstance(error, Compacted | UnknownToken):  # The full path can ask other nodes, which may know more.
+    def _fails_over(self, exchange: HotExchange, error: DkvError) -> bool:
+        if exchange.way is not ALONE or (exchange.head.shared_group and exchange.refusal is None):
+            return False
+        if self._handling.may_repeat(exchange, error):
             return True
         try:
-            if lacks_leader(exchange, error):
-                return self._handling.holds(exchange)
             return self._handling.forwards(exchange, error, self._store.keys.view().node)
-        except DkvError:  # ``?forward`` is malformed, which the full path will report.
+        except DkvError:  # ``?forward`` is malformed, which the task will report.
             return True
 
     def _reply(self, exchange: HotExchange, response: Response) -> None:

@@ -226,15 +226,12 @@ class LockRoutes:
     async def _ask_or_renew(self, exchange: Exchange, name: str, id: str, ttl_ms: int, overlap: _Overlap) -> Response:
         token = exchange.integer("token")
         wait_s = exchange.may_wait_s = _wait_s(exchange)
-        deadline = exchange.deadline(self._timeout_s)
+        deadline = exchange.deadline(self._timeout_s + exchange.waited_s)
         command_id = exchange.header(IDEMPOTENCY_KEY) or ""
         if token is not None:
             if wait_s or "label" in exchange.parameters:
                 raise BadRequest("token renews a lock that you hold; wait and label are only for asking for one.")
             return await self._renew(exchange, locks.renew_lock(name, id, ttl_ms, token, command_id), deadline)
-        until = exchange.started + wait_s
-        if exchange.header(TIMEOUT) is not None:
-            until = min(until, deadline - REPLY_MARGIN_S)
         queue_ms = int((wait_s + PLACE_S) * 1000) if wait_s else 0
         label = exchange.parameters.get("label", "")
         command = locks.lock(name, id, ttl_ms, label=label, wait_ms=queue_ms, command_id=command_id)
@@ -243,6 +240,9 @@ class LockRoutes:
         submitted_at = self._clock.now()
         await self._write(exchange, command, deadline)
         exchange.progress.took_effect("The lock, or a place in its queue, may be yours; ask again under the same id.")
+        until = _arrived_at(exchange) + wait_s
+        if exchange.header(TIMEOUT) is not None:
+            until = min(until, deadline - REPLY_MARGIN_S)
         lock = await self._awaited(exchange, name, id, until)
         if not exchange.waited_s and not self._store.keys.locks().left_ms(lock) <= locks.UNCLAIMED_MS < ttl_ms:
             return self._held(exchange, name, lock, submitted_at)
@@ -330,7 +330,7 @@ class LockRoutes:
     def _held(self, exchange: Exchange, name: str, lock: Lock, submitted_at: float) -> Response:
         """Reply that the client holds the lock. The request's last entry was submitted at ``submitted_at``."""
         left_ms, now = self._store.keys.locks().left_ms(lock), self._clock.now()
-        ttl_s, waited_s = promise(left_ms, arrived_at=exchange.started, submitted_at=submitted_at, now=now)
+        ttl_s, waited_s = promise(left_ms, arrived_at=_arrived_at(exchange), submitted_at=submitted_at, now=now)
         return self._envelope.reply(exchange, encode(HeldReply(name, lock.token, ttl_s, waited_s)))
 
     def _locked(self, name: str, lock: Lock | None, id: str) -> Locked:
@@ -349,6 +349,11 @@ class LockRoutes:
         details: dict[str, Any] = {"holder": holder, "waiting": len(lock.waiting), "place": place}
         error.details.update(details)
         return error
+
+
+def _arrived_at(exchange: Exchange) -> float:
+    """When the request reached the cluster, or a little later. Another node may have had it through an election."""
+    return exchange.started - (0.0 if exchange.stamp is None else exchange.stamp.age_s)
 
 
 def _lost(name: str, token: int) -> LockLost:

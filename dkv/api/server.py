@@ -27,7 +27,6 @@ from dkv.api.cors import Cors, is_preflight
 from dkv.api.docs_page import DocsRoutes
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import (
-    FORWARDED_BY,
     HOST,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -38,9 +37,10 @@ from dkv.api.exchange import (
     Exchange,
     StreamedExchange,
 )
-from dkv.api.forwarding import Forwarder, is_from_former_leader
+from dkv.api.failover import Failover
+from dkv.api.forwarding import Forwarder
 from dkv.api.guard import Guard, Policy
-from dkv.api.handling import HOLD_PAUSE_S, Handling, OnFollower, lacks_leader
+from dkv.api.handling import Handling, OnFollower
 from dkv.api.heads import HOST_BYTES
 from dkv.api.hot import HotRoutes
 from dkv.api.https import Https
@@ -52,7 +52,7 @@ from dkv.api.operations import Operations
 from dkv.api.peer_calls import Egress
 from dkv.api.plans import COMMAND_TARGET
 from dkv.api.response import TEXT, Response, StreamedResponse
-from dkv.api.routes import Handler, Need, Resource, Route, Routes
+from dkv.api.routes import Need, Resource, Route, Routes
 from dkv.api.scans import ScanRoutes
 from dkv.api.shards import ShardRoutes
 from dkv.api.tokens import TokenRoutes
@@ -64,7 +64,6 @@ from dkv.errors import (
     Busy,
     DkvError,
     MethodNotAllowed,
-    NotLeader,
     StartupError,
     TooLarge,
     Unimplemented,
@@ -74,7 +73,6 @@ from dkv.kv.settings import value_bytes_max
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock, MonotonicClock
 from dkv.runtime.metrics import Metrics
-from dkv.store.contract import HeldElsewhere
 from dkv.store.store import Store
 from dkv.watch.feed import Feed
 from dkv.watch.waits import KeyWaits
@@ -179,7 +177,6 @@ class ApiServer:
         self._store = store
         self._operations = operations
         self._https = None if certificates is None else Https(certificates, self._clock)
-        guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
         self._envelope = Envelope(store)
         self._cors = Cors(cors_origins, allowed_hosts)
         self._handling = Handling(
@@ -194,6 +191,9 @@ class ApiServer:
         )
         self._admission = self._handling.admission
         self._forwarder = Forwarder(self._clock, egress or Egress())
+        self._failover = Failover(store, self._handling, self._forwarder, self._limits, self._clock)
+        has_tls, is_forwardable = certificates is not None, self._handling.is_forwardable
+        guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=has_tls, is_forwardable=is_forwardable)
         self._kv = KeyValueRoutes(store, guard, self._envelope, self._limits)
         self._locks = LockRoutes(store, guard, self._envelope, self._limits, self._admission, self._clock)
         forwards = on_follower is OnFollower.FORWARD
@@ -314,8 +314,14 @@ class ApiServer:
             response = self._handling.explain(exchange, error)
         return AiohttpResponse(self._handling.finish(exchange, response), self._limits.write_timeout_s)
 
-    async def _serve(self, exchange: Exchange) -> Response:
+    async def _serve(self, exchange: Exchange, failure: DkvError | None = None) -> Response:
+        """Serve a request. One with a ``failure`` was admitted by the lane, whose attempt has ended so."""
         route = self._routes.find(exchange)
+        if failure is not None:
+            try:
+                return await self._failover.serve(exchange, route.handlers[exchange.method], failure)
+            finally:
+                self._handling.leave(exchange)
         exchange.meter = route.meter
         self._handling.screen(exchange)
         handler = route.handlers.get(exchange.method)
@@ -332,8 +338,9 @@ class ApiServer:
         self._admission.enter()
         try:
             await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
-            serve = self._through_handovers if route.need is Need.TOKEN else self._lead_or_forward
-            return await serve(exchange, route, handler)
+            if route.need is Need.TOKEN:
+                return await self._failover.serve(exchange, handler)
+            return await self._failover.serve_once(exchange, handler, self._limits.admin_timeout_s)
         finally:
             self._handling.leave(exchange)
 
@@ -344,36 +351,6 @@ class ApiServer:
         raise MethodNotAllowed(
             f"This node does not serve web pages of {origin!r}; one that is started with --cors-origin {origin} does."
         )
-
-    async def _through_handovers(self, exchange: Exchange, route: Route, handler: Handler) -> Response:
-        """Serve the request, and again while ``Handling.holds`` it. Only an attempt without any effect is repeated."""
-        target, parameters = exchange.target, exchange.parameters
-        while True:
-            try:
-                response = await self._lead_or_forward(exchange, route, handler)
-                if not (is_from_former_leader(response) and self._handling.holds(exchange)):
-                    return response
-            except DkvError as error:
-                if not (lacks_leader(exchange, error) and self._handling.holds(exchange)):
-                    raise
-            exchange.target, exchange.parameters = target, parameters  # Undo ``name_cas``.
-            await asyncio.sleep(HOLD_PAUSE_S)
-
-    async def _lead_or_forward(self, exchange: Exchange, route: Route, handler: Handler) -> Response:
-        try:
-            return await handler(exchange)
-        except NotLeader as error:
-            node = self._store.keys.view().node
-            if error.leader is None or not self._handling.forwards(exchange, error, node):
-                raise
-            timeout_s = self._limits.request_timeout_s if route.need is Need.TOKEN else self._limits.admin_timeout_s
-            deadline = exchange.deadline(timeout_s + exchange.may_wait_s)
-            return await self._forwarder.forward(exchange, error.leader, node, deadline)
-        except HeldElsewhere as error:  # A load balancer may send each page of a scan to another node.
-            if FORWARDED_BY in exchange.headers or ("forward" in exchange.parameters and not exchange.flag("forward")):
-                raise
-            deadline = exchange.deadline(self._limits.request_timeout_s)
-            return await self._forwarder.forward(exchange, error.holder, self._store.keys.view().node, deadline)
 
     # Refused connections and malformed requests
 

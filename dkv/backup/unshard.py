@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from dkv.kv import blocks, id_runs
 from dkv.kv.commands import FINGERPRINT_BYTES, SYSTEM_PREFIX, Batch, Id, Row, encode_batch
 from dkv.kv.digest import DIGEST_BYTES, digest_hex, hash_part, number
-from dkv.kv.idempotency import IDS_MAX, encode_group, hash_horizon, weight_of
+from dkv.kv.idempotency import IDS_MAX, encode_group, has_transient_ids, hash_horizon, weight_of
 from dkv.kv.rows import Rows
 from dkv.kv.sharded import votes
 from dkv.kv.sharded.entries import (
@@ -274,6 +274,8 @@ class Merge:
         is_home, shift_ms = replica.machine is self._home, self._home.clock_ms - replica.machine.clock_ms
         slots = {slot for slot, sources in enumerate(self._sources) if is_home or replica in sources}
         for group in map(_decode_ids, reversed(groups)):
+            if has_transient_ids(group):  # No node of the restored cluster has made them.
+                continue
             answers = [each for each in group.answers if slots.issuperset(each.fingerprint[FINGERPRINT_BYTES:])]
             run = group.run and id_runs.in_slots(group.run, slots)
             yield Group(group.index, group.time_ms + shift_ms, answers, group.mark, run)

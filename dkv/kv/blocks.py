@@ -23,6 +23,7 @@ from dkv.kv.structs import BLOCK_ITEMS as BLOCK_ITEMS
 from dkv.kv.structs import BadBlocks as BadBlocks
 from dkv.kv.structs import HistoryBlock as HistoryBlock
 from dkv.kv.structs import HorizonBlock as HorizonBlock
+from dkv.kv.structs import TransientHorizonBlock
 
 FORMAT = 4
 """The format from feature level 2 on (``features``). Rows may hold bytes and the revision at which their key was
@@ -83,7 +84,18 @@ class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unk
     locks: list[tuple[str, Lock]]
 
 
-Block = Meta | ShardBlock | DeletionsBlock | RowsBlock | IdsBlock | HorizonBlock | LocksBlock | HistoryBlock | End
+Block = (
+    Meta
+    | ShardBlock
+    | DeletionsBlock
+    | RowsBlock
+    | IdsBlock
+    | HorizonBlock
+    | TransientHorizonBlock
+    | LocksBlock
+    | HistoryBlock
+    | End
+)
 
 
 def format_at(feature_level: int) -> int:
@@ -121,7 +133,7 @@ def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
 
 def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes]:
     """Encode the idempotency table as blocks."""
-    if horizon.floor:
+    if horizon.is_saved:
         yield encode(horizon)
     block: list[bytes] = []
     size = 0

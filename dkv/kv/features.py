@@ -20,7 +20,7 @@ has read the row before it.
   (``dkv.raft.slowness``), also while the cluster is at a lower level.
 - Level 7: a get may have an idempotency id, so that a repeated batch does not read again; asking again for a lock
   never shortens it (``locks``); increments, and sets that keep the time to live. Groups count keys and list folders for
-  each other.
+  each other. A node gives the writes that it forwards transient ids (``idempotency``).
 
 Only the home group (group 1) stores the level. A request for another group is checked against home's level, by the node
 that takes it from the client.
@@ -54,6 +54,7 @@ SLOWNESS_NOTICES: Final = 6
 REMEMBERED_READS: Final = 7
 LASTING_GRANTS: Final = 7
 COUNTS_AND_FOLDERS: Final = 7
+TRANSIENT_IDS: Final = 7
 LATEST: Final = FEATURE_LEVEL
 """This version supports this level and all below it."""
 

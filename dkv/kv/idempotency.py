@@ -19,6 +19,9 @@ greatest mark of any forgotten group. Invariant: an attempt whose id is not foun
 floor. Had an earlier attempt run and been forgotten, the floor would have reached that mark. This argument needs no
 clock: marks only have to grow, so that new calls are above the floor (``log_clock.MarkClock``).
 
+Transient ids. A node that forwards a write gives it an id with the name ``TRANSIENT``, and needs that id only until the
+request's deadline. These ids have a queue, a capacity and a floor of their own, so they never displace a caller's id.
+
 The constants below decide what an entry does, so all nodes must agree on them. Changing one needs a feature level.
 """
 
@@ -28,7 +31,8 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator
 from hashlib import blake2b
-from itertools import islice
+from heapq import merge
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
@@ -36,7 +40,7 @@ import msgspec
 from dkv.kv import id_runs
 from dkv.kv.commands import FINGERPRINT_BYTES, NO_MARK, Code, Command, Id, MarkedId, Result
 from dkv.kv.digest import hash_part
-from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run
+from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run, TransientHorizonBlock
 
 IDS_MAX = 200_000
 """The table's capacity in units of *weight*, where a single id weighs 1 (see ``weight_of``). That is some 60 MB, and
@@ -50,6 +54,15 @@ million ids of large batches, in less memory than ``IDS_MAX`` single ids take.
 
 ID_AGE_MS_MAX = 10 * 60_000
 """Ids are forgotten at this age, which is longer than any client keeps retrying."""
+
+TRANSIENT: Final = ""
+"""Stands in a transient id where other ids have a token's name, which is never empty. Used from feature level 7 on."""
+
+TRANSIENT_SHARE: Final = 4
+TRANSIENT_AGE_MS_MAX: Final = 70_000
+"""Transient ids get room for a quarter of ``IDS_MAX`` more, which is over ten seconds of forwarded writes. They are
+forgotten at an age above the longest deadline of a request.
+"""
 
 GROUP_IDS_MAX = 64
 """The most single ids in a group. It limits the cost of finding a repeated id to about 15 µs. A run never weighs more
@@ -97,7 +110,65 @@ def weight_of(singles: int, data: bytes) -> int:
 
 def hash_horizon(horizon: HorizonBlock) -> int:
     """Return what the horizon (the table's record of what it has forgotten) adds to the state's digest."""
-    return hash_part(_encode(horizon)) if horizon.floor else 0
+    return hash_part(_encode(horizon)) if horizon.is_saved else 0
+
+
+def is_transient(id: Id) -> bool:
+    """Whether a node made this id, or this block of ids."""
+    return not isinstance(id, str) and id[0] == TRANSIENT
+
+
+def has_transient_ids(group: Group) -> bool:
+    """Whether the group's ids are transient. No group has both kinds."""
+    return is_transient(group.answers[0].id if group.run is None else group.run.block)
+
+
+class _Queue:
+    """Encoded groups, oldest first. ``floor`` is the greatest mark of those that were dropped."""
+
+    __slots__ = ("_first", "_oldest", "floor", "segments", "weight")
+
+    def __init__(self) -> None:
+        self.segments: deque[list[bytes]] = deque()
+        self.weight = self.floor = 0
+        self._first = 0
+        """The position of the oldest group in the first segment."""
+        self._oldest: GroupIds | None = None
+
+    def append(self, data: bytes, singles: int) -> None:
+        if not self.segments or len(self.segments[-1]) == SEGMENT_GROUPS:
+            self.segments.append([])
+        self.segments[-1].append(data)
+        self.weight += weight_of(singles, data)
+
+    def oldest(self) -> GroupIds:
+        """The oldest group, which is decoded only once."""
+        if self._oldest is None:
+            self._oldest = _decode_ids(self.segments[0][self._first])
+        return self._oldest
+
+    def drop_oldest(self) -> bytes:
+        oldest, segment = self.oldest(), self.segments[0]
+        data = segment[self._first]
+        self.weight -= weight_of(len(oldest.answers), data)
+        self.floor = max(self.floor, oldest.mark)
+        self._oldest = None
+        self._first += 1
+        if self._first == len(segment):
+            self.segments.popleft()
+            self._first = 0
+        return data
+
+    def groups(self) -> Iterator[bytes]:
+        segments = list(self.segments)
+        return _walk(segments, self._first, len(segments[-1]) if segments else 0)
+
+    def groups_after(self, index: int) -> Iterator[tuple[Group, int]]:
+        segments = list(self.segments)
+        for number in range(bisect_right(segments, index, key=lambda each: _index_of(each[-1])), len(segments)):
+            segment = segments[number]
+            for data in segment[bisect_right(segment, index, 0 if number else self._first, key=_index_of) :]:
+                yield _decode(data), len(data)
 
 
 class IdempotencyTable:
@@ -109,21 +180,19 @@ class IdempotencyTable:
 
     __slots__ = (
         "_cached",
-        "_first",
+        "_callers",
         "_fresh",
         "_fresh_mark",
         "_fresh_runs",
         "_groups",
+        "_has_fresh_transient",
         "_ids_in_runs",
         "_inherited_ms",
         "_may_pack",
-        "_oldest",
         "_runs",
         "_scopes",
-        "_segments",
-        "_weight",
+        "_transient",
         "digest",
-        "floor",
         "newest_mark",
         "size_bytes",
     )
@@ -136,22 +205,17 @@ class IdempotencyTable:
         block and its encoded group.
         """
         self._ids_in_runs = 0
-        self._weight = 0
         self.size_bytes = 0
         """The encoded size of all groups, as in a checkpoint."""
-        self.floor = 0
         self.newest_mark = 0
         """The greatest mark that the table has ever held."""
         self._inherited_ms = 0
-        self._segments: deque[list[bytes]] = deque()
-        self._first = 0
-        """The position of the oldest group in the first segment."""
-        self._oldest: GroupIds | None = None
-        """The oldest group, decoded once. None if it is not decoded yet, or if there is none."""
+        self._callers, self._transient = _Queue(), _Queue()
         self._fresh: dict[Id, Answer] = {}
         """The answers of the entry that is being applied."""
         self._fresh_runs: list[Run] = []
         self._fresh_mark = 0
+        self._has_fresh_transient = False
         self._may_pack = False
         """Whether the current entry has a ``MarkedId``, which proves that all nodes can read runs."""
         self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
@@ -166,16 +230,35 @@ class IdempotencyTable:
         return len(self._groups) + self._ids_in_runs
 
     @property
+    def floor(self) -> int:
+        """The floor of callers' ids."""
+        return self._callers.floor
+
+    @property
+    def transient_floor(self) -> int:
+        return self._transient.floor
+
+    @property
+    def highest_floor(self) -> int:
+        """A new call's mark has to be above this, whoever made its id."""
+        return max(self._callers.floor, self._transient.floor)
+
+    @property
     def horizon(self) -> HorizonBlock:
+        if self._transient.floor:
+            return TransientHorizonBlock(self.floor, self._inherited_ms, self._transient.floor)
         return HorizonBlock(self.floor, self._inherited_ms)
 
-    def has_expired(self, mark: int) -> bool:
-        """Whether an id that came with this mark may have been forgotten."""
-        return NO_MARK < mark <= self.floor
+    def _queue_of(self, id: Id) -> _Queue:
+        return self._transient if is_transient(id) else self._callers
 
-    def refusal(self, clock_ms: int) -> Result:
+    def has_expired(self, id: Id, mark: int) -> bool:
+        """Whether this id, which came with this mark, may have been forgotten."""
+        return NO_MARK < mark <= self._queue_of(id).floor
+
+    def refusal(self, id: Id, clock_ms: int) -> Result:
         """The result of a command whose id is not found and whose mark has expired."""
-        return Result(Code.MARK_EXPIRED, self.floor, False, self.reach_ms(clock_ms))
+        return Result(Code.MARK_EXPIRED, self._queue_of(id).floor, False, self.reach_ms(clock_ms))
 
     def reach_ms(self, clock_ms: int) -> int:
         """Return a number of milliseconds such that no id younger than that has been forgotten.
@@ -184,8 +267,8 @@ class IdempotencyTable:
         less if the table is full, or if slots have arrived from a Raft group that had forgotten younger ids.
         """
         reach_ms = ID_AGE_MS_MAX
-        if self._weight + GROUP_IDS_MAX > IDS_MAX:
-            reach_ms = clock_ms - _decode_ids(self._segments[0][self._first]).time_ms if self._segments else 0
+        if self._callers.weight + GROUP_IDS_MAX > IDS_MAX:
+            reach_ms = clock_ms - self._callers.oldest().time_ms if self._callers.segments else 0
         return min(reach_ms, clock_ms - self._inherited_ms) if self._inherited_ms else reach_ms
 
     def note(self, id: Id | MarkedId) -> Id:
@@ -207,7 +290,7 @@ class IdempotencyTable:
         form (with or without a token's name) is returned only if its fingerprint matches.
         """
         answer = self.find(id)
-        if answer is not None or (isinstance(id, str) and not self._scopes):
+        if answer is not None or (isinstance(id, str) and not self._scopes) or is_transient(id):
             return answer
         others: list[Id] = [(name, id) for name in sorted(self._scopes)] if isinstance(id, str) else [id[1]]
         for other in others:
@@ -241,7 +324,9 @@ class IdempotencyTable:
         id = answer.id
         assert id not in self._groups, f"id {id!r} is recorded twice"
         self._fresh[id] = answer
-        self._count(id, 1)
+        if not isinstance(id, str):
+            self._has_fresh_transient |= id[0] == TRANSIENT
+            self._count(id, 1)
 
     def inherit(self, runs: list[Run], floor: int, newest_mark: int, forgotten_ms: int) -> None:
         """Take over ids from another Raft group's table, when slots (hash classes of keys) move here from that group.
@@ -258,9 +343,13 @@ class IdempotencyTable:
         if floor:
             self.restore_horizon(HorizonBlock(max(self.floor, floor), max(self._inherited_ms, forgotten_ms)))
 
+    def inherit_transient_floor(self, floor: int) -> None:
+        self._transient.floor = max(self._transient.floor, floor)
+        self.newest_mark = max(self.newest_mark, floor)
+
     def _count(self, id: Id, change: int) -> None:
         """Add ``change`` to the count in ``_scopes``, if the id or block has a token's name."""
-        if not isinstance(id, str) and (count := self._scopes.pop(id[0], 0) + change):
+        if not isinstance(id, str) and id[0] != TRANSIENT and (count := self._scopes.pop(id[0], 0) + change):
             self._scopes[id[0]] = count
 
     def close(self, index: int, clock_ms: int) -> None:
@@ -268,18 +357,26 @@ class IdempotencyTable:
         if self._may_pack and len(self._fresh) >= id_runs.RUN_IDS_MIN:
             self._pack()
         mark = self._fresh_mark
+        if self._has_fresh_transient:
+            self._has_fresh_transient = False
+            self._store({id: self._fresh.pop(id) for id in list(self._fresh) if is_transient(id)}, index, clock_ms)
         if self._fresh:
-            ids, answers = list(self._fresh), list(self._fresh.values())
-            for start in range(0, len(ids), GROUP_IDS_MAX):
-                end = start + GROUP_IDS_MAX
-                self._append(encode_group(Group(index, clock_ms, answers[start:end], mark)), ids[start:end], None, mark)
+            self._store(self._fresh, index, clock_ms)
             self._fresh = {}
         if self._fresh_runs:
             for run in self._fresh_runs:
                 self._append(encode_group(Group(index, clock_ms, [], mark, run)), [], run, mark)
             self._fresh_runs = []
         self._fresh_mark, self._may_pack = 0, False
-        self._forget(clock_ms)
+        self._forget(self._callers, IDS_MAX, clock_ms - ID_AGE_MS_MAX)
+        if self._transient.weight:
+            self._forget(self._transient, IDS_MAX // TRANSIENT_SHARE, clock_ms - TRANSIENT_AGE_MS_MAX)
+
+    def _store(self, singles: dict[Id, Answer], index: int, clock_ms: int) -> None:
+        ids, answers, mark = list(singles), list(singles.values()), self._fresh_mark
+        for start in range(0, len(ids), GROUP_IDS_MAX):
+            end = start + GROUP_IDS_MAX
+            self._append(encode_group(Group(index, clock_ms, answers[start:end], mark)), ids[start:end], None, mark)
 
     def _pack(self) -> None:
         singles, runs = id_runs.pack(self._fresh)
@@ -290,9 +387,7 @@ class IdempotencyTable:
             self._fresh_runs += runs
 
     def _append(self, data: bytes, ids: list[Id], run: Run | None, mark: int) -> None:
-        if not self._segments or len(self._segments[-1]) == SEGMENT_GROUPS:
-            self._segments.append([])
-        self._segments[-1].append(data)
+        self._queue_of(ids[0] if run is None else run.block).append(data, len(ids))
         groups = self._groups
         for id in ids:
             groups[id] = data
@@ -300,29 +395,23 @@ class IdempotencyTable:
             self._runs.setdefault(run.block, []).append((run.places, data))
             self._ids_in_runs += len(run.places)
             self._count(run.block, 1)
-        self._weight += weight_of(len(ids), data)
         self.size_bytes += len(data)
         self.newest_mark = max(self.newest_mark, mark)
         self.digest += hash_part(data)
 
-    def _forget(self, clock_ms: int) -> None:
+    def _forget(self, queue: _Queue, weight_max: int, aged_ms: int) -> None:
         aged = 0
-        while self._segments:
-            if self._oldest is None:
-                self._oldest = _decode_ids(self._segments[0][self._first])
-            if self._weight <= IDS_MAX:
+        while queue.segments:
+            if queue.weight <= weight_max:
                 aged += 1
-                if aged > AGED_GROUPS_MAX or self._oldest.time_ms + ID_AGE_MS_MAX > clock_ms:
+                if aged > AGED_GROUPS_MAX or queue.oldest().time_ms > aged_ms:
                     return
-            self._forget_oldest(self._oldest)
+            self._forget_oldest(queue)
 
-    def _forget_oldest(self, oldest: GroupIds) -> None:
-        segment = self._segments[0]
-        data = segment[self._first]
+    def _forget_oldest(self, queue: _Queue) -> None:
+        oldest, data = queue.oldest(), queue.drop_oldest()
         self.digest -= hash_part(data)
-        self._weight -= weight_of(len(oldest.answers), data)
         self.size_bytes -= len(data)
-        self.floor = max(self.floor, oldest.mark)
         groups = self._groups
         for answer in oldest.answers:
             id = answer.id
@@ -330,11 +419,6 @@ class IdempotencyTable:
             self._count(id, -1)
         if oldest.run is not None:
             self._forget_run(oldest.run)
-        self._oldest = None
-        self._first += 1
-        if self._first == len(segment):
-            self._segments.popleft()
-            self._first = 0
 
     def _forget_run(self, run: Run) -> None:
         later = self._runs.pop(run.block)[1:]
@@ -349,20 +433,15 @@ class IdempotencyTable:
         return self.newest_mark > 0 or self._ids_in_runs > 0
 
     def groups(self) -> Iterator[bytes]:
-        """All groups as of this call, oldest first. The table may change while they are read."""
-        segments, first = list(self._segments), self._first
-        last_length = len(segments[-1]) if segments else 0
-        return _walk(segments, first, last_length)
+        """All groups as of this call, each kind oldest first. The table may change while they are read."""
+        return chain(self._callers.groups(), self._transient.groups())
 
     def groups_after(self, index: int) -> Iterator[tuple[Group, int]]:
         """Yield each group of the entries after ``index``, with its encoded size. The table must not change
         meanwhile.
         """
-        segments = list(self._segments)
-        for number in range(bisect_right(segments, index, key=lambda each: _index_of(each[-1])), len(segments)):
-            segment = segments[number]
-            for data in segment[bisect_right(segment, index, 0 if number else self._first, key=_index_of) :]:
-                yield _decode(data), len(data)
+        both = (self._callers.groups_after(index), self._transient.groups_after(index))
+        return iter(merge(*both, key=lambda each: each[0].index))
 
     def restore(self, groups: list[bytes]) -> None:
         """Append encoded groups from a checkpoint. Raises ``commands.UNREADABLE`` for malformed bytes."""
@@ -374,14 +453,17 @@ class IdempotencyTable:
                 self._count(id, 1)
 
     def restore_horizon(self, horizon: HorizonBlock) -> None:
-        self.floor, self._inherited_ms = horizon.floor, horizon.inherited_ms
+        self._callers.floor, self._inherited_ms = horizon.floor, horizon.inherited_ms
         self.newest_mark = max(self.newest_mark, horizon.floor)
+        if isinstance(horizon, TransientHorizonBlock):
+            self.inherit_transient_floor(horizon.transient_floor)
 
     def retire(self, step: int) -> Iterator[None]:
         """Drop everything, yielding after each ``step`` ids."""
-        while self._segments:
-            self._segments.popleft()
-            yield
+        for queue in (self._callers, self._transient):
+            while queue.segments:
+                queue.segments.popleft()
+                yield
         while self._groups:
             for _ in range(min(step, len(self._groups))):
                 self._groups.popitem()

@@ -246,8 +246,8 @@ class KeyValue:
         if self.shard is not None:  # ``votes.slotted_fingerprint``, inlined.
             what += _SLOT_BYTES[slot_of(key) if op is _SET else anchor_slot(command)]
         answer = self._answered.recall(command_id, what)
-        if answer is None and self._answered.has_expired(mark):
-            return self._answered.refusal(self.clock_ms)
+        if answer is None and self._answered.has_expired(command_id, mark):
+            return self._answered.refusal(command_id, self.clock_ms)
         if answer is None and op is _SET and cas == ANY_REVISION and not ttl_ms and not self._rows.deletions:
             # Every plain set of dkv's clients comes here, and the general path would double the cost of its id.
             created, replaced = self._set_results
@@ -387,7 +387,7 @@ class KeyValue:
         forgotten.
         """
         id = command.id
-        if isinstance(id, MarkedId) and self._answered.has_expired(id.mark):
+        if isinstance(id, MarkedId) and self._answered.has_expired(id.id, id.mark):
             return True
         return self._answered.recall(unmarked(id), fingerprint(command)) is not None
 

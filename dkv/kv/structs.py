@@ -105,6 +105,16 @@ class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9
     floor: int = 0
     inherited_ms: int = 0
 
+    @property
+    def is_saved(self) -> bool:
+        return self.floor > 0 or isinstance(self, TransientHorizonBlock)
+
+
+class TransientHorizonBlock(HorizonBlock, frozen=True, tag=10):
+    """The horizon of a table that has forgotten transient ids, the greatest of whose marks is ``transient_floor``."""
+
+    transient_floor: int = 0
+
 
 class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A piece of a history: the entries after ``after`` up to ``until``, laid out as in a ``history.Segment``."""

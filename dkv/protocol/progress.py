@@ -22,6 +22,11 @@ _NO_EFFECT: Final = re.compile(r"(?: Nothing was |; nothing was |; it was not ap
 """The end of a message, from where it says that its step had no effect."""
 
 
+def without_denial(message: str) -> str:
+    """Return an error's message without its claim that nothing was done."""
+    return f"{_NO_EFFECT.sub('', message).rstrip('.')}."
+
+
 class Progress:
     """The progress of one request. ``is_submitted`` is set before anything is done that may take effect."""
 
@@ -48,7 +53,7 @@ class Progress:
             return error
         kind = LeadershipLost if isinstance(error, NotLeader) else type(error)  # A redirect says that nothing was done.
         return kind(
-            f"{_NO_EFFECT.sub('', error.message).rstrip('.')}. {self._effect}",
+            f"{without_denial(error.message)} {self._effect}",
             outcome=Outcome.UNKNOWN,
             leader=error.leader,
             retry_after_s=error.retry_after_s,

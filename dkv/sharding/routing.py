@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
+from dkv.cluster.leader_changes import LeaderChanges
 from dkv.directory import Directory, name_in
 from dkv.errors import DkvError, LeadershipLost, NoLeader, NotLeader, Outcome, ShuttingDown, Timeout
 from dkv.kv.sharded.entries import Phase
@@ -40,6 +41,11 @@ class GroupRequest(Request, frozen=True):
 
     group: GroupId
 
+    @property
+    def may_be_abandoned(self) -> bool:
+        """Whether to give up on a leader that was replaced, because the request's sender can find out the outcome."""
+        return False
+
 
 class HasFrozen(GroupRequest, frozen=True):
     """Asks the source group of the move numbered ``epoch`` whether it has given up the slots."""
@@ -64,6 +70,7 @@ class Routing:
         self.on_table: list[Callable[[], None]] = []
         self._frozen_epoch = self._repairs_of_removed = 0
         self._guesses: dict[GroupId, NodeId] = {}
+        self._leader_changes = LeaderChanges(self.leader_name)
         rpc.serve(HasFrozen, self._has_frozen)
 
     def follow(self) -> None:
@@ -160,6 +167,10 @@ class Routing:
         local = self.serving(group)
         return local.replica.leader if local else self._guesses.get(group) or self.table.groups[group].leader
 
+    def leader_name(self, group: GroupId) -> str | None:
+        leader = self.leader(group) if group in self.table.groups else None
+        return None if leader is None else name_in(leader)
+
     async def ask(
         self, request: GroupRequest, answer: type[T], deadline: float, *, repeats: bool = False, nearby: bool = False
     ) -> T:
@@ -178,7 +189,10 @@ class Routing:
                 node = hosts[attempt % len(hosts)]
             try:
                 until = min(deadline, self.clock.now() + ATTEMPT_S) if repeats else deadline
-                return await self.rpc.ask(node, request, answer, until)
+                asked = self.rpc.ask(node, request, answer, until)
+                if node != self.me and node == self.leader(group) and (repeats or request.may_be_abandoned):
+                    return await self._leader_changes.while_leading(group, name_in(node), asked)
+                return await asked
             except (NotLeader, NoLeader, ShuttingDown, LeadershipLost, Timeout) as error:
                 is_late = isinstance(error, Timeout)
                 if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):

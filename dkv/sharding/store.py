@@ -144,11 +144,17 @@ class ShardedStore:
 
     def mark(self, floor: int = 0) -> int:
         tables = [local.replica.machine.ids for local in self._routing.local.values()]
-        floor = max(floor, *[table.floor for table in tables])
+        floor = max(floor, *[table.highest_floor for table in tables])
         return self._home.store.mark_above(floor, max([table.newest_mark for table in tables]))
 
     def check_leader(self) -> None:
         self._home.store.check_leader()
+
+    def leader_of(self, group: GroupId) -> str | None:
+        return self._routing.leader_name(group)
+
+    def expects_leader(self) -> bool:
+        return self._home.store.expects_leader()
 
     def view(self) -> View:
         view = self._home.store.view()
@@ -374,7 +380,9 @@ class ShardedStore:
             and (hint := routing.directory.hint(node))
         ):
             text = f"This node is not the leader of group {group}; {hint.id} at {hint.rest} is. Nothing was changed."
-            raise NotLeader(text, leader=hint)
+            redirect = NotLeader(text, leader=hint)
+            redirect.group = group
+            raise redirect
 
 
 def _slots_of(commands: Sequence[Command]) -> list[int]:

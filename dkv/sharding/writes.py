@@ -26,11 +26,19 @@ class Write(GroupRequest, frozen=True):
 
     commands: Sequence[Command]
 
+    @property
+    def may_be_abandoned(self) -> bool:
+        return bool(self.commands[0].id)
+
 
 class TakeStep(GroupRequest, frozen=True):
     """Asks a group's leader to apply a step of a transaction or a move."""
 
     step: Step
+
+    @property
+    def may_be_abandoned(self) -> bool:
+        return True
 
 
 class Writes:

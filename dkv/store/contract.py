@@ -222,6 +222,14 @@ class Keys(Protocol):
         """Raise ``NotLeader`` if every write would be redirected at this moment."""
         ...
 
+    def leader_of(self, group: GroupId) -> str | None:
+        """The name of the group's leader, as far as this node knows."""
+        ...
+
+    def expects_leader(self) -> bool:
+        """Whether this node has a leader, or is likely to have one in a moment."""
+        ...
+
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> Queue | None:
         """Return the store at this node that would take these commands into its log at once.
 

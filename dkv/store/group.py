@@ -208,7 +208,7 @@ class GroupStore:
 
     def mark(self, floor: int = 0) -> int:
         ids = self._replica.machine.ids
-        return self.mark_above(max(floor, ids.floor), ids.newest_mark)
+        return self.mark_above(max(floor, ids.highest_floor), ids.newest_mark)
 
     def mark_above(self, floor: int, newest: int) -> int:
         """Return the mark for a new call (see ``Keys.mark``). Only the home group's store gives out marks.
@@ -248,6 +248,13 @@ class GroupStore:
         """Raise ``NotLeader`` if every write would be redirected at this moment."""
         if not self._replica.is_leader and self._knows_leader():
             raise self.not_leader()
+
+    def leader_of(self, group: GroupId) -> str | None:
+        leader = self.view().leader
+        return None if leader is None else leader.id
+
+    def expects_leader(self) -> bool:
+        return self._replica.expects_leader
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
         """See ``Keys.write_queue``. Also returns None when memory, disk or the queue is nearly full, because a

@@ -70,6 +70,12 @@ class NotReadyStore:
     def check_leader(self) -> None:
         self._refuse()
 
+    def leader_of(self, group: GroupId) -> None:
+        return None
+
+    def expects_leader(self) -> bool:
+        return False
+
     async def write(self, commands: Sequence[Command], *, deadline: float) -> list[Result]:
         self._refuse()
 

@@ -177,7 +177,7 @@ MUTANTS = (
     ),
     Mutant("an answer is one to a question of this life", "chaos", ((replica, "TICKET_BITS", 0),)),
     Mutant("an id takes effect once", "tcp", ((KeyValue, "_execute_once", _execute_each_time),)),
-    Mutant("an expired mark is refused", "tcp", ((IdempotencyTable, "has_expired", lambda s, m: False),)),
+    Mutant("an expired mark is refused", "tcp", ((IdempotencyTable, "has_expired", lambda s, i, m: False),)),
     Mutant("an id is kept with its mark", "tcp", ((IdempotencyTable, "note_mark", lambda s, mark: None),)),
     Mutant("a checkpoint has the floor of marks", "tcp", ((IdempotencyTable, "horizon", HorizonBlock()),)),
     Mutant("a leader goes on from the state's clock", "tcp", ((Node, "time_ms", Node.wall_ms),)),

@@ -257,6 +257,12 @@ class MarkedCopy(Copy, frozen=True, tag=11):
     reach_ms: int
 
 
+class TransientCopy(MarkedCopy, frozen=True, tag=12):
+    """A ``MarkedCopy`` from a source that has forgotten ids which nodes made, up to the mark ``transient_floor``."""
+
+    transient_floor: int
+
+
 class Freeze(_Stored, frozen=True, tag=9):
     """The source gives up the slots. From here on the move cannot be undone."""
 
@@ -311,7 +317,7 @@ class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unk
 
 
 TxnStep = Prepare | Resolve | Finish | Forget
-MoveStep = Leave | Arrive | Copy | MarkedCopy | Freeze | Drop
+MoveStep = Leave | Arrive | Copy | MarkedCopy | TransientCopy | Freeze | Drop
 Step = Begin | TxnStep | MoveStep
 
 _encode: Final = msgspec.msgpack.Encoder().encode

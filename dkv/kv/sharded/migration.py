@@ -32,6 +32,7 @@ from dkv.kv.sharded.entries import (
     MoveStep,
     Ownership,
     Phase,
+    TransientCopy,
 )
 from dkv.kv.structs import Answer, Run
 from dkv.slots import slot_of
@@ -165,6 +166,8 @@ class Migration:
                 self._answered.record(answer)
         if isinstance(copy, MarkedCopy):
             self._answered.inherit(copy.runs, copy.floor, copy.newest_mark, clock_ms - copy.reach_ms)
+        if isinstance(copy, TransientCopy):
+            self._answered.inherit_transient_floor(copy.transient_floor)
         self.ownership = replace(self.ownership, cursor=copy.until)
         self._has_arrived = copy.is_last
 
@@ -213,8 +216,8 @@ class Migration:
         epoch, ids = self.ownership.epoch, self._answered
         if not ids.has_marks_or_runs:  # A member may still run a version that does not know ``MarkedCopy``.
             return Copy(epoch, since, until, rows, answers, is_last), is_caught_up
-        marks = (ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
-        return MarkedCopy(epoch, since, until, rows, answers, is_last, runs, *marks), is_caught_up
+        fields = (epoch, since, until, rows, answers, is_last, runs, ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
+        return TransientCopy(*fields, ids.transient_floor) if ids.transient_floor else MarkedCopy(*fields), is_caught_up
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
         """Return the next batch of keys after ``after`` that are in the moving slots, and the ``after`` for the next

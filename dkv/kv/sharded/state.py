@@ -174,8 +174,8 @@ class Shard:
         id = anchor.id
         answer = self._answered.recall(unmarked(id), anchor.fingerprint)
         if answer is None:
-            has_expired = isinstance(id, MarkedId) and self._answered.has_expired(id.mark)
-            return self._answered.refusal(clock_ms) if has_expired else None
+            has_expired = isinstance(id, MarkedId) and self._answered.has_expired(id.id, id.mark)
+            return self._answered.refusal(unmarked(id), clock_ms) if has_expired else None
         is_same = answer.fingerprint[:FINGERPRINT_BYTES] == anchor.fingerprint[:FINGERPRINT_BYTES]
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
 

@@ -55,6 +55,7 @@ class FakeStore:
     scans: Scans | None = None
     lock_waiters: LockWaiters | None = None
     members: dict[str, LeaderHint] = field(default_factory=dict)
+    has_majority: bool = False
 
     def system(self) -> Mapping[str, Any]:
         return self.machine.system
@@ -123,7 +124,13 @@ class FakeStore:
     def mark(self, floor: int = 0) -> int:
         if self.machine.feature_level < features.MARKED_CALLS:
             return marks.EARLIEST
-        return self.mark_clock.mark(self.machine.ids.newest_mark, max(floor, self.machine.ids.floor), 0.0)
+        return self.mark_clock.mark(self.machine.ids.newest_mark, max(floor, self.machine.ids.highest_floor), 0.0)
+
+    def leader_of(self, group: int) -> str | None:
+        return self.leader and self.leader.id
+
+    def expects_leader(self) -> bool:
+        return self.has_majority
 
     def check_leader(self) -> None:
         if self.fail is not None:

@@ -203,3 +203,21 @@ def test_a_part_of_a_run_keeps_the_answers_of_its_ids():
     part = id_runs.without(id_runs.in_slots(run, {1, 2}), bytes([2, 3]))
     assert [id_runs.answer_in(part, f"a/{n}", n) for n in part.places] == [answers[f"a/{n}"] for n in (1, 4, 5, 7, 8)]
     assert id_runs.in_slots(run, {7}) is None
+
+
+@pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
+def test_ids_that_nodes_make_displace_only_each_other(monkeypatch, restart):
+    monkeypatch.setattr(idempotency, "IDS_MAX", 8)
+    machine = KeyValue()
+    apply(machine, put("caller", 100), put((idempotency.TRANSIENT, "first"), 100, key="other"))
+    for number in range(50):
+        apply(
+            machine, *(put((idempotency.TRANSIENT, f"{number}/{place}"), 200 + number) for place in range(number % 6))
+        )
+        machine = restart(machine)
+    assert apply(machine, put("caller", 100))[0].revision == 1
+    assert apply(machine, put("new", 100))[0].code is Code.OK
+    assert apply(machine, put((idempotency.TRANSIENT, "49/0"), 249))[0].revision == 51
+    assert apply(machine, put((idempotency.TRANSIENT, "first"), 100, key="other"))[0].code is Code.MARK_EXPIRED
+    apply(machine, Command(Op.CLOCK), time_ms=1 + idempotency.TRANSIENT_AGE_MS_MAX)
+    assert len(restart(machine).ids) == 2

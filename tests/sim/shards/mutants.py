@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from dkv.kv.idempotency import IdempotencyTable
+from dkv.kv.idempotency import IdempotencyTable, _Queue
 from dkv.kv.sharded import migration, votes
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.sharded.state import Shard
@@ -116,7 +116,7 @@ MUTANTS = (
     Mutant(Rule.ONCE, "the id of a transaction is not looked up",
            Shard._prepare, "self._earlier_result(step.part.anchor, machine.clock_ms)", "None", "transaction repeat"),
     Mutant(Rule.ONCE, "a forgotten id does not raise the floor",
-           IdempotencyTable._forget_oldest, "oldest.mark", "0", "single repeat", ids_max=2),
+           _Queue.drop_oldest, "oldest.mark", "0", "single repeat", ids_max=2),
     Mutant(Rule.ONCE, "the floor stays behind when slots move",
            IdempotencyTable.inherit, "if floor:", "if False:", "single repeat", ids_max=2),
     Mutant(Rule.ONCE, "ids arrive without their marks",
