@@ -17,7 +17,7 @@ from dkv.api.exchange import FORWARDED_BY, Exchange
 from dkv.api.forwarding import Forwarder
 from dkv.api.handling import Handling
 from dkv.api.limits import Limits
-from dkv.api.repeats import PAUSE_S, Refusal, Repeats, is_stored, refusal_of
+from dkv.api.repeats import PAUSE_S, STORED, Refusal, Repeats, refusal_of
 from dkv.api.response import Response
 from dkv.api.routes import Handler
 from dkv.cluster.leader_changes import LeaderChanges
@@ -139,11 +139,8 @@ class Failover:
             error = {}
         if response.status == HTTPStatus.TEMPORARY_REDIRECT or "code" not in error:
             return self._handling.explain(exchange, LeadershipLost(f"The leader has changed again. {_DOUBT}"))
-        is_sharded = self._store.keys.view().shards > 0
         parts = [error, *error.get("replies", ())]
-        if open_parts := [
-            each for each in parts if "code" in each and not is_stored(each["code"], is_sharded=is_sharded)
-        ]:
+        if open_parts := [each for each in parts if "code" in each and each["code"] not in STORED]:
             for each in (error, *open_parts):
                 if each["outcome"] == Outcome.NOT_APPLIED:
                     each.update(outcome=Outcome.UNKNOWN, error=f"{without_denial(each['error'])} {_DOUBT}")

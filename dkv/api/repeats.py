@@ -30,9 +30,11 @@ PAUSE_S: Final = 0.02
 
 OF_A_CHANGE: Final = frozenset({"NOT_LEADER", "NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
 
-_STORED: Final = frozenset(
-    {"CAS_MISMATCH", "PRECONDITION_FAILED", "KEY_NOT_FOUND", "NOT_AN_INTEGER", "OUT_OF_RANGE", "LOCKED", "LOCK_LOST"}
+STORED: Final = frozenset(
+    {"CAS_MISMATCH", "PRECONDITION_FAILED", "TXN_FAILED", "KEY_NOT_FOUND", "NOT_AN_INTEGER", "OUT_OF_RANGE"}
+    | {"LOCKED", "LOCK_LOST"}
 )
+"""The refusals that come from applying a command, whose result is kept under its id."""
 
 
 class Refusal(msgspec.Struct):
@@ -51,11 +53,6 @@ class Refusal(msgspec.Struct):
 def refusal_of(error: DkvError, outcome: Outcome) -> Refusal:
     replies = [Refusal(getattr(each, "code", "")) for each in error.details.get("replies", ())]
     return Refusal(error.code, outcome, replies)
-
-
-def is_stored(code: str, *, is_sharded: bool) -> bool:
-    """Whether a refusal is kept under the id. A transaction over several groups that changes nothing keeps nothing."""
-    return code in _STORED or (code == "TXN_FAILED" and not is_sharded)
 
 
 class Repeats:

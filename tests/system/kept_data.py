@@ -110,6 +110,18 @@ def forgotten_batch(rest: str) -> dict[str, Any]:
     return {**batch, "answer": answer}
 
 
+def stamped_writes(rest: str) -> list[dict[str, Any]]:
+    """Two writes as a follower forwards them, in the form of ``marked_batch``: one forgotten, and one remembered."""
+    writes = []
+    for id in ("a" * 24, "b" * 24):
+        headers = {"X-DKV-Stamp": f"{id} {post(rest, {'cmd': 'get', 'key': 'any'}, {})[1]} 0"}
+        body = [{"cmd": "incr", "key": "stamped"}] * (1 if writes else IDS_MAX)
+        post(rest, body, headers)
+        writes.append({"body": body, "headers": headers, "answer": post(rest, body, headers)[0]})
+    assert writes[0]["answer"] == "MARK_EXPIRED", writes[0]["answer"]
+    return writes
+
+
 def settle(client: Client) -> None:
     """Wait until the cluster is sharded and nothing moves."""
     eventually(lambda: (table := client.shards())["version"] > 0 and table["settled"], True)
@@ -161,7 +173,7 @@ def main() -> None:
         with Client(rest, token=ROOT_TOKEN) as client:  # So its ids have a token's name.
             tokens = {"early": take(client, "early"), "revoked early": take(client, "revoked early")}
             client.unlock("revoked early")
-            batches = [forgotten_batch(rest), marked_batch(rest, "early batch")]
+            batches = [forgotten_batch(rest), marked_batch(rest, "early batch"), *stamped_writes(rest)]
             (fill_groups if is_sharded else fill)(client)
             tokens |= {name: take(client, name) for name in ("late", "revoked late")}
             client.unlock("revoked late")

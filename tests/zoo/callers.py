@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dkv.api.forwarding import Forwarder
+from dkv.api.failover import Failover
 from dkv.api.kv import KeyValueRoutes
 from dkv.api.lane import Lane
 from dkv.api.locks import LockRoutes
@@ -42,7 +42,20 @@ CALLERS = (
         "forwarded-write-told-as-refusal",
         "A follower that has forwarded a write with `Expect` and gets no answer says `not_applied`: the write takes "
         "effect all the same.",
-        (edit(Forwarder, "forward", ("is_submitted |= is_unseen", "is_submitted |= False")),),
+        (edit(Failover, "serve_once", ("exchange.content is None and", "False and")),),
         faults="rough,pause-blink",
+    ),
+    Mutant(
+        "forwarded-again-under-new-id",
+        "A follower gives a write a new id when it sends it to the next leader: the write takes effect twice.",
+        (
+            edit(
+                Failover,
+                "serve",
+                ("progress, failure = Progress(), None", "progress, failure, exchange.stamp = Progress(), None, None"),
+            ),
+        ),
+        faults="rough,kill-leader",
+        workload="incr",
     ),
 )

@@ -30,6 +30,8 @@ IMPATIENT_SHARE, IMPATIENT_S = 0.5, (0.01, 0.08)
 """The share of waits for a lock that end after a time from IMPATIENT_S, which is about one holder's turn."""
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
+TRUSTING_SHARE = 0.3
+"""The share of writes that are left to a follower to see through: sent once, without an id, and waited for."""
 ATTEMPTS_MAX = 8
 """With this many attempts, hardly any request to a healthy cluster stays without an answer."""
 CONNECT_S = 0.5
@@ -71,19 +73,21 @@ class RoughCaller:
         """
         rng, headers, give_up = self._rng, dict(request.headers), locks.now() + timeout_s
         is_repeatable, is_in_doubt = request.method == "GET", False
-        if not is_repeatable and (needs_id or rng.random() >= WITHOUT_ID_SHARE):
+        trusts = not is_repeatable and rng.random() < TRUSTING_SHARE
+        if not (is_repeatable or trusts) and (needs_id or rng.random() >= WITHOUT_ID_SHARE):
             is_repeatable = True
             headers["Idempotency-Key"] = locks.random_id()
             if self._mark:
                 headers["X-DKV-Mark"] = str(self._mark)
         self._begin(rng.choice(self._addresses), draw_script(rng, rng.choice(FILLERS), self._headers, 1.0), timeout_s)
         for _ in range(ATTEMPTS_MAX):
-            address, routed = self._routed(request, headers)
+            address, routed = self._routed(request, headers, trusts=trusts)
             node, sent_s = self._name_of(address), locks.now()
-            is_impatient = waits and rng.random() < IMPATIENT_SHARE
-            body = await self._attempt(address, routed, rng.uniform(*IMPATIENT_S) if is_impatient else give_up - sent_s)
+            is_impatient = waits and not trusts and rng.random() < IMPATIENT_SHARE
+            wait_s = rng.uniform(*IMPATIENT_S) if is_impatient else give_up - sent_s
+            body = await self._attempt(address, routed, wait_s, 0.0 if trusts else ROUGH_SHARE)
             code = body.get("code", "") if isinstance(body, dict) else ""
-            if not code or code in RESULTS:
+            if not code or (code in RESULTS and (body["outcome"] == "not_applied" or "replies" in body)):
                 return Result(code, body, node, sent_s)
             is_in_doubt |= body["outcome"] != "not_applied"
             if "error" in body and code != "NOT_LEADER":
@@ -132,23 +136,23 @@ class RoughCaller:
         task.add_done_callback(self._connections.discard)
         return conversation, task
 
-    def _routed(self, request: Request, headers: dict[str, str]) -> tuple[str, Request]:
+    def _routed(self, request: Request, headers: dict[str, str], *, trusts: bool) -> tuple[str, Request]:
         """Draw the node of one attempt, and whether it is to forward the request and to give up early."""
         rng, path = self._rng, f"{request.path}{'&' if '?' in request.path else '?'}forward="
         address, forward = rng.choice(self._addresses), rng.choice("011")
-        if request.method != "GET" and rng.random() < HASTY_SHARE:
+        if trusts or (request.method != "GET" and rng.random() < HASTY_SHARE):
             address = rng.choice([each for each in self._addresses if each != self._leader] or self._addresses)
-            forward, headers = "1", headers | {"X-DKV-Timeout": f"{rng.uniform(*HASTY_S):.3f}"}
+            forward, headers = "1", headers if trusts else headers | {"X-DKV-Timeout": f"{rng.uniform(*HASTY_S):.3f}"}
         elif self._leader and rng.random() < LEADER_SHARE:
             address = self._leader
         return address, Request(request.method, path + forward, request.body, headers)
 
-    async def _attempt(self, address: str, request: Request, timeout_s: float) -> Any:
+    async def _attempt(self, address: str, request: Request, timeout_s: float, rough_share: float) -> Any:
         """Return the reply's JSON, or without a reply a ``code`` and an ``outcome``.
 
         A stalled connection is left to itself, so its request may arrive after the repetition.
         """
-        script = draw_script(self._rng, request, self._headers, ROUGH_SHARE)
+        script = draw_script(self._rng, request, self._headers, rough_share)
         conversation, task = self._begin(address, script, timeout_s)
         await (asyncio.sleep(MOMENT_S) if script.stalls else task)
         if (reply := conversation.reply) is None:

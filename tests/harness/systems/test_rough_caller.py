@@ -66,6 +66,7 @@ async def test_a_write_in_doubt_is_repeated_only_under_its_id_and_a_refusal_does
     has_id, answers, error, monkeypatch
 ):
     monkeypatch.setattr(rough_caller, "WITHOUT_ID_SHARE", 0 if has_id else 1)
+    monkeypatch.setattr(rough_caller, "TRUSTING_SHARE", 0)
     caller = rough_caller.RoughCaller(random.Random(1), ["n1"], str, ANONYMOUS)
     caller._begin, caller._attempt = Mock(), AsyncMock(side_effect=answers)
     with pytest.raises(error) if error else nullcontext():

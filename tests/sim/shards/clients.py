@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from dkv.errors import Compacted, DkvError, MarkExpired, NotLeader, Outcome
 from dkv.kv import transactions
 from dkv.kv.commands import Code, Command, MarkedId, Op, Result, Row
+from dkv.kv.idempotency import TRANSIENT
 from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
 from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, ScanReply
@@ -143,7 +144,9 @@ class Clients:
     async def send(self, request: Request) -> list[Result]:
         request.attempts += 1
         commands = request.commands
-        if commands[0].id and crc32(f"{commands[0].id} {request.attempts}".encode()) % 2:
+        if request.mark is not None and self._world.profile.has_transient_ids:
+            commands = [replace(command, id=(TRANSIENT, command.id)) for command in commands]
+        elif commands[0].id and crc32(f"{commands[0].id} {request.attempts}".encode()) % 2:
             # During an upgrade some nodes add the token's name to an id and others do not yet.
             commands = [replace(command, id=("token", command.id)) for command in commands]
         if request.mark is not None:

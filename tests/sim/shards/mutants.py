@@ -37,7 +37,8 @@ class Mutant:
         self, rule: Rule, name: str, function: Callable[..., Any], old: str, new: str, kinds: str = "get", **fixed: Any
     ) -> None:
         self.rule, self.name, self._function, self._old, self._new = rule, name, function, old, new
-        self._fixed = BUSY | {"kinds": tuple(kinds.split()), "is_watched": False, "ids_max": None} | fixed
+        self._fixed = BUSY | {"kinds": tuple(kinds.split()), "is_watched": False, "ids_max": None}
+        self._fixed |= {"has_transient_ids": False} | fixed
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -119,6 +120,8 @@ MUTANTS = (
            _Queue.drop_oldest, "oldest.mark", "0", "single repeat", ids_max=2),
     Mutant(Rule.ONCE, "the floor stays behind when slots move",
            IdempotencyTable.inherit, "if floor:", "if False:", "single repeat", ids_max=2),
+    Mutant(Rule.ONCE, "the floor of transient ids stays behind when slots move",
+           Migration._take_copy, "copy.transient_floor", "0", "single repeat", ids_max=4, has_transient_ids=True),
     Mutant(Rule.ONCE, "ids arrive without their marks",
            IdempotencyTable.inherit, "note_mark(newest_mark)", "note_mark(0)", "single repeat", ids_max=5),
     Mutant(Rule.ONCE, "runs of ids stay behind when their slot moves",

@@ -42,6 +42,8 @@ class Profile:
     damage: bool = False
     ids_max: int | None = None
     """Of a table of ids so small that it overflows. Calls then carry marks, and batches have numbered ids."""
+    has_transient_ids: bool = False
+    """With ``ids_max``: the ids are of the kind that a forwarding node makes."""
 
     @classmethod
     def draw(cls, rng: random.Random) -> Profile:

@@ -45,7 +45,9 @@ class World:
     def __init__(self, seed: int, *, is_told: bool = False, **fixed: Any) -> None:
         self.rng, self.clock, self.counts = random.Random(seed), VirtualClock(), Counter[str]()
         ids_max = SMALL_TABLES[seed // 3 % len(SMALL_TABLES)] if seed % 3 == 1 else None
-        self.profile = replace(Profile.draw(self.rng), **{"ids_max": ids_max, **fixed})
+        self.profile = replace(
+            Profile.draw(self.rng), **{"ids_max": ids_max, "has_transient_ids": seed % 2 == 0, **fixed}
+        )
         self.feature_level = features.MARKED_CALLS if self.profile.ids_max else features.TRANSACTIONS
         self.founders, self.keys = NODES[: self.profile.nodes], keys_of(seed % 100)
         self.disks: dict[NodeId, dict[GroupId, Disk]] = {}
