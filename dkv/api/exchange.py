@@ -9,7 +9,10 @@ from typing import Final, cast
 from aiohttp import HttpVersion11, web
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
+from dkv.api import costs
+from dkv.api.bulk import Bulk
 from dkv.api.connection import Connection
+from dkv.api.fair_queue import Job
 from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.api.stamps import Stamp
@@ -88,6 +91,7 @@ class Exchange:
     - ``may_wait_s``: the limit for that wait.
     - ``grant``: what the request's access token allows.
     - ``stamp``: the id and mark that this node, or the forwarding one, has given the write.
+    - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.bulk``.
     """
 
     __slots__ = (
@@ -96,6 +100,7 @@ class Exchange:
         "grant",
         "headers",
         "may_wait_s",
+        "memory",
         "meter",
         "method",
         "parameters",
@@ -108,6 +113,7 @@ class Exchange:
         "started",
         "target",
         "waited_s",
+        "work",
     )
 
     def __init__(
@@ -130,6 +136,8 @@ class Exchange:
         self.scheme = "http"
         self.grant = auth.NOBODY
         self.stamp: Stamp | None = None
+        self.memory: Job | None = None
+        self.work: Job | None = None
 
     def header(self, name: str) -> str | None:
         """A header's value as received, or None."""
@@ -172,6 +180,18 @@ class Exchange:
     def client(self) -> str:
         """The client's address, for the log."""
         return ""
+
+    def caller(self) -> str:
+        """Describe the client to an operator, by all that is known of it."""
+        token = "" if self.grant is auth.ANYBODY else f" with token {self.grant.name}"
+        node = f" (forwarded by {self.headers[FORWARDED_BY][:64]!r})" if FORWARDED_BY in self.headers else ""
+        return f"{self.client()}{token}{node}"
+
+    async def take_turn(self, bulk: Bulk, job: Job | None, timeout_s: float) -> None:
+        """Wait until the request's work may begin, unless it is cheap or has its turn already. Raises ``Busy``."""
+        if job is not None and self.work is None:
+            deadline, self.work = self.deadline(timeout_s), job
+            await bulk.wait(bulk.work, job, self.started, deadline, self.caller())
 
     def reached_at(self) -> str:
         """``host:port`` of this node, as the client wrote it."""
@@ -311,11 +331,14 @@ class StreamedExchange(Exchange):
         return charset
 
     async def _arriving_body(self, check: Callable[[], None] | None) -> bytes:
-        declared = self.headers.get(_CONTENT_LENGTH)
-        self._check_size(int(declared) if declared is not None else 0)
-        if self._is_held_back():
-            if check is not None:
+        declared, is_held_back = int(self.headers.get(_CONTENT_LENGTH, "0")), self._is_held_back()
+        if declared <= self._limits.body_bytes_max:
+            if is_held_back and check is not None:
                 check()
+            if declared > SMALL_BODY_BYTES and self.memory is None:
+                await self._wait_for_memory(declared)
+        self._check_size(declared)
+        if is_held_back:
             self._invite_body()
         body = bytearray()
         try:
@@ -331,6 +354,11 @@ class StreamedExchange(Exchange):
         except web.RequestPayloadError as error:
             raise BadRequest(f"The body is not well-formed HTTP: {str(error).rstrip('.')}. Nothing was done.") from None
         return bytes(body)
+
+    async def _wait_for_memory(self, size_bytes: int) -> None:
+        bulk, deadline = self._admission.bulk, self.deadline(self._limits.request_timeout_s)
+        self.memory = costs.of_length(size_bytes)
+        await bulk.wait(bulk.memory, self.memory, self.started, deadline, self.caller())
 
     def _check_size(self, size_bytes: int) -> None:
         limit = self._limits.body_bytes_max

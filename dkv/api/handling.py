@@ -15,6 +15,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
+from dkv.api.bulk import Bulk
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import FORWARDED_BY, Exchange
@@ -37,8 +38,9 @@ from dkv.errors import (
 )
 from dkv.kv.commands import BeyondCeiling
 from dkv.runtime.clock import Clock
-from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant
+from dkv.runtime.connection_errors import is_broken_invariant
 from dkv.runtime.logs import Complaints
+from dkv.runtime.metrics import Metrics
 
 _logger = logging.getLogger("dkv.api")
 
@@ -65,12 +67,12 @@ class Handling:
         clock: Clock,
         *,
         on_fatal: Callable[[BaseException], None],
-        errors: ConnectionErrors,
+        metrics: Metrics,
         on_follower: OnFollower,
         cors: Cors,
         value_bytes_max: Callable[[], int],
     ) -> None:
-        self.admission = Admission(limits)
+        self.admission = Admission(limits, Bulk(limits.in_flight_body_bytes_max * 3 // 4, clock, metrics.queue))
         self.drained = asyncio.Event()
         self._envelope = envelope
         self._slow_request_s = limits.slow_request_s
@@ -80,7 +82,7 @@ class Handling:
         self._cors = cors
         self._value_bytes_max = value_bytes_max
         self._complaints = Complaints(_logger)
-        self._errors = errors
+        self._errors = metrics.connection_errors
         self._request_count = 0
         self._request_prefix = f"{secrets.token_hex(4)}-"
 
@@ -95,12 +97,24 @@ class Handling:
         """Raise ``Forbidden`` for a request that a foreign web page may have sent."""
         self._cors.check(exchange)
 
-    def leave(self, exchange: Exchange) -> None:
+    def leave(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
         """Count a request as finished. Called for each request that ``admission`` let in."""
         admission = self.admission
         admission.leave(exchange.reserved_bytes)
+        if exchange.work is not None:
+            self.end_turn(exchange, has_succeeded=has_succeeded)
+        elif has_succeeded:
+            admission.bulk.window.cheap_count += 1
+        if exchange.memory is not None:
+            admission.bulk.leave(admission.bulk.memory, exchange.memory)
         if admission.draining and not admission.in_flight:
             self.drained.set()
+
+    def end_turn(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
+        """Give back a large request's share of the work."""
+        if exchange.work is not None:
+            bulk, job, exchange.work = self.admission.bulk, exchange.work, None
+            bulk.leave(bulk.work, job, has_succeeded=has_succeeded)
 
     def forwards(self, exchange: Exchange, error: DkvError, node: str) -> bool:
         """Whether to forward the request after ``error`` instead of redirecting the client. ``node`` is this node."""

@@ -1,8 +1,8 @@
 """Serves *hot* requests, the frequent and simple ones that the lane (dkv's own fast HTTP handler) accepts.
 
 A hot request needs no asyncio task. Its ``HotExchange`` is passed to the store as the *ticket*, the callback that gets
-the result. Transactions and pages of scans do get a task, but still avoid the cost of aiohttp. Parsing, routes and
-error handling are the same as on the *full path* through aiohttp; only the HTTP framing differs.
+the result. Transactions, pages of scans, and requests that are forwarded or wait for their turn do get a task, but
+still avoid the cost of aiohttp. Parsing, routes and error handling are the same as on the *full path* through aiohttp.
 
 ``dkv.api.pipeline`` decides which requests of a connection may be in flight together. A pipelined request that cannot
 be served in its group's queue is *taken back*: it has had no effect, and is served again alone.
@@ -15,12 +15,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
 from dkv.api.exchange import AUTHORIZATION, REQUEST_ID, Exchange
+from dkv.api.fair_queue import Job
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
 from dkv.api.heads import Head
-from dkv.api.kv import KeyValueRoutes
+from dkv.api.kv import KeyValueRoutes, job_of
 from dkv.api.pipeline import ALONE, LOG_READ, ROUND_READ, Pipeline, Pipelined, Way
-from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method, Plan, WatchPlan, WritePlan
+from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method, Plan, ReadPlan, WatchPlan, WritePlan
 from dkv.api.response import Response
 from dkv.api.watches import WatchRoutes
 from dkv.errors import Busy, Compacted, DkvError, LeadershipLost, Misdirected, NotLeader, Outcome, SlotMoved
@@ -157,13 +158,33 @@ class HotRoutes:
     def serve(self, exchange: HotExchange) -> bool:
         """Begin a request, or return False if it has to wait for earlier ones. Raises only a broken invariant."""
         pipeline = exchange.pipeline
-        if pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
+        has_turn = exchange.head.method is not None and self._try_turn(
+            exchange, job_of(exchange, exchange.content or b"")
+        )
+        if has_turn and pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
             return True
         if not pipeline.is_empty:
+            self._handling.end_turn(exchange)
             return False
         pipeline.begin(exchange, ALONE, 0)
-        self._begin_alone(exchange)
+        if has_turn:
+            self._begin_alone(exchange)
+        elif exchange.head.shared_group and exchange.head.method is not None:
+            self._reply(exchange, self._handling.explain(exchange, _misdirected(exchange)))
+        else:
+            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange))
         return True
+
+    def _try_turn(self, exchange: HotExchange, job: Job | None) -> bool:
+        """Return whether the request need not wait: it is cheap, or large and has got its turn at once."""
+        if job is not None and exchange.work is None:
+            if not self._handling.admission.bulk.try_start(job):
+                return False
+            exchange.work = job
+        return True
+
+    def _try_turn_to_read(self, exchange: HotExchange, plan: Plan) -> bool:
+        return not isinstance(plan, ReadPlan) or self._try_turn(exchange, self._kv.job_of_read(plan))
 
     def _begin_in_queue(self, exchange: HotExchange) -> bool:
         """Try to begin the request in a Raft group's queue, where it may overlap with others of its connection.
@@ -176,6 +197,8 @@ class HotRoutes:
         try:
             plan = self._plan(exchange, head.method)
             assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
+            if not self._try_turn_to_read(exchange, plan):
+                return False
             way = _way_of(plan, pipeline)
             if way is ALONE and not (head.shared_group and pipeline.is_empty):
                 return False
@@ -201,12 +224,11 @@ class HotRoutes:
 
     def _begin_alone(self, exchange: HotExchange) -> None:
         handling, method = self._handling, exchange.head.method
-        if method is None:
-            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange))
-            return
+        assert method is not None, "a request that needs its route's handler was begun without a task"
         try:
             handling.admission.enter()
         except DkvError as error:
+            handling.end_turn(exchange)
             self._reply(exchange, handling.explain(exchange, error))
             return
         try:
@@ -215,8 +237,11 @@ class HotRoutes:
                 raise _misdirected(exchange)
             if isinstance(plan, WatchPlan):
                 self._watches.begin(exchange, plan, exchange)
-            else:
+            elif self._try_turn_to_read(exchange, plan):
                 self._kv.begin(exchange, plan, exchange)
+            else:
+                self._leave(exchange)
+                self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange))
         except Exception as error:
             self.refuse(exchange, error)
 
@@ -269,7 +294,7 @@ class HotRoutes:
         except Exception as error:
             self.refuse(exchange, error)
         else:
-            self._leave(exchange)
+            self._leave(exchange, has_succeeded=True)
             self._reply(exchange, response)
 
     def refuse(self, exchange: HotExchange, error: Exception) -> None:
@@ -300,11 +325,11 @@ class HotRoutes:
         assert request.refusal is not None, "a request counts as answered but has no response or refusal"
         return self._handling.finish(request, self._handling.explain(request, request.refusal))
 
-    def _leave(self, exchange: HotExchange) -> None:
+    def _leave(self, exchange: HotExchange, *, has_succeeded: bool = False) -> None:
         if exchange.is_behind:
             exchange.is_behind = False
             self._handling.admission.leave_pipelined()
-        self._handling.leave(exchange)
+        self._handling.leave(exchange, has_succeeded=has_succeeded)
 
     def _take_back(self, exchange: HotExchange, refusal: DkvError) -> None:
         exchange.pipeline.take_back(exchange, refusal.with_traceback(None))

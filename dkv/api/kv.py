@@ -10,8 +10,11 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
+from dkv.api import costs
+from dkv.api.bulk import Bulk
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
+from dkv.api.fair_queue import Job
 from dkv.api.guard import Guard, check_commands
 from dkv.api.limits import Limits
 from dkv.api.pipeline import LOG_READ, LOGGED_VALUE_BYTES_MAX, Way
@@ -46,10 +49,18 @@ _WEAK: Final = Level.WEAK
 _STRONG: Final = Level.STRONG
 
 
+def job_of(exchange: Exchange, body: bytes) -> Job | None:
+    """The job of a request with this body, or None if the request is cheap."""
+    if len(body) <= costs.CHEAP_BYTES:
+        return None
+    return costs.of_body(body, is_single=bool(exchange.argument) or body.startswith(b"{"))
+
+
 class KeyValueRoutes:
     """The handlers of these routes, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.hot``)."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
+        self._bulk = bulk
         self._store, self._guard = store, guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
@@ -64,6 +75,8 @@ class KeyValueRoutes:
         async def handle(exchange: Exchange) -> Response:
             exchange.parse_parameters(method.parameters)
             body = await exchange.body(lambda: self._check_before_body(exchange, method)) if method.takes_body else b""
+            if (job := job_of(exchange, body)) is not None:
+                await exchange.take_turn(self._bulk, job, self._timeout_s)
             plan = method.plan(exchange, body)
             assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
             return await self._carry_out(exchange, plan)
@@ -93,10 +106,18 @@ class KeyValueRoutes:
                 return self.respond(exchange, plan, await ticket.future)
             results = await self._store.keys.write(self._allowed(exchange, plan), deadline=deadline)
             return self.respond(exchange, plan, results)
+        await exchange.take_turn(self._bulk, self.job_of_read(plan), self._timeout_s)
         reply = await self._store.keys.read(
             plan.keys, plan.level, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
         return self.respond(exchange, plan, reply)
+
+    def job_of_read(self, plan: ReadPlan) -> Job | None:
+        """The job of a read by the sizes that its values have now, or None if the read is cheap."""
+        size_bytes = 0
+        for key in plan.keys:
+            size_bytes += self._store.keys.stored_bytes(key)
+        return costs.of_reply(0, size_bytes)
 
     def begin(self, exchange: Exchange, plan: Plan, ticket: Ticket) -> None:
         """Carry out a plan without a coroutine.

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
+from dkv.api.bulk import Bulk
 from dkv.errors import Busy, ShuttingDown
 
 BATCH_COMMANDS_MAX: Final = 1024
@@ -40,14 +41,16 @@ class Limits:
     body_bytes_max: int = 12 * 1024 * 1024
     """The size limit of a body. A log entry holds 2 MiB, which can grow sixfold as JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
-    """Requests in flight at once. Further ones are refused with 429 before they cost memory."""
+    """Requests in flight at once, besides large ones that wait (``dkv.api.bulk``). Further ones get a 429."""
     pipelined_max: int = 2048
     """How many pipelined requests, on top of ``in_flight_max``, may be served while an earlier request of their
     connection is in flight. Further ones wait unread. The sum of both limits is below what a Raft group's store
     accepts.
     """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
-    """The total size of the large bodies in memory. Without this limit, ``in_flight_max`` of them could take 12 GiB."""
+    """The total size of the large bodies in memory. From three quarters of it on, further ones wait unread. The rest
+    is for chunked bodies, whose size is not known beforehand.
+    """
     connections_max: int = 10_000
     """Open connections, mostly idle, at about 20 KB each. Fewer are allowed if the process has fewer descriptors."""
     watchers_max: int = 10_000
@@ -76,14 +79,14 @@ class Limits:
 
 
 class Admission:
-    """Counts requests and body bytes in flight, so that overload is refused early and cheaply. Pure.
+    """Counts requests and body bytes in flight, so that overload is refused early and cheaply.
 
     Invariant: each ``enter`` that returned is paired with one ``leave``. A request that is refused here was certainly
     not applied.
     """
 
-    def __init__(self, limits: Limits) -> None:
-        self._limits = limits
+    def __init__(self, limits: Limits, bulk: Bulk) -> None:
+        self._limits, self.bulk = limits, bulk
         self.in_flight = 0
         self._pipelined = 0
         self.body_bytes = 0
@@ -106,7 +109,8 @@ class Admission:
                 "This node is shutting down and takes no new requests. Nothing was done; ask another node.",
                 retry_after_s=1.0,
             )
-        if self.in_flight - self._pipelined >= self._limits.in_flight_max:
+        served = self.in_flight - self._pipelined
+        if served >= self._limits.in_flight_max and served - self.bulk.waiting >= self._limits.in_flight_max:
             raise Busy(
                 f"This node already has {self.in_flight} requests in flight. Nothing was done; "
                 "ask again in a moment, or ask another node.",

@@ -10,6 +10,8 @@ from typing import Final
 
 import msgspec
 
+from dkv.api import costs
+from dkv.api.bulk import Bulk
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
@@ -83,7 +85,8 @@ _encode: Final = msgspec.json.Encoder().encode
 class ScanRoutes:
     """The handlers of ``/v1/kv``."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
+        self._bulk = bulk
         self._store, self._guard = store, guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
@@ -107,6 +110,7 @@ class ScanRoutes:
         scan = plan_scan(exchange)
         if scan.held and scan.token is None:  # Do not keep a snapshot for a client that may not read it.
             self._guard.check_read(exchange, (scan.prefix or "",))
+        await exchange.take_turn(self._bulk, costs.of_reply(scan.limit, 0), self._timeout_s)
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
         rows = reply.page.rows

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -138,6 +139,11 @@ LINGERING_S: Final = 2.0
 BACKLOG: Final = 1024
 """The listening socket's backlog. It equals the default limit of requests in flight."""
 
+ACCEPTS_PER_PASS: Final = 8
+"""The event loop accepts one connection for each descriptor in a pass, so the socket has this many descriptors. With
+one, a new client of a busy node would wait for seconds behind another's burst of connections.
+"""
+
 REFUSAL_LOG_INTERVAL_S: Final = 10.0
 """The interval between two log lines about refused connections. The metric counts each of them."""
 
@@ -184,7 +190,7 @@ class ApiServer:
             self._limits,
             self._clock,
             on_fatal=on_fatal,
-            errors=metrics.connection_errors,
+            metrics=metrics,
             on_follower=on_follower,
             cors=self._cors,
             value_bytes_max=lambda: value_bytes_max(store.keys.system()),
@@ -194,7 +200,7 @@ class ApiServer:
         self._failover = Failover(store, self._handling, self._forwarder, self._limits, self._clock)
         has_tls, is_forwardable = certificates is not None, self._handling.is_forwardable
         guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=has_tls, is_forwardable=is_forwardable)
-        self._kv = KeyValueRoutes(store, guard, self._envelope, self._limits)
+        self._kv = KeyValueRoutes(store, guard, self._envelope, self._limits, self._admission.bulk)
         self._locks = LockRoutes(store, guard, self._envelope, self._limits, self._admission, self._clock)
         forwards = on_follower is OnFollower.FORWARD
         self._watches = WatchRoutes(
@@ -209,7 +215,7 @@ class ApiServer:
         )
         self._lanes: Lanes | None = None
         self._server: web.Server | None = None
-        self._listener: asyncio.Server | None = None
+        self._listeners: list[asyncio.Server] = []
         self._metrics = metrics
         self._refusal_logged_at = float("-inf")
         metrics.watch_in_flight(lambda: self._admission.in_flight)
@@ -218,8 +224,8 @@ class ApiServer:
     def _resources(self, metrics: Metrics) -> list[Resource]:
         admin = AdminRoutes(self._operations, self._envelope, self._admission, self._limits, metrics)
         root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
-        scans = ScanRoutes(self._store, self._guard, self._envelope, self._limits)
-        txn = TxnRoutes(self._store, self._guard, self._envelope, self._limits)
+        scans = ScanRoutes(self._store, self._guard, self._envelope, self._limits, self._admission.bulk)
+        txn = TxnRoutes(self._store, self._guard, self._envelope, self._limits, self._admission.bulk)
         waits = WaitRoutes(self._waits, self._guard, self._envelope, self._limits, self._admission, self._clock)
         keys = [*scans.resources(), self._kv.resource(), txn.resource(), waits.resource()]
         keys.append(BackupRoutes(self._operations, self._envelope, self._limits).resource())
@@ -252,6 +258,7 @@ class ApiServer:
                 keepalive_timeout=self._limits.keepalive_timeout_s,
                 lingering_time=LINGERING_S,
                 auto_decompress=False,
+                read_bufsize=UNREAD_BYTES_MAX,
                 max_line_size=URL_BYTES_MAX,
             )
 
@@ -263,12 +270,16 @@ class ApiServer:
         try:
             if host == "::" and socket.has_dualstack_ipv6():  # The event loop's own socket would accept IPv6 only.
                 both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
-                self._listener = await loop.create_server(accept, sock=both, backlog=BACKLOG)
+                first = await loop.create_server(accept, sock=both, backlog=BACKLOG)
             else:
-                self._listener = await loop.create_server(accept, host, port, backlog=BACKLOG)
+                first = await loop.create_server(accept, host, port, backlog=BACKLOG)
+            self._listeners = [first]
+            for each in [*first.sockets] * (ACCEPTS_PER_PASS - 1):
+                copy = socket.socket(fileno=os.dup(each.fileno()))
+                self._listeners.append(await loop.create_server(accept, sock=copy, backlog=BACKLOG))
         except OSError as error:
             raise StartupError(f"Cannot listen for HTTP on {host}:{port}: {error.strerror or error}.") from None
-        bound: int = self._listener.sockets[0].getsockname()[1]
+        bound: int = first.sockets[0].getsockname()[1]
         return bound
 
     def serve_watches(self, feed: Feed) -> None:
@@ -293,8 +304,8 @@ class ApiServer:
             with suppress(TimeoutError):  # Remaining requests are cut off, with an unknown outcome.
                 async with asyncio.timeout(self._limits.drain_timeout_s):
                     await self._handling.drained.wait()
-        if self._listener is not None:
-            self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         if self._lanes is not None:
             self._lanes.close()
         self._watches.streams.close()
@@ -318,10 +329,7 @@ class ApiServer:
         """Serve a request. One with a ``failure`` was admitted by the lane, whose attempt has ended so."""
         route = self._routes.find(exchange)
         if failure is not None:
-            try:
-                return await self._failover.serve(exchange, route.handlers[exchange.method], failure)
-            finally:
-                self._handling.leave(exchange)
+            return await self._serve_admitted(exchange, route, failure)
         exchange.meter = route.meter
         self._handling.screen(exchange)
         handler = route.handlers.get(exchange.method)
@@ -336,13 +344,20 @@ class ApiServer:
             await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
             return await handler(exchange)
         self._admission.enter()
+        return await self._serve_admitted(exchange, route, None)
+
+    async def _serve_admitted(self, exchange: Exchange, route: Route, failure: DkvError | None) -> Response:
+        handler, response = route.handlers[exchange.method], None
         try:
-            await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
+            if failure is None:
+                await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
             if route.need is Need.TOKEN:
-                return await self._failover.serve(exchange, handler)
-            return await self._failover.serve_once(exchange, handler, self._limits.admin_timeout_s)
+                response = await self._failover.serve(exchange, handler, failure)
+            else:
+                response = await self._failover.serve_once(exchange, handler, self._limits.admin_timeout_s)
+            return response
         finally:
-            self._handling.leave(exchange)
+            self._handling.leave(exchange, has_succeeded=response is not None and response.status == 200)
 
     def _preflight(self, exchange: Exchange, route: Route) -> Response:
         if self._cors.admits(exchange):

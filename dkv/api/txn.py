@@ -13,7 +13,9 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv.api import costs
 from dkv.api.bodies import CommandBody, CommandReply, DetailedReply
+from dkv.api.bulk import Bulk
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
@@ -161,7 +163,8 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
 class TxnRoutes:
     """The handler of ``POST /v1/txn``."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
+        self._bulk = bulk
         self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
 
     def resource(self) -> Resource:
@@ -172,6 +175,7 @@ class TxnRoutes:
         has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
         deadline = exchange.deadline(self._timeout_s)
         body = await exchange.body(self._store.keys.check_leader)
+        await exchange.take_turn(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         exchange.grant.check_read(each.key for each in transaction.compares)
         check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])

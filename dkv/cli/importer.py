@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 import sys
 import threading
+import time
 from base64 import b64decode
 from codecs import BOM_UTF8
 from collections import deque
@@ -26,12 +27,15 @@ from dkv.client import arguments, calls
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
 from dkv.client.sync import Client
-from dkv.errors import BadRequest, CasMismatch, DkvError, Outcome, RouteNotFound, TooLarge, UpgradePending
+from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Outcome, RouteNotFound, TooLarge, UpgradePending
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 
 BATCH_LINES_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """The size limit for the lines of one batch: a node's limit, minus room for the request's JSON."""
+
+BUSY_S_MAX: Final = 120.0
+"""For how long one batch may be refused as ``BUSY``. An import outlasts another program's burst, but does not hang."""
 
 IN_FLIGHT_MAX: Final = 4
 """How many batches may be in flight: one being sent, one being replicated, one being applied, and a spare."""
@@ -191,8 +195,20 @@ class Importer:
         except Exception as error:
             batch.answers.set_exception(error)
 
+    def _run(self, call: calls.Call[Answers]) -> Answers:
+        """Make the call, and again while the cluster is too busy to take it."""
+        until = time.monotonic() + BUSY_S_MAX
+        while True:
+            try:
+                return self._client._run(call)
+            except Busy as refusal:
+                pause_s = refusal.retry_after_s or 1.0
+                if time.monotonic() + pause_s > until:
+                    raise
+            time.sleep(pause_s)
+
     def _ask(self, commands: list[Command]) -> Answers:
-        return self._client._run(calls.sets(commands, _new_id(), atomic=True))
+        return self._run(calls.sets(commands, _new_id(), atomic=True))
 
     def _ask_cheaply(self, batch: _Batch) -> Answers:
         """Send a batch in the way that costs the cluster least. Fall back to an ordinary batch for nodes before 0.7.
@@ -208,7 +224,7 @@ class Importer:
             call = calls.sets_in_txn(batch.commands, _new_id())
         if call is not None and self._nodes_take_cheap_calls:
             try:
-                return self._client._run(call)
+                return self._run(call)
             except (BadRequest, RouteNotFound, UpgradePending):
                 # Resending is safe: had any attempt been applied, the error would be UnknownOutcome.
                 self._nodes_take_cheap_calls = False

@@ -1,8 +1,8 @@
 """Limits how many calls of one client are in progress; the others wait until they are *admitted*. Does no I/O.
 
 Without a limit, the calls of a large burst would all compete for the cluster, and all of them would time out. Calls are
-sorted into queues: for each Raft group there is one for single writes, one for each read level, and one for all other
-calls. Each queue has its own limit, so a group that stalls does not delay calls to another group.
+sorted into queues: for each Raft group there is one for single writes, one for each read level, one for large calls and
+one for all others. Each queue has its own limit, so a group that stalls does not delay calls to another group.
 
 Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
 probably time out loses its turn to a newer one, and gets ``Timeout`` when its time is over.
@@ -24,6 +24,13 @@ and as many requests as a node accepts at once.
 OTHER_CALLS_MAX: Final = 512
 """The limit of the queue for batches and transactions, which each need a connection of their own. It leaves half of the
 client's connections free for other calls.
+"""
+
+LARGE: Final = "large"
+LARGE_BYTES: Final = 64 * 1024
+LARGE_CALLS_MAX: Final = 8
+"""The queue of calls with a body above ``LARGE_BYTES``, and its limit. A node serves about two of these at a time, so
+more would only wait there, and a call that runs out of time here is certainly not applied.
 """
 
 TIME_LEFT_SHARE_MIN: Final = 0.125
@@ -113,5 +120,6 @@ class Admission:
     def queue(self, group: int, name: str) -> Queue:
         found = self._queues.get((group, name))
         if found is None:
-            return self._queues.setdefault((group, name), Queue(SHARED_CALLS_MAX if name else OTHER_CALLS_MAX))
+            limit = LARGE_CALLS_MAX if name == LARGE else SHARED_CALLS_MAX if name else OTHER_CALLS_MAX
+            return self._queues.setdefault((group, name), Queue(limit))
         return found

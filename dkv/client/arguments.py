@@ -1,6 +1,7 @@
 """Validates the arguments of calls before anything is sent. Pure.
 
 Without these checks, JSON would silently carry something else: ``bytes`` as base64, or ``nan`` as "no time to live".
+Type checks name the usual type before a protocol that includes it, because checking a protocol takes microseconds.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ def text(name: str, value: object) -> str:
 
 def value_of(name: str, value: object) -> tuple[str, str | None]:
     """Return a value as JSON carries it, and its encoding: "base64" for bytes, and None for text."""
+    if type(value) is str:
+        return value, None
     if isinstance(value, bytes | bytearray | memoryview):
         return b64encode(value).decode(), "base64"
     if not isinstance(value, str):
@@ -66,7 +69,7 @@ def number(name: str, value: object, what: str, most: float = math.inf) -> float
 
     ``what`` describes the number in the error message, as in "a number of seconds".
     """
-    if isinstance(value, SupportsFloat) and not isinstance(value, bool):
+    if isinstance(value, (float, int, SupportsFloat)) and not isinstance(value, bool):
         try:
             converted = float(value)
         except (OverflowError, ValueError):  # A huge int, or a signalling Decimal.
@@ -101,7 +104,7 @@ def counter(name: str, value: object) -> int | str:
     """Validate an amount or a bound of an increment. The node checks one that is given as text."""
     if isinstance(value, str):
         return value
-    if isinstance(value, SupportsIndex) and not isinstance(value, bool) and -(2**63) <= int(value) < 2**63:
+    if isinstance(value, (int, SupportsIndex)) and not isinstance(value, bool) and -(2**63) <= int(value) < 2**63:
         return int(value)
     raise BadArgument(f"{name} is {_shown(value)}; it must be a whole number of 64 bits. Nothing was sent.")
 
@@ -119,7 +122,7 @@ _FIELDS |= dict.fromkeys(("by", "min", "max"), counter)
 
 def command(value: object) -> dict[str, Any]:
     """Validate one command of a batch. Fields that this version does not know are left to the node."""
-    if not isinstance(value, Mapping):
+    if not isinstance(value, (dict, Mapping)):
         raise BadArgument(
             f'a batch holds commands such as {{"cmd": "set", "key": "a", "val": "b"}}, not {_kind(value)}. '
             "Nothing was sent."

@@ -25,6 +25,9 @@ LAST_ATTEMPT_S: Final = 0.15
 unknown outcome. It is about fifty times a node's usual latency, to allow for busy machines.
 """
 
+LARGE_ATTEMPT_S: Final = 0.5
+"""The same for a large request that an overloaded node has refused."""
+
 IDS_KEPT_S: Final = 300.0
 """For how long after an attempt in doubt a write may be sent again. Nodes keep idempotency ids for ten minutes at most,
 and a request may reach them late.

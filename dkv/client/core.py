@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from dkv import slots
 from dkv.client import hedging, marks, routes, strangers
-from dkv.client.attempts import IDS_KEPT_S, Attempt, Attempts
+from dkv.client.attempts import IDS_KEPT_S, LARGE_ATTEMPT_S, Attempt, Attempts
 from dkv.client.calls import ID_HEADER, Call, part_of
 from dkv.client.choice import OF_A_CHANGE, NodeChoice
 from dkv.client.marks import CallMark
@@ -485,6 +485,9 @@ class Operation(Generic[T]):
     def _avoid(self, node: str, error: DkvError, now: float) -> Step[T]:
         """Avoid the node that refused, and try another. But wait for a busy leader, as others would redirect to it."""
         choice = self._choice
+        if "waiting" in error.details:  # Only large requests wait there, so the client's other calls go on.
+            self._attempts.least_s = max(self._attempts.least_s, LARGE_ATTEMPT_S)
+            return self._begin_pause(now, error.retry_after_s)
         wait_s = choice.exclude(node, error, now - self._began_at, now)
         if choice.is_busy_leader(node, error):
             return self._begin_pause(now, wait_s)

@@ -13,6 +13,15 @@ HEAD_BYTES_MAX: Final = 1024 * 1024
 one socket read returns, so only a reply with endless headers reaches it.
 """
 
+_USUAL_NAMES: Final = {
+    name.encode(): name.lower()
+    for name in (
+        *("Content-Type", "Content-Length", "Date", "Cache-Control", "Connection", "Keep-Alive", "X-Request-Id"),
+        *[f"X-DKV-{each}" for each in ("Node", "Cluster", "Leader", "Term", "Mark", "Index", "Effective-Level")],
+    )
+}
+"""The headers of every reply. Looking a name up is cheaper than making and hashing two strings."""
+
 
 class Target:
     """A node's address, split into host, port and path prefix. Raises ``UnicodeError`` for an invalid host name."""
@@ -109,7 +118,7 @@ class ReplyStream:
         self._headers, self._status = {}, 0
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._headers[name.decode("latin-1").lower()] = value.decode("latin-1").rstrip()
+        self._headers[_USUAL_NAMES.get(name) or name.decode("latin-1").lower()] = value.decode("latin-1").rstrip()
 
     def on_headers_complete(self) -> None:
         assert self._parser is not None, "the parser's callback was called without a parser"

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from dkv.client import arguments, calls, scans
-from dkv.client.admission import Admission, Queue
+from dkv.client.admission import LARGE, LARGE_BYTES, Admission, Queue
 from dkv.client.calls import Call, Command
 from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
@@ -187,7 +187,8 @@ class Session:
         """
         if call.routed_by is None:
             return None
-        return admission.queue(self.group_of(call.routed_by), call.queue)
+        is_large = len(call.request.body) > LARGE_BYTES and call.f  # A batch of renewals has no ``f``.
+        return admission.queue(self.group_of(call.routed_by), LARGE if is_large else call.queue)
 
     def group_of(self, key: str) -> int:
         routes = self.nodes.routes

@@ -380,6 +380,11 @@ class KeyValue:
             return None
         return row
 
+    def stored_bytes(self, key: str) -> int:
+        """The size of the key's stored record, or 0. Unlike ``get`` it does not copy the value."""
+        record = self._rows.record(key)
+        return 0 if record is None else len(record)
+
     def has_answered(self, command: Command) -> bool:
         """Whether this command with an idempotency id would be answered without being executed.
 

@@ -53,6 +53,7 @@ CODES: Final = (
     "snapshot",
     "disk_slow",
     "slow",
+    "overloaded",
     "few_files",
     "log_blocked",
 )
@@ -109,6 +110,7 @@ class Condition:
     is_receiving: bool = False
     slow_commit_s: float = 0.0
     slowness: Slowness | None = None
+    overloaded_by: str | None = None
     files: int = 0
     files_max: int = 0
     loses_log_lines: bool = False
@@ -154,6 +156,9 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("disk_slow", f"{node.name}'s disk is slow: a commit took {node.slow_commit_s:.1f} s")
     if node.slowness is not None:
         yield Trouble("slow", f"{node.name} is slow: {node.slowness.describe(name_in(node.slowness.peer))}")
+    if node.overloaded_by is not None:
+        text = f"gets large requests faster than it can serve them, most of all from {node.overloaded_by}"
+        yield Trouble("overloaded", f"{node.name} {text}")
     if node.files_max and node.files >= node.files_max * FILES_SHARE:
         text = f"has {node.files} of {node.files_max} file descriptors open: clients may be turned away"
         yield Trouble("few_files", f"{node.name} {text}")

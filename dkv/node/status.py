@@ -242,7 +242,7 @@ class NodeOperations:
         self, components: Components, status: ReplicaStatus, groups: Sequence[GroupFigures] = ()
     ) -> list[Trouble]:
         files, files_max = open_files()
-        room = components.host.space.room()
+        room, queue = components.host.space.room(), components.host.metrics.queue
         return troubles(
             Condition(
                 name=self._config.id,
@@ -253,6 +253,7 @@ class NodeOperations:
                 is_receiving=status.is_receiving or any(group.is_receiving for group in groups),
                 slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
                 slowness=components.slow_leader.slowness,
+                overloaded_by=queue.heaviest_caller if self._clock.now() < queue.overloaded_until else None,
                 files=files,
                 files_max=files_max,
                 loses_log_lines=logs.is_blocked(),

@@ -17,8 +17,8 @@ COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
 
 TYPICAL_S_MAX: Final = 0.008
 """The disk also counts as slow while most commits take longer than this. A thread adds about 1 % to such a commit. Run
-on the event loop, such commits would limit the node to some 400 new connections a second, since each pass of the loop
-accepts one connection.
+on the event loop, such commits would hold up reads, and new connections, of which each pass of the loop accepts only a
+few.
 """
 
 KEPT_S: Final = 60.0

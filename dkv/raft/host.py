@@ -180,7 +180,7 @@ class Host:
         self._storage = storage
         self._send = send
         self._clock = clock
-        self._metrics = metrics
+        self.metrics = metrics
         self._die = die
         self._hit: Hit = pass_by if faults is None else faults.points.hit
         self._groups: dict[GroupId, _HostedGroup] = {}
@@ -539,7 +539,7 @@ class Host:
             if not ended.cancelled():
                 ended.set_result(None)
         if commit_s is not None:
-            self._metrics.fsync_duration.observe(commit_s)
+            self.metrics.fsync_duration.observe(commit_s)
             self.flush_times.record(commit_s, self._clock.now())
         self._send_all(self._active, early=False)
         self._hit("answer.before")
@@ -641,7 +641,7 @@ class Host:
 
     def _on_timer(self) -> None:
         now = self._clock.now()
-        self._metrics.eventloop_lag.observe(max(0.0, now - self._timer_due))
+        self.metrics.eventloop_lag.observe(max(0.0, now - self._timer_due))
         self._timer, self._timer_due = None, float("inf")
         due = self._next_timer()
         if due > now:

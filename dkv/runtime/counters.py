@@ -60,3 +60,13 @@ class RouteMeter:
         key = (method if method in METHODS else OTHER_METHOD, status)
         self.counts[key] = self.counts.get(key, 0) + 1
         self.durations.observe(duration_s)
+
+
+class QueueMeter:
+    """The figures of the queues in which large requests wait. ``overloaded_until`` is a time on the node's clock."""
+
+    def __init__(self) -> None:
+        self.waiting = self.refused = 0
+        self.waits = Distribution()
+        self.overloaded_until = float("-inf")
+        self.heaviest_caller = ""

@@ -27,7 +27,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from dkv.runtime.connection_errors import ConnectionErrors
-from dkv.runtime.counters import Distribution, RouteMeter
+from dkv.runtime.counters import Distribution, QueueMeter, RouteMeter
 
 
 class GossipFigures(Protocol):
@@ -223,6 +223,7 @@ class Metrics:
         self.refused_connections = 0
         """The number of refused client connections. The code that refuses one increments it."""
         self.connection_errors = ConnectionErrors()
+        self.queue = QueueMeter()
         self.anonymous_requests = 0
         self.plain_requests = 0
         self._build = {"version": version, "python": platform.python_version()}
@@ -276,6 +277,7 @@ class Metrics:
             ),
             ("dkv_disk_fsync_duration_seconds", "One durable commit of the log.", self.fsync_duration),
             ("dkv_eventloop_lag_seconds", "How late the event loop wakes a timer.", self.eventloop_lag),
+            ("dkv_http_queue_wait_seconds", "A large request's wait for memory or for its turn.", self.queue.waits),
         ):
             yield _histogram(name, text, "", [("", distribution)])
         yield _histogram(
@@ -317,6 +319,8 @@ class Metrics:
             for (method, status), count in meter.counts.items():
                 requests.add_metric([meter.template, method, str(status)], count)
         yield requests
+        yield GaugeMetricFamily("dkv_http_queue_waiting", "Large requests that wait.", self.queue.waiting)
+        yield CounterMetricFamily("dkv_http_queue_refused", "Large requests refused as BUSY.", self.queue.refused)
         yield CounterMetricFamily(
             "dkv_http_connections_refused",
             "Clients turned away because the node had as many connections as it can hold.",

@@ -150,6 +150,10 @@ class ShardedStore:
     def check_leader(self) -> None:
         self._home.store.check_leader()
 
+    def stored_bytes(self, key: str) -> int:
+        local = self._routing.local.get(self._routing.owners[slot_of(key)])
+        return 0 if local is None else local.store.stored_bytes(key)
+
     def leader_of(self, group: GroupId) -> str | None:
         return self._routing.leader_name(group)
 

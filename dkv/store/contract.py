@@ -222,6 +222,10 @@ class Keys(Protocol):
         """Raise ``NotLeader`` if every write would be redirected at this moment."""
         ...
 
+    def stored_bytes(self, key: str) -> int:
+        """About how large the key's value is, or 0 if this node does not have it."""
+        ...
+
     def leader_of(self, group: GroupId) -> str | None:
         """The name of the group's leader, as far as this node knows."""
         ...

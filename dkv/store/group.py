@@ -249,6 +249,9 @@ class GroupStore:
         if not self._replica.is_leader and self._knows_leader():
             raise self.not_leader()
 
+    def stored_bytes(self, key: str) -> int:
+        return self._replica.machine.stored_bytes(key)
+
     def leader_of(self, group: GroupId) -> str | None:
         leader = self.view().leader
         return None if leader is None else leader.id

@@ -70,6 +70,9 @@ class NotReadyStore:
     def check_leader(self) -> None:
         self._refuse()
 
+    def stored_bytes(self, key: str) -> int:
+        return 0
+
     def leader_of(self, group: GroupId) -> None:
         return None
 

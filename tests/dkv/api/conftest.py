@@ -126,6 +126,9 @@ class FakeStore:
             return marks.EARLIEST
         return self.mark_clock.mark(self.machine.ids.newest_mark, max(floor, self.machine.ids.highest_floor), 0.0)
 
+    def stored_bytes(self, key: str) -> int:
+        return self.machine.stored_bytes(key)
+
     def leader_of(self, group: int) -> str | None:
         return self.leader and self.leader.id
 

@@ -10,13 +10,18 @@ from typing import Any
 import aiohttp
 import pytest
 
+from dkv.api.bulk import Bulk
 from dkv.api.connection import Places
 from dkv.api.limits import Admission, Limits
 from dkv.errors import Busy, ShuttingDown
+from dkv.runtime.clock import MonotonicClock
+from dkv.runtime.counters import QueueMeter
 
 
 def test_the_places_are_counted() -> None:
-    admission = Admission(Limits(in_flight_max=2, in_flight_body_bytes_max=100))
+    admission = Admission(
+        Limits(in_flight_max=2, in_flight_body_bytes_max=100), Bulk(75, MonotonicClock(), QueueMeter())
+    )
     admission.enter()
     admission.enter()
     with pytest.raises(Busy):
@@ -62,7 +67,7 @@ async def test_large_bodies_share_a_bound_and_give_it_back(start_edge: Any) -> N
         async with asyncio.TaskGroup() as tasks:
             waiting = tasks.create_task(edge.ask("PUT", "/v1/kv/a", "x" * 200_000))
             await edge.store.entered.wait()
-            busy = await edge.ask("PUT", "/v1/kv/b", "x" * 200_000)
+            busy = await edge.ask("PUT", "/v1/kv/b", "x" * 200_000, X_DKV_Timeout="0.1")
             edge.store.gate.set()
         assert (busy.status, busy.body["code"]) == (429, "BUSY")
         assert waiting.result().status == 200

@@ -1,0 +1,239 @@
+"""Decides when *bulk* requests are served, and which of them are refused. Does no I/O.
+
+Order is fixed once a write is in the log, so the queue stands before it. Two large writes at a time keep a cluster
+busy, and more would only lengthen the wait of every cheap request behind them. Cheap requests are never queued here.
+
+Callers cannot be told apart behind a balancer, but costs can. So requests are sorted into *classes* by their cost, and
+the classes share the capacity equally. Within a class, *flows* take turns, and each flow keeps its order of arrival. A
+flow is the requests of one caller, as far as that is known, with about the same timeout. In a single queue, a flood
+would keep the wait just below its own timeout, and shut out every caller with a shorter one.
+
+Invariant: a class that has a waiting job has a running one. So no class starves, and none waits behind another.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from dkv.runtime.clock import NEVER
+
+WINDOW_MIN: Final = 2700
+"""The cost (see ``dkv.api.costs``) that may run at once: two batches of 1,024 keys, or two values of 1 MiB."""
+
+SHARED_S: Final = 0.5
+"""For this long after a cheap request, the window is smaller by one of those two. That costs bulk work about a fifth of
+its rate, and halves the time that a cheap request takes.
+"""
+
+QUEUEING_FACTOR: Final = 1.3
+"""A job that took this much longer than the quickest of its class has met a queue, in the log or for a processor."""
+
+EPOCH_S: Final = 10.0
+"""The window shrinks to ``WINDOW_MIN`` for a moment this often, to measure the quickest times without a queue."""
+
+USUAL_S: Final = 0.05
+"""The duration that is assumed until a job has ended."""
+
+SAMPLES: Final = 16
+"""The length of the moving averages. A flow's pace is not trusted before it has been measured so often."""
+
+
+class Job:
+    """One request in a ``FairQueue``. It is refused unless it can start by ``start_by``.
+
+    The queue's owner calls ``wake`` when the job has started, or was refused with a ``retry_after_s``.
+    """
+
+    __slots__ = ("caller", "cost", "flow", "kind", "queued_at", "retry_after_s", "start_by", "started_at", "wake")
+
+    def __init__(self, kind: int, cost: int) -> None:
+        self.kind, self.cost = kind, cost
+        self.queued_at = self.started_at = self.start_by = NEVER
+        self.retry_after_s, self.caller, self.flow = 0.0, "", ""
+        self.wake: Callable[[], object] = int
+
+
+class _Flow:
+    """Jobs that wait in order. ``pace_s`` is the mean time between two starts."""
+
+    def __init__(self, now: float) -> None:
+        self.jobs: OrderedDict[Job, None] = OrderedDict()
+        self.starts, self.pace_s, self._advanced_at = 0, 0.0, now
+
+    def note_start(self, now: float) -> None:
+        self.starts += 1
+        self.pace_s += (now - self._advanced_at - self.pace_s) / min(self.starts, 4 * SAMPLES)
+        self._advanced_at = now
+
+    @property
+    def drain_s(self) -> float:
+        return len(self.jobs) * (self.pace_s if self.starts else USUAL_S)
+
+    def late_jobs(self, now: float, later_s: float) -> list[Job]:
+        """Return the jobs whose time is over, and the newest one that will not start in time.
+
+        Only one of those, because a caller that ignores ``Retry-After`` sends its megabyte again at once, whereas a
+        request that waits costs no processor time.
+        """
+        if self.starts < SAMPLES:
+            return [job for job in self.jobs if job.start_by <= now]
+        overdue: list[Job] = []
+        hopeless: list[Job] = []
+        starts_at = now + later_s
+        for job in self.jobs:
+            if job.start_by > starts_at:
+                starts_at += self.pace_s
+            else:
+                (overdue if job.start_by <= now else hopeless).append(job)
+        return overdue + hopeless[-1:]
+
+
+class _Class:
+    """The jobs of one kind. ``flows`` has those that wait, and the first flow has the next turn."""
+
+    def __init__(self) -> None:
+        self.flows: dict[str, _Flow] = {}
+        self.running_cost = 0
+
+
+class FairQueue:
+    """Shares a ``capacity``, of work or of memory, among jobs.
+
+    Once ``waiting_max`` jobs wait, a flow that has more than its share of them gets no more.
+    """
+
+    def __init__(self, capacity: int, waiting_max: int) -> None:
+        self.capacity, self._waiting_max = capacity, waiting_max
+        self.running: dict[Job, None] = {}
+        self.waiting: dict[Job, _Flow] = {}
+        self._running_cost = self._flows_count = 0
+        self._classes: dict[int, _Class] = {}
+
+    def try_start(self, job: Job, now: float) -> bool:
+        """Start the job if it need not wait."""
+        own = self._classes.get(job.kind)
+        if own is None:
+            own = self._classes[job.kind] = _Class()
+        if own.running_cost and (self.waiting or not self._fits(job)):
+            return False
+        self._start(job, now)
+        return True
+
+    def add(self, job: Job, now: float, timeout_s: float) -> bool:
+        """Let a job wait that ``try_start`` did not start, or refuse it and return False."""
+        flows = self._classes[job.kind].flows
+        job.flow, job.queued_at = f"{job.caller} {math.frexp(timeout_s)[1]}", now
+        if job.flow not in flows:
+            flows[job.flow] = _Flow(now)
+            self._flows_count += 1
+        flow = self.waiting[job] = flows[job.flow]
+        flow.jobs[job] = None
+        if min(len(self.waiting), len(flow.jobs) * self._flows_count) > self._waiting_max:
+            self._refuse(job, 0.0)
+        return job in self.waiting
+
+    def remove(self, job: Job, now: float) -> list[Job]:
+        """Forget a job, whether it runs, waits or was removed before. Returns the jobs that start in its place."""
+        if job in self.running:
+            del self.running[job]
+            self._classes[job.kind].running_cost -= job.cost
+            self._running_cost -= job.cost
+        elif job in self.waiting:
+            self._dequeue(job)
+        started = []
+        while self.waiting and (successor := self._start_next(now)) is not None:
+            started.append(successor)
+        return started
+
+    def take_refused(self, now: float, later_s: float = 0.0) -> list[Job]:
+        """Refuse jobs that cannot start in time. ``later_s`` is the wait in the queue that follows this one."""
+        refused = [job for flow in self._flows() for job in flow.late_jobs(now, later_s)]
+        for job in refused:
+            self._refuse(job, later_s)
+        return refused
+
+    @property
+    def drain_s(self) -> float:
+        """How long the longest flow takes to drain."""
+        return max([0.0, *[flow.drain_s for flow in self._flows() if flow.starts >= SAMPLES]])
+
+    def _flows(self) -> list[_Flow]:
+        return [flow for each in self._classes.values() for flow in each.flows.values()]
+
+    def _start_next(self, now: float) -> Job | None:
+        """Start the next job of the class that has least running, if there is room."""
+        least = min([each for each in self._classes.values() if each.flows], key=lambda each: each.running_cost)
+        flow = next(iter(least.flows.values()))
+        job = next(iter(flow.jobs))
+        if least.running_cost and not self._fits(job):
+            return None
+        flow.note_start(now)
+        least.flows[job.flow] = least.flows.pop(job.flow)
+        self._dequeue(job)
+        self._start(job, now)
+        return job
+
+    def _refuse(self, job: Job, later_s: float) -> None:
+        """Tell a waiting job when its flow will have drained to half of what the job could wait for."""
+        patience_s = job.start_by - job.queued_at
+        job.retry_after_s = max(2 * USUAL_S, self.waiting[job].drain_s + later_s - patience_s / 2)
+        self._dequeue(job)
+
+    def _dequeue(self, job: Job) -> None:
+        flow = self.waiting.pop(job)
+        del flow.jobs[job]
+        if not flow.jobs:
+            del self._classes[job.kind].flows[job.flow]
+            self._flows_count -= 1
+
+    def _fits(self, job: Job) -> bool:
+        return self._running_cost + job.cost <= self.capacity
+
+    def _start(self, job: Job, now: float) -> None:
+        self.running[job], job.started_at = None, now
+        self._classes[job.kind].running_cost += job.cost
+        self._running_cost += job.cost
+
+
+class Window:
+    """How much work may run at once. As in TCP Vegas, the ``size`` grows while that makes no job slower.
+
+    So it stays small where processors or disks are the limit, and grows where the majority is far away.
+    """
+
+    def __init__(self) -> None:
+        self._size = self._former_size = WINDOW_MIN
+        self.cheap_count = 0
+        """The owner counts the cheap requests here."""
+        self._shared_until = -NEVER
+        self._epoch_at = -NEVER
+        self._quickest_s: dict[int, float] = {}
+        self._usual_s: dict[int, float] = {}
+
+    def size(self, now: float) -> int:
+        if self.cheap_count:
+            self.cheap_count, self._shared_until = 0, now + SHARED_S
+        return self._size - (WINDOW_MIN // 2 if now < self._shared_until else 0)
+
+    def usual_s(self, job: Job) -> float:
+        """How long such a job usually runs."""
+        return self._usual_s.get(job.kind, USUAL_S)
+
+    def record(self, job: Job, now: float, *, is_full: bool) -> None:
+        """Note a job that has succeeded. ``is_full`` says that the window has held others back."""
+        took_s = now - job.started_at
+        self._usual_s[job.kind] = self.usual_s(job) + (took_s - self.usual_s(job)) / SAMPLES
+        if now - self._epoch_at > EPOCH_S:
+            self._former_size, self._size = self._size, WINDOW_MIN
+            self._epoch_at, self._quickest_s = now, {}
+        if job.started_at < self._epoch_at:
+            return
+        quickest_s = self._quickest_s.get(job.kind, NEVER)
+        if took_s > QUEUEING_FACTOR * quickest_s:
+            self._size = max(WINDOW_MIN, self._size - job.cost // 2)
+        elif is_full and quickest_s < NEVER:
+            self._size, self._former_size = max(self._size + job.cost // 2, self._former_size * 3 // 4), 0
+        self._quickest_s[job.kind] = min(quickest_s, took_s)

@@ -1,0 +1,147 @@
+"""Bulk requests share a node by their costs, and are refused only when they cannot be served in time."""
+
+import asyncio
+import heapq
+import json
+import random
+from itertools import count
+
+import pytest
+
+from dkv.api import costs
+from dkv.api.fair_queue import SAMPLES, SHARED_S, WINDOW_MIN, FairQueue, Job, Window
+from dkv.api.limits import Limits
+from tests.dkv.api.test_planned_changes import standing_clock
+from tests.dkv.api.test_watches import eventually
+
+
+def batch(size, cmd="set", **fields):
+    return [{"cmd": cmd, "key": f"k{number}", "val": "v", **fields} for number in range(size)]
+
+
+def offer(queue, cost, now=0.0, timeout_s=5.0, caller=""):
+    job = Job(cost.bit_length() // 2, cost)
+    job.caller, job.start_by = caller, now + timeout_s
+    if not queue.try_start(job, now):
+        queue.add(job, now, timeout_s)
+    return job
+
+
+def serve_one(queue, now):
+    return queue.remove(next(iter(queue.running)), now)
+
+
+def test_costs_follow_commands_and_bytes():
+    def job(body):
+        return costs.of_body(json.dumps(body).encode(), is_single=False)
+
+    assert job(batch(8)) is None
+    assert job(batch(1, val='"cmd"' * 100)) is None
+    assert job(batch(1000)).kind == job(batch(1, val="v" * 1_000_000)).kind != job(batch(100)).kind
+    assert job(batch(1000, "renew")).kind != job(batch(1, "renew") + batch(999)).kind
+
+
+@pytest.mark.parametrize("other", [{"caller": "other"}, {"timeout_s": 2.5}])
+def test_another_flow_waits_one_turn_and_has_room_in_a_full_queue(other):
+    queue = FairQueue(1000, 50)
+    assert [bool(offer(queue, 1000).retry_after_s) for _ in range(52)] == [False] * 51 + [True]
+    job = offer(queue, 1000, **other)
+    assert job in serve_one(queue, 0.1) + serve_one(queue, 0.2)
+
+
+@pytest.mark.parametrize(("burst", "is_refused"), [(49, False), (80, True)])
+def test_only_a_burst_beyond_its_deadline_is_refused_and_early(burst, is_refused):
+    queue = FairQueue(1000, 1000)
+    jobs, refused_at = [offer(queue, 1000) for _ in range(burst)], {}
+    for step in range(1, 60):
+        if queue.running:
+            serve_one(queue, step / 10)
+        refused_at |= dict.fromkeys(queue.take_refused(step / 10), step / 10)
+    assert all(job.started_at <= job.start_by for job in jobs if job not in refused_at)
+    assert refused_at.keys().isdisjoint(jobs[:49])
+    assert min(refused_at.values(), default=None) == (SAMPLES / 10 if is_refused else None)
+    assert all(0 < job.retry_after_s < 5 for job in refused_at)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_no_class_starves_and_the_capacity_is_exceeded_by_one_job_a_class_at_most(seed):
+    rng, queue, sizes = random.Random(seed), FairQueue(WINDOW_MIN, 30), (10, 100, 1200, 9000)
+    for step in range(400):
+        now = step / 50
+        if rng.random() < 0.6:
+            offer(queue, rng.choice(sizes), now, rng.choice((0.5, 5)), rng.choice("ab"))
+        elif queue.running:
+            queue.remove(rng.choice([*queue.running] * 5 + [*queue.waiting]), now)
+        queue.take_refused(now)
+        assert {job.kind for job in queue.waiting} <= {job.kind for job in queue.running}
+        assert sum(job.cost for job in queue.running) <= WINDOW_MIN + sum(sizes)
+        assert all(job.start_by > now for job in queue.waiting)
+
+
+@pytest.mark.parametrize(("round_trip_s", "running_max"), [(0.001, 4), (0.2, 24)])
+def test_the_window_fills_a_far_cluster_and_stays_small_at_a_near_one(round_trip_s, running_max):
+    """One processor takes 20 ms for each job, which then waits for the round trip."""
+    window, ends, numbers, now, free_at, done, running = Window(), [], count(), 0.0, 0.0, 0, []
+    while now < 60:
+        while 1000 * (len(ends) + 1) <= window.size(now):
+            job, free_at = Job(0, 1000), max(free_at, now) + 0.02
+            job.started_at = now
+            heapq.heappush(ends, (free_at + round_trip_s, next(numbers), job))
+        running.append(len(ends))
+        now, _, job = heapq.heappop(ends)
+        window.record(job, now, is_full=True)
+        done += 1
+    assert done > 0.8 * 60 / 0.02
+    assert max(running) <= running_max
+
+
+def test_cheap_requests_narrow_the_window_for_a_while():
+    window = Window()
+    window.cheap_count = 1
+    assert (window.size(0.0), window.size(SHARED_S)) == (WINDOW_MIN // 2, WINDOW_MIN)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "request_",
+    [
+        ("POST", "/", batch(1000)),
+        ("POST", "/v1/txn?replies=false", {"then": batch(1000)}),
+        ("PUT", "/v1/kv/k", "v" * 1_000_000),
+        ("GET", "/v1/kv/large"),
+        ("GET", "/v1/kv?prefix=none"),
+    ],
+    ids=["batch", "txn", "value", "get", "page"],
+)
+async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(start_edge, request_, caplog):
+    clock = standing_clock()
+    async with start_edge(clock=clock, limits=Limits(in_flight_body_bytes_max=8_000_000)) as edge:
+        await edge.ask("PUT", "/v1/kv/large", "v" * 1_000_000)
+        bulk, gate = edge.server._admission.bulk, asyncio.Event()
+        edge.store.gate, edge.store.deadlines = gate, []
+        flood = asyncio.gather(*(edge.ask(*request_) for _ in range(16)))
+        await eventually(lambda: bulk.waiting + len(edge.store.deadlines) == 16)
+        edge.store.gate, waiting = None, bulk.waiting
+        assert waiting >= 6
+        assert (await edge.ask("PUT", "/v1/kv/cheap", "v")).status == 200
+        assert (await edge.ask("POST", "/", batch(1000, "renew", ttl=10))).status == 200
+        clock.now = lambda: 1004.9
+        await eventually(lambda: not bulk.waiting)
+        gate.set()
+        refusals = [each.body for each in await flood if each.status != 200]
+        assert [(each["code"], each["outcome"]) for each in refusals] == [("BUSY", "not_applied")] * waiting
+        assert b"dkv_http_queue_refused_total %d.0" % waiting in (await edge.ask("GET", "/metrics")).body
+        assert caplog.text.count("most of all by 127.0.0.1") == 1
+        assert not bulk.work.running | bulk.memory.running
+
+
+@pytest.mark.asyncio
+async def test_stalled_requests_give_up_their_turns(start_edge):
+    async with start_edge() as edge:
+        gate = edge.store.gate = asyncio.Event()
+        stalled = asyncio.gather(*(edge.ask("POST", "/", batch(1000)) for _ in range(2)))
+        await eventually(lambda: len(edge.store.deadlines) == 2)
+        edge.store.gate = None
+        assert (await edge.ask("POST", "/", batch(1000), X_DKV_Timeout="60")).status == 200
+        gate.set()
+        await stalled
