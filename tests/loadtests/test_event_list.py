@@ -14,7 +14,7 @@ from dkv_harness.load import flags
 
 
 def test_events_are_commands_of_the_testbed() -> None:
-    assert set(FORMS) == set(VERBS) <= set(verbs.commands)
+    assert set(FORMS) == set(VERBS) <= {*verbs.commands, "flood"}
     assert parse_events("all") == parse_events("churn; slow")
 
 
@@ -39,6 +39,7 @@ def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path
         ("add n4", "expected add."),
         ("slow-disk leader long", "is not a duration"),
         ("throttle leader 0%", "is not a share"),
+        *((f"flood {words}", "is not a flood") for words in ("", "leader", "gets 0", "gets 4097", "gets 1 2")),
         ("at 9s add; at 5s add", "times must rise"),
         ("at 0s add", "times must rise"),
         ("@no-such-file", "cannot be read"),

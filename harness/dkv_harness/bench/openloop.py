@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
@@ -67,6 +68,8 @@ class Link(asyncio.Protocol):
         self._parser = httptools.HttpResponseParser(self)
         self._transport: asyncio.Transport | None = None
         self._body: list[bytes] = []
+        self.keeps_alive = True
+        """False once a reply has said that the server takes no further request on this connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of it.
@@ -98,14 +101,17 @@ class Link(asyncio.Protocol):
             self._body.append(data)
 
     def on_message_complete(self) -> None:
+        self.keeps_alive = self._parser.should_keep_alive()
         self._on_reply(self._parser.get_status_code(), b"".join(self._body))
 
 
-async def connect(address: str, on_reply: OnReply, *, keep_bodies: bool = False) -> Link:
+async def connect(
+    address: str, on_reply: OnReply, *, keep_bodies: bool = False, tls: ssl.SSLContext | None = None
+) -> Link:
     """Open a ``Link`` to ``host:port``. Raises OSError."""
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
-    _, link = await loop.create_connection(lambda: Link(on_reply, keep_bodies=keep_bodies), host, int(port))
+    _, link = await loop.create_connection(lambda: Link(on_reply, keep_bodies=keep_bodies), host, int(port), ssl=tls)
     return link
 
 

@@ -1,4 +1,4 @@
-"""A closed-loop load generator for ``sharding``, which sends each key to the leader of the key's slot.
+"""A closed-loop load generator for ``sharding`` and floods, which sends each key to the leader of its slot.
 
 It follows redirects as every HTTP client does, and retries nothing else: any other status but 200 is a failure. All
 clients draw from one sequence of keys, so a slow node gets its full share and holds up the others, as in real use.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -68,14 +69,14 @@ class RoutedLoad:
     The caller may replace ``leaders`` and ``counts`` at any time.
     """
 
-    def __init__(self, work: Work, leaders: list[str]) -> None:
-        self.leaders = leaders
+    def __init__(self, work: Work, leaders: list[str], tls: ssl.SSLContext | None = None) -> None:
+        self.leaders, self.tls = leaders, tls
         self.counts = Counts()
         self.replies = 0
         """The number of replies with status 200, since the first connection."""
         self._work: Iterator[tuple[int, bytes]] = cycle(work)
-        self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
-        self._connections: set[_Connection] = set()
+        self._idle: defaultdict[str, list[Connection]] = defaultdict(list)
+        self._connections: set[Connection] = set()
         self._clients = 0
         self._ended = asyncio.Event()
 
@@ -88,9 +89,12 @@ class RoutedLoad:
         async with asyncio.timeout(CONNECT_S):
             for node in set(self.leaders):
                 for first in range(0, clients, DIALLING_MAX):
-                    dialled = [_Connection(self, node, b"") for _ in range(min(DIALLING_MAX, clients - first))]
+                    dialled = [Connection(self, node, b"") for _ in range(min(DIALLING_MAX, clients - first))]
                     self._connections.update(dialled)
                     await asyncio.gather(*(connection.greet() for connection in dialled))
+        self._begin(clients)
+
+    def _begin(self, clients: int) -> None:
         self._clients = clients
         for _ in range(clients):
             self._next()
@@ -122,17 +126,19 @@ class RoutedLoad:
             connection = idle.pop()
             connection.link.send(request)
         else:
-            connection = _Connection(self, node, request)
+            connection = Connection(self, node, request)
             self._connections.add(connection)
         connection.awaited = slot, request, began_s, hops
 
-    def on_reply(self, connection: _Connection, status: int, body: bytes) -> None:
+    def on_reply(self, connection: Connection, status: int, body: bytes) -> None:
         """Count a reply and send the client's next request. Status 0 means that the connection failed or was lost."""
         awaited, connection.awaited = connection.awaited, None
         idle, counts = self._idle[connection.node], self.counts
         self.replies += status == 200
-        if status:
+        if status and connection.link.keeps_alive:
             idle.append(connection)
+        elif status:
+            connection.link.close()
         else:
             self._connections.discard(connection)
             if connection in idle:
@@ -141,29 +147,34 @@ class RoutedLoad:
             connection.greeted.set()
             return
         slot, request, began_s, hops = awaited
-        if status == 200:
+        if self._is_success(status, body):
             took_s = time.perf_counter() - began_s
             counts.latencies_s.append(took_s)
             counts.answered_by[connection.node] += 1
             if took_s > counts.longest_s[slot]:
                 counts.longest_s[slot] = took_s
+            self._next()
+        elif status == 307 and hops < HOPS_MAX and (leader := parse_refusal(Reply(status, {}, body)).error.leader):
+            self.leaders[slot] = leader.rest
+            self._send(slot, request, began_s, hops + 1)
         else:
-            error = parse_refusal(Reply(status, {}, body)).error
-            if status == 307 and error.leader is not None and hops < HOPS_MAX:
-                self.leaders[slot] = error.leader.rest
-                self._send(slot, request, began_s, hops + 1)
-                return
-            counts.failures[error.code if status else "UNREACHABLE"] += 1
+            self._on_failure(connection, status, body)
+
+    def _is_success(self, status: int, body: bytes) -> bool:
+        return status == 200
+
+    def _on_failure(self, connection: Connection, status: int, body: bytes) -> None:
+        self.counts.failures[parse_refusal(Reply(status, {}, body)).error.code if status else "UNREACHABLE"] += 1
         self._next()
 
 
-class _Connection:
+class Connection:
     """A connection with one request at a time. If ``awaited`` is set, ``request`` is sent as soon as it connects."""
 
     link: openloop.Link
 
     def __init__(self, generator: RoutedLoad, node: str, request: bytes) -> None:
-        self.node = node
+        self.node, self._tls, self.was_open = node, generator.tls, False
         self.awaited: tuple[int, bytes, float, int] | None = None
         self.greeted = asyncio.Event()
         self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))
@@ -177,7 +188,8 @@ class _Connection:
 
     async def _dial(self, on_reply: openloop.OnReply, request: bytes) -> None:
         try:
-            self.link = await openloop.connect(self.node, on_reply, keep_bodies=True)
+            self.link = await openloop.connect(self.node, on_reply, keep_bodies=True, tls=self._tls)
+            self.was_open = True
         except OSError:
             on_reply(0, b"")
         if self.awaited is not None:

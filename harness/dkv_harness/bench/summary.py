@@ -236,6 +236,8 @@ def _event_tables(run: Recording) -> Iterator[str]:
         for figure, heading in tables.FIGURES.items():
             yield f"**{heading}**\n"
             yield markdown_table(*table.grid(figure))
+        if (floods := table.flood_grid())[1]:
+            yield from (f"**{tables.FLOODS}**\n", markdown_table(*floods))
 
 
 def _usual() -> str:

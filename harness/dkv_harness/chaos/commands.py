@@ -27,6 +27,7 @@ from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Candidate, Outcome, Shrinker
 from dkv_harness.checker.promises.ladder import Promise
+from dkv_harness.cluster import flood
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
@@ -161,7 +162,7 @@ REFUSAL_LINES = 500
 SEEDS = 2**31
 REPEATED = (
     *("promise", "network", "node_command", "tls", "tokens"),
-    *("backups", "groups", "replicas", "fuse", "writeback_s"),
+    *("backups", "groups", "replicas", "fuse", "writeback_s", "flood"),
 )
 """The fields of ``Setting`` that must be equal, in addition to the plan, for two runs to count as the same."""
 
@@ -185,6 +186,7 @@ class Setting:
     replicas: int | None = None
     fuse: bool = False
     writeback_s: float | None = None
+    flood: str | None = None
 
     @property
     def layout(self) -> Layout:
@@ -276,10 +278,11 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     a new network namespace, unless it is in one already.
     """
     system = former.system if former else options["system"]
-    if system != "dkv" and (
-        flags := [f"--{name}" for name in ("tls", "tokens", "backups", "groups", "replicas") if options[name]]
-    ):
+    for_dkv = ("tls", "tokens", "backups", "groups", "replicas", "flood")
+    if system != "dkv" and (flags := [f"--{name}" for name in for_dkv if options.get(name)]):
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
+    if options.get("flood") is not None:
+        flood.parse(options["flood"])
     fuse = bool(options.get("fuse") or (former and former.fuse))
     writeback_s = _writeback_s(options.get("writeback_s"), system, former, fuse)
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
@@ -306,6 +309,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         replicas=former.replicas if former else options["replicas"],
         fuse=fuse,
         writeback_s=writeback_s,
+        flood=options.get("flood") or (former.flood if former else None),
     )
 
 
@@ -405,6 +409,7 @@ def execute(
         replicas=setting.replicas,
         fuse=setting.fuse,
         writeback_s=setting.writeback_s,
+        flood=setting.flood,
         started_in=str(Path.cwd()) if origin.relative_names(plan.system, setting.node_command) else None,
     )
     files = RunFiles(out, manifest, plan, operations)
@@ -446,6 +451,7 @@ def _run(
             keep_going=setting.keep_going,
             hold=setting.hold,
             backups=setting.backups,
+            flood=setting.flood,
             controller=controller,
         )
         return await run.run()

@@ -12,12 +12,13 @@ import itertools
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Protocol
 
 from dkv_harness.chaos.backups import BackupTaker
+from dkv_harness.chaos.flooding import Flooding
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.experiment import assumptions, checks
@@ -103,7 +104,7 @@ class Run:
 
     ``watch`` is called with the progress several times a second. With ``keep_going``, a violation does not end the run.
     With ``hold``, the processes frozen at a violation stay until the run is cancelled. ``backups`` is the number of
-    backups to take during the faults. ``now`` is a monotonic clock in seconds.
+    backups to take during the faults, and ``flood`` names a flood beside them. ``now`` is a monotonic clock.
     """
 
     def __init__(
@@ -118,6 +119,7 @@ class Run:
         keep_going: bool = False,
         hold: bool = False,
         backups: int = 0,
+        flood: str | None = None,
         controller: Controller | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -153,6 +155,7 @@ class Run:
         experiment.own_violations = self._own_violations
         if target.leases is not None:
             target.leases.clock = clock
+        self._flooding = Flooding(target.shards.cluster, flood) if flood and target.shards else None
         self._backups: BackupTaker | None = None
         if backups and target.backups is not None:
             self._backups = BackupTaker(target.backups, world, plan, backups, files.path, clock)
@@ -160,10 +163,11 @@ class Run:
     async def run(self) -> Verdict:
         """Execute the plan and return the verdict. Raises HarnessError if the system does not start."""
         experiment = self._experiment
-        async with experiment.running(), self._group:
-            await self._prepare()
+        async with experiment.running(), self._group, AsyncExitStack() as beside:
+            await self._prepare(beside)
             async with experiment.observing():
                 await experiment.run_workload(self._workload(), keep_going=self._keep_going)
+                await beside.aclose()
                 asked = sum(operation.time_s <= experiment.elapsed_s for operation in self._operations)
                 experiment.work = checks.worked(experiment.events, self._clients.punctuality.succeeded, asked)
                 await self._finish()
@@ -184,7 +188,8 @@ class Run:
             assert task is not None, "a coroutine without a task"
             task.uncancel()
 
-    async def _prepare(self) -> None:
+    async def _prepare(self, beside: AsyncExitStack) -> None:
+        """Do all that comes before the plan's first second. What must end with the workload goes to ``beside``."""
         found = []
         client = self._target.system.client(READ_S)
         try:
@@ -200,6 +205,8 @@ class Run:
             await self._controller.begin()
         if self._watchers is not None:
             await self._watchers.begin(self._group)
+        if self._flooding is not None:
+            await beside.enter_async_context(self._flooding.running())
         self._experiment.reset_clock()
 
     async def _workload(self) -> None:
@@ -293,6 +300,7 @@ class Run:
         if not experiment.is_stopped:
             reasons = [reason for _, reason in due if reason is not None]
             own.append(checks.harmed(len(reasons), reasons.count("")))
+            own += [self._flooding.check()] if self._flooding else []
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
                 self._assumptions += assumptions.failover(due, leaders)

@@ -47,7 +47,7 @@ _OUTPUT = click.option(
     default="all",
     show_default=True,
     metavar="LIST",
-    help="Of --matrix events: churn, slow, all, commands with semicolons, or @FILE.",
+    help="Of --matrix events: churn, slow, all, busy, commands with semicolons, or @FILE.",
 )
 @click.option(
     "--clients",

@@ -180,6 +180,11 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="How many to take during faults; each is restored and judged at the end. "
     "Default: one for every 20 seconds, and at most 10.",
 )
+@click.option(
+    "--flood",
+    metavar="'KIND [N]'",
+    help="Beside the clients, a busy program keeps 64 or N requests in flight: batches, values, scans or gets.",
+)
 @click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
 @click.option(
     "--fuse", is_flag=True, help="dkv's disk faults come from the testbed's file system, as other systems' always do."

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 
 from dkv.slots import HOME
-from dkv_harness.cluster import observe, security
+from dkv_harness.cluster import flood, observe, security
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.exchange import Credentials, get_all
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
@@ -133,6 +133,12 @@ class Cluster:
         """Restart the selected nodes one at a time. Each is ready again before the next one stops."""
         chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
         return [sentence for member in chosen for sentence in self.restart(member.name)]
+
+    def flood(self, *words: str) -> list[str]:
+        """Begin a flood such as ``batches 256`` at the leader, or at the first node if there is none."""
+        (kind, in_flight), survey = flood.parse(" ".join(words)), self.survey_for("leader")
+        self.operator.flood(kind, in_flight, (survey.leader or survey.members[0]).rest)
+        return [f"flooding with {in_flight} {kind} in flight"]
 
     def start_named(self, names: Sequence[str]) -> list[str]:
         """Start these nodes and wait until they are ready. Raises Undecided on timeout, or if no majority runs."""

@@ -33,9 +33,12 @@ VERBS: Mapping[str, Callable[..., list[str]]] = {
     "slow": lambda cluster, *words: partitions.slow(cluster, words[:-1], words[-1]),
     "slow-disk": partitions.slow_disk,
     "throttle": partitions.throttle,
+    "flood": Cluster.flood,
     "heal": lambda cluster, *ends: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster),
 }
-"""The function that implements each command of ``dkv-harness``. It takes the cluster and the command's arguments."""
+"""The function that implements each command of ``dkv-harness``. It takes the cluster and the command's arguments.
+``flood`` is only an event, because a flood ends with the process that began it.
+"""
 FAULT_NAMES = {"slow-cpu": "throttle", "slow-link": "slow", "one-way": "cut"}
 """Maps a fault's name, which ``chaos`` and the fixture use too, to its command's other name."""
 

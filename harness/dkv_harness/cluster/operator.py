@@ -18,6 +18,7 @@ from dkv_harness.cluster import acts
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
+from dkv_harness.cluster.flood import Flood
 from dkv_harness.cluster.injectors import FaultPortInjector, Injector
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.observe import cpu_share, state_of
@@ -54,6 +55,8 @@ class Operator:
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
         self.injector: Injector = FaultPortInjector(run_dir)
+        self.floods: list[Flood] = []
+        """The floods that this operator has begun, also those that have ended."""
 
     @contextmanager
     def acting(self, verb: str, names: Iterable[str] = ()) -> Iterator[list[str]]:
@@ -105,12 +108,26 @@ class Operator:
         with self.acting("slow-disk", names):
             return self.injector.slow_disks(names, delay_s)
 
+    def flood(self, kind: str, in_flight: int, first: str) -> None:
+        """Begin a flood at the address ``first``, beside any others. It lasts until ``heal`` or this process's end."""
+        flood = Flood(self._run_dir, kind, in_flight, first)
+        with self.acting("flood"):
+            flood.begin()
+            self.floods.append(flood)
+
+    def end_floods(self) -> None:
+        """End this operator's floods, and wait until their processes are gone."""
+        for flood in self.floods:
+            flood.end()
+
     def heal(self) -> list[str]:
-        """End all throttling, and all that the injector has done. Return warnings."""
+        """End all floods and throttling, and all that the injector has done. Return warnings."""
         with self.acting("heal"):
+            self.end_floods()
+            self._run_dir.remove_floods()
             if throttled := self._throttled():
                 ask(self._run_dir, "throttle", names=list(throttled), share=1)
-            return [] if throttled and self.injector.lacks("heal") else self.injector.heal()
+            return [] if (throttled or self.floods) and self.injector.lacks("heal") else self.injector.heal()
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
@@ -119,6 +136,7 @@ class Operator:
         try:
             yield
         finally:
+            self.end_floods()
             with suppress(HarnessError):  # The cluster is gone.
                 self._restore(paused, shares, restore)
 

@@ -95,7 +95,7 @@ def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
 
 
 def heal(cluster: Cluster) -> list[str]:
-    """Heal every fault of every node: links, clocks, disks, armed crash points and throttling."""
+    """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
     return ["every link is whole again, and every other fault is taken back", *cluster.operator.heal()]
 
 

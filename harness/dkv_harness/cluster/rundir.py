@@ -5,6 +5,7 @@
     control.sock        the supervisor's socket
     supervisor.log
     acts.jsonl          what was done to the nodes, and when
+    flood-ID.jsonl      what a running flood has got done
     gossip.key          made by `up --gossip-key`
     cluster.secrets/    made by `up --tls` and `up --tokens`
     nodes/n1/           data/, stderr.log and stdout.log
@@ -83,6 +84,15 @@ class RunDir:
     def root_token(self) -> Path:
         """The token that may do everything. A cluster without tokens has no such file."""
         return self.secrets / "root.token"
+
+    def flood(self, name: str) -> Path:
+        """The file to which a running flood appends."""
+        return self.path / f"flood-{name}.jsonl"
+
+    def remove_floods(self) -> None:
+        """Delete the files of all floods, which makes their processes end."""
+        for path in self.path.glob(self.flood("*").name):
+            path.unlink(missing_ok=True)
 
     def certificate(self, name: str) -> Path:
         """The node's certificate, where ``dkv certs`` puts it."""
@@ -201,6 +211,7 @@ class RunDir:
         for folder in (self.path / "nodes", self.secrets):
             if folder.exists():
                 shutil.rmtree(folder)
+        self.remove_floods()
         self.acts.unlink(missing_ok=True)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)

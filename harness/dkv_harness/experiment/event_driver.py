@@ -7,6 +7,7 @@ baseline before any event.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -14,6 +15,7 @@ from contextlib import suppress
 
 from dkv_harness.cluster import commands
 from dkv_harness.cluster.cluster import ELECTION_S, Cluster
+from dkv_harness.cluster.flood import Flood
 from dkv_harness.cluster.operator import Command
 from dkv_harness.cluster.survey import Survey, electing
 from dkv_harness.errors import HarnessError, NodeDied
@@ -66,6 +68,8 @@ class EventDriver:
         self._began_s, self._window_s, self._healed_s, self._lead_s = began_s, window_s, healed_s, lead_s
         self.windows = planned_windows(events, began_s)
         self._running: dict[Future[None], Event] = {}
+        self._floods: dict[Flood, EventWindow] = {}
+        """Each flood, with the window of the event that began it."""
 
     async def run(self, after_load: Callable[[], object] = lambda: None) -> None:
         """Carry out all events, in threads. ``after_load`` is called there when the load may stop, before healing."""
@@ -74,6 +78,9 @@ class EventDriver:
             with self._cluster.operator.restoring():
                 with ThreadPoolExecutor() as threads:
                     self._drive(threads)
+                self._tally_floods()
+                for flood, window in self._floods.items():
+                    window.flood_trouble = flood.trouble()
                 after_load()
 
         driving = asyncio.create_task(asyncio.to_thread(drive))
@@ -121,6 +128,8 @@ class EventDriver:
         try:
             said = commands.carry_out(self._cluster, command, event.verb, *event.words)
             window.warnings = tuple(sentence for sentence in said if sentence.startswith("WARNING"))
+            if event.verb == "flood":
+                self._floods[self._cluster.operator.floods[-1]] = window
         except HarnessError as error:
             if not (isinstance(error, NodeDied) and window.to_s):  # Otherwise a later event may have killed the node.
                 window.error = f"{event.command}: {error}"
@@ -129,7 +138,15 @@ class EventDriver:
         window.at_s = command.acts[0].began_s if command.acts else window.at_s
         if event.ends_a_fault:
             before.to_s = window.from_s = window.at_s = window.done_s
+        if event.verb == "heal":
+            self._tally_floods()
         self._on_done(number)
+
+    def _tally_floods(self) -> None:
+        """Give each window what the floods got done in it. No other command may be running."""
+        for window in self.windows:
+            tallies = (flood.tally(window.from_s, window.to_s or math.inf) for flood in self._floods if window.from_s)
+            window.floods = tuple(tally for tally in tallies if tally.seconds)
 
     def _finish(self, futures: Sequence[Future[None]]) -> None:
         for future in futures:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from dkv_harness.cluster import partitions, selectors
+from dkv_harness.cluster import flood, partitions, selectors
 from dkv_harness.cluster.commands import FAULT_NAMES
 from dkv_harness.errors import UsageError
 
@@ -25,7 +25,8 @@ _FAULTS = {"pause {}": "resume all"} | dict.fromkeys(
     ("isolate {}", "slow-disk {} 200ms", "slow {} 100ms", "throttle {} 10%"), "heal"
 )
 _SLOW = [each for role in _ROLES for fault, end in _FAULTS.items() for each in (fault.format(role), end)]
-NAMED = {"churn": _CHURN, "slow": _SLOW, "all": _CHURN + _SLOW}
+_BUSY = [each for kind in flood.KINDS for each in (f"flood {kind}", "heal")]
+NAMED = {"churn": _CHURN, "slow": _SLOW, "all": _CHURN + _SLOW, "busy": _BUSY}
 
 _ONE = ("SELECTOR",)
 FORMS: Mapping[str, tuple[str, ...]] = {
@@ -40,11 +41,12 @@ FORMS: Mapping[str, tuple[str, ...]] = {
     "slow": ("SELECTOR DELAY", "SELECTOR SELECTOR DELAY"),
     "slow-disk": ("SELECTOR DELAY",),
     "throttle": ("SELECTOR SHARE",),
+    "flood": ("KIND", "KIND NUMBER"),
     "heal": ("", "SELECTOR SELECTOR"),
 }
 """For each verb (the first word of a command), the forms that its arguments may take."""
 ENDED_BY = {"kill": "start", "stop": "start", "pause": "resume"} | dict.fromkeys(
-    ("isolate", "partition", "cut", "slow", "slow-disk", "throttle"), "heal"
+    ("isolate", "partition", "cut", "slow", "slow-disk", "throttle", "flood"), "heal"
 )
 _NAME = r"n[1-9]\d*"
 _TERM = f"({_NAME}|{'|'.join(selectors.ROLES)}|leader:[1-9]\\d*)"
@@ -120,6 +122,9 @@ def _event(text: str) -> Event:
         )
     forms = FORMS[verb]
     try:
+        if verb == "flood":
+            flood.parse(" ".join(words))
+            return event
         if any(len(form.split()) == len(words) and all(map(_fits, form.split(), words)) for form in forms):
             return event
     except UsageError as error:

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
+from dkv_harness.cluster import flood
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.injectors import NETWORK_VERBS
 from dkv_harness.cluster.links import Broken
@@ -77,6 +78,8 @@ class TargetInjector:
         if verb in NETWORK_VERBS:
             needed = Ability.SHAPE if verb == "slow" else Ability.CUT
             return "" if target.network and needed in abilities else f"{name}'s links cannot be reached here"
+        if verb == "flood":
+            return "" if name in flood.SYSTEMS else f"floods speak to dkv and etcd, not to {name}"
         if verb == "slow-disk":
             return "" if target.disks or target.hooks else f"{name}'s data are not on the testbed's FUSE disks"
         return "" if Ability.PROCESS in abilities else f"the adapter of {name} allows no signals"

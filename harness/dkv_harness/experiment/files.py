@@ -64,6 +64,8 @@ class Manifest:
     """The age at which unflushed changes survive a power loss; None if they never do."""
     started_in: str | None = None
     """The working directory, if the user's node command or adapter may be relative to it."""
+    flood: str | None = None
+    """The flood beside the clients, such as ``batches 256``."""
 
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:

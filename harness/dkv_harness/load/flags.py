@@ -68,7 +68,7 @@ def add_flags(parser: Any) -> None:
     add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
-    events = "churn, slow, all, @FILE, or the testbed's commands, such as 'kill leader; start all'"
+    events = "churn, slow, all, busy, @FILE, or the testbed's commands, such as 'kill leader; start all'"
     add("--dkv-events", events, default="", metavar="LIST", action=_Joined, const="; ")
     add("--dkv-event-time", "seconds of a window after its command", type=float, default=WINDOW_S)
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"

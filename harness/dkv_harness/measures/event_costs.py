@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, field
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from dkv_harness.cluster.flood import Tally
 from dkv_harness.measures import wording
 from dkv_harness.measures.measurements import EventList, EventRow
 from dkv_harness.terminal import clean, table
@@ -123,6 +124,10 @@ class EventWindow:
     """``due_s`` is the time that the list names for the command, if any, and ``done_s`` is when it finished."""
     warnings: tuple[str, ...] = ()
     """What the command could not do in full."""
+    floods: tuple[Tally, ...] = ()
+    """What each flood got done in this window."""
+    flood_trouble: str = ""
+    """Why the flood that this event began was none. It fails a test as ``error`` does, but the row has figures."""
 
     @property
     def title(self) -> str:
@@ -237,6 +242,7 @@ def _cost(
         recovery_ms=recovery_ms,
         disturbed_from_s=from_s,
         failures=Counter(each.code for each in own if each.code),
+        error=window.flood_trouble,
         held=held,
     )
 
@@ -339,7 +345,7 @@ def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
 
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence for each event that was skipped or late, and on requests that the load generator delayed."""
+    """Yield a sentence for each event that was skipped, late or flooded, and on the load generator's delays."""
     excused, overloaded = 0, []
     for number, row in enumerate(rows):
         window = row.window
@@ -347,7 +353,7 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
             yield f"event {number}, {row.command}, is left out: {window.left_out}"
         elif window.due_s and window.at_s - window.due_s > LATE_S:
             yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
-        yield from (f"event {number}: {warning}" for warning in window.warnings)
+        yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
         if row.held > HELD_SHARE_MAX * row.requests:
             overloaded.append(_called(number))
         else:
@@ -407,6 +413,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         "failures": dict(row.failures),
         "writes": row.writes and plain(asdict(row.writes)),
         "reads": row.reads and plain(asdict(row.reads)),
+        "floods": [*map(asdict, window.floods)],
         "error": row.error,
         "left_out": window.left_out,
     }

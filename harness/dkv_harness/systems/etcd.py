@@ -213,6 +213,7 @@ class Etcd(Adapter):
             *("--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers),
             *("--initial-cluster", ",".join(f"{other.name}=http://{other.peer_address}" for other in nodes)),
             *("--initial-cluster-state", "new", "--logger", "zap", "--log-outputs", "stderr"),
+            "--max-txn-ops=1024",  # As many as a batch of dkv, for floods. A setting comes later, and so overrides it.
             *(f"--{name.replace('_', '-')}={value}" for name, value in self.settings.items()),
         ]
 

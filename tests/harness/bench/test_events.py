@@ -15,6 +15,7 @@ import pytest_asyncio
 from dkv_harness.bench import comparison, summary
 from dkv_harness.bench.events import policy, rounds, steady_load, tables
 from dkv_harness.bench.events.policy import CommonPolicy
+from dkv_harness.cluster.flood import Tally
 from dkv_harness.measures import recording
 from dkv_harness.measures.event_costs import EventWindow, Request, costs, kept_rows
 from dkv_harness.measures.measurements import EventList, EventRow
@@ -206,6 +207,18 @@ def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> No
     assert "kill leader" in (tmp_path / "plots" / "events-1-stalls.svg").read_text()
     kill = json.loads((tmp_path / "summary.json").read_text())["events"][2]
     assert (kill["command"], kill["system"], kill["writes"]["stall_ms"]) == ("kill leader", "dkv", 200)
+
+
+def test_a_summary_has_the_medians_of_what_a_flood_got_done(tmp_path: Path) -> None:
+    files, listed = RunFiles(tmp_path, {"git": ""}), EventList("mine", ("flood values",), 4.0, False, False)
+    for number, per_s in enumerate((90, 10, 20), 1):
+        tally = Tally("values", 64, 4, 4 * per_s, per_s, {"BUSY": 5, "TIMEOUT": 2}, 2)
+        windows = [EventWindow("quiet", 1, 1, 5), EventWindow("flood values", 5, 5, 9, floods=(tally,))]
+        rows = costs([Request(at, 0.002, True, "") for at in range(9)], windows)
+        files.events(kept_rows(listed, "dkv", number, rows, 1))
+    summary.write(tmp_path)
+    assert "| flood values | 20; 7; 2 |" in (tmp_path / "summary.md").read_text()
+    assert json.loads((tmp_path / "summary.json").read_text())["events"][1]["flood"]["per_s"] == 20
 
 
 def test_rounds_under_other_conditions_get_another_table() -> None:

@@ -26,6 +26,7 @@ FIGURES = {
     "failed": "Requests that failed",
 }
 """The fields of ``event_costs.KindCost`` that get a table, and their headings."""
+FLOODS = "The flood's own requests: successes a second; failures; writes of unknown outcome among those"
 QUIET_SLOW_PER_CENT_MAX = 1.0
 """The percentage of slow requests in the quiet window above which a system gets a caveat. On an idle machine there are
 none, and one hiccup of 0.1 s stays below this.
@@ -89,11 +90,33 @@ class EventTable:
 
     def grid(self, figure: str) -> tuple[list[str], list[list[str]]]:
         """Return the headings and the rows of the table for one field of FIGURES, for ``markdown_table``."""
-        head = ["event", *(f" {wording.style(system).label}" for system in self.systems)]
-        return head, [
+        return self._head, [
             [command, *(self.text(number, system, figure) for system in self.systems)]
             for number, command in enumerate(self.commands)
         ]
+
+    def flooded(self, number: int, system: str) -> dict[str, float] | None:
+        """Return the medians of what floods got done in the event's window, or None if there was no flood."""
+        rounds = [floods for cost in self.costs(number, system) if (floods := cost.get("floods"))]
+        if not rounds:
+            return None
+        return {
+            "per_s": median(sum(each["per_s"] for each in floods) for floods in rounds),
+            "failed": median(sum(sum(each["failures"].values()) for each in floods) for floods in rounds),
+            "unknown": median(sum(each["unknown"] for each in floods) for floods in rounds),
+        }
+
+    def flood_grid(self) -> tuple[list[str], list[list[str]]]:
+        """Like ``grid``, for the table FLOODS. Only windows with a flood have a row."""
+        rows = []
+        for number, command in enumerate(self.commands):
+            if any(found := [self.flooded(number, system) for system in self.systems]):
+                rows.append([command, *("; ".join(map(_text, each.values() if each else [None])) for each in found)])
+        return self._head, rows
+
+    @property
+    def _head(self) -> list[str]:
+        return ["event", *(f" {wording.style(system).label}" for system in self.systems)]
 
     def left_out(self) -> Iterator[str]:
         """Yield a sentence for each system and reason, naming the events that were skipped for that reason."""
@@ -131,6 +154,8 @@ class EventTable:
         for number, command in enumerate(self.commands):
             for system in self.systems:
                 medians = {kind: {name: self.median(number, system, name, kind) for name in FIGURES} for kind in KINDS}
+                if flooded := self.flooded(number, system):
+                    medians["flood"] = {**flooded}
                 yield {"list": self.listed.title, "number": number, "command": command, "system": system} | {
                     kind: {name: "never" if value == math.inf else value for name, value in figures.items()}
                     for kind, figures in medians.items()

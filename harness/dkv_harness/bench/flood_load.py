@@ -1,0 +1,163 @@
+"""The process of a flood (``dkv_harness.cluster.flood``): a ``RoutedLoad`` of costly requests, at the lowest priority.
+
+It stands for a plain HTTP program without manners. It follows redirects and leaves a node that cannot serve, but
+ignores ``Retry-After``, so the nodes have to protect themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import itertools
+import json
+import os
+import random
+import resource
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import BinaryIO
+
+import msgspec
+import uvloop
+
+from dkv.client.protocol import Reply, parse_refusal
+from dkv.slots import SLOTS, slot_of
+from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect, EtcdDialect, FullDialect, Request
+from dkv_harness.bench.routed_load import Connection, Counts, RoutedLoad
+from dkv_harness.cluster import security
+from dkv_harness.cluster.exchange import Unanswered, exchange
+from dkv_harness.cluster.flood import READY, Job, Tick
+from dkv_harness.cluster.ports import HOST
+from dkv_harness.cluster.rundir import RunDir
+
+PREFIX = "flood/"
+BATCHES, BATCH_KEYS, SMALL_BYTES = 64, 1_000, 100
+"""With 64 batches, those of a usual flood share no key, so that they do not wait for one another's locks."""
+VALUES, LARGE_BYTES = 16, 1_000_000
+ANSWER_S = 10.0
+"""The timeout of a request. It exceeds those of dkv and etcd, so that a node that runs gives its own answer."""
+PAUSE_S = 0.05
+"""The pause after a failure. Without it, a closed port would be dialled as fast as the processor allows."""
+TICK_S = 0.05
+NICENESS = 19
+OVERLOADED = ("BUSY", "TIMEOUT", "HTTP_429")
+"""The failures that are no reason to try another node."""
+
+
+def requests_of(kind: str, dialect: FullDialect) -> tuple[Request | None, list[tuple[str, Request]]]:
+    """Return the write that a flood of reads needs first, and the flood's requests, each with a key that it touches."""
+    rng, folder = random.Random(0), f"{PREFIX}{kind}/"
+
+    def pairs(count: int, size_bytes: int) -> list[tuple[str, str]]:
+        text = base64.b64encode(rng.randbytes(count * size_bytes * 3 // 4)).decode()  # Compression gains little.
+        return [(f"{folder}{n:05d}", text[n * size_bytes : (n + 1) * size_bytes]) for n in range(count)]
+
+    if kind == "batches":
+        small = pairs(BATCHES * BATCH_KEYS, SMALL_BYTES)
+        return None, [(small[n][0], dialect.batch(small[n : n + BATCH_KEYS])) for n in range(0, len(small), BATCH_KEYS)]
+    if kind == "values":
+        return None, [(key, dialect.set(key, value)) for key, value in pairs(VALUES, LARGE_BYTES)]
+    if kind == "scans":
+        page = pairs(BATCH_KEYS, SMALL_BYTES)
+        return dialect.batch(page, anywhere=True), [(folder, dialect.scan(folder, BATCH_KEYS))]
+    ((key, value),) = pairs(1, LARGE_BYTES)
+    return dialect.set(key, value, anywhere=True), [(key, dialect.get(key, LINEARIZABLE))]
+
+
+class FloodLoad(RoutedLoad):
+    """A ``RoutedLoad`` that outlasts faults: it gives up on silent nodes, and goes on at other members."""
+
+    def __init__(self, job: Job) -> None:
+        self._job, self._run_dir, self._unknown = job, RunDir(Path(job.run_dir)), 0
+        self._credentials, roster = security.credentials(self._run_dir), self._run_dir.load()
+        self._is_dkv = roster is None or roster.system == "dkv"
+        self._filling, requests = requests_of(job.kind, DkvDialect() if self._is_dkv else EtcdDialect())
+        token = self._credentials.token or ""
+        work = [(slot_of(key), replace(request, token=token).encoded(HOST)) for key, request in requests]
+        super().__init__(work, [job.first] * SLOTS, self._credentials.context())
+
+    def fill(self) -> str:
+        """Write the keys that the flood reads. Return why no node took them within ANSWER_S, or ""."""
+        if (request := self._filling) is None:
+            return ""
+        give_up_s, nodes = time.monotonic() + ANSWER_S, itertools.cycle([self._job.first, *self._members()])
+        body, why = json.loads(request.body), ""
+        while time.monotonic() < give_up_s:
+            try:
+                reply = exchange(next(nodes), "POST", request.path, body, ANSWER_S / 2, credentials=self._credentials)
+                if self._is_success(reply.status, reply.raw):
+                    return ""
+                why = self._failure(reply.status, reply.raw)[0]
+            except Unanswered as error:
+                why = str(error)
+            time.sleep(PAUSE_S)
+        return f"its keys could not be written: {why}"
+
+    async def run(self, ticks: BinaryIO, ended: asyncio.Event) -> None:
+        """Send, and append to ``ticks``, until ``ended`` is set or that file is deleted."""
+        self._begin(self._job.in_flight)
+        while not ended.is_set() and os.fstat(ticks.fileno()).st_nlink:
+            await asyncio.sleep(TICK_S)
+            late_s = time.perf_counter() - ANSWER_S
+            for connection in [each for each in self._connections if each.awaited and each.awaited[2] < late_s]:
+                self.on_reply(connection, 0, b"")
+                connection.close()
+            tick = Tick(time.time(), len(self.counts.latencies_s), self.counts.failures, self._unknown)
+            self.counts, self._unknown = Counts(), 0
+            ticks.write(msgspec.json.encode(tick) + b"\n")
+        self._clients = 0  # So ``stop`` waits for no reply.
+        await self.stop()
+
+    def _members(self) -> Sequence[str]:
+        roster = self._run_dir.load()
+        return [node.rest for node in roster.nodes] if roster else ()
+
+    def _is_success(self, status: int, body: bytes) -> bool:
+        """A batch of dkv has the status 200 even if some of its commands have failed."""
+        return status == 200 and not (body.startswith(b"[") and b'"error":' in body)
+
+    def _failure(self, status: int, body: bytes) -> tuple[str, bool]:
+        """Return a failed reply's code, and whether a write may have taken effect all the same."""
+        if not self._is_dkv:
+            return f"HTTP_{status}", status >= 500
+        if status == 200:
+            body = msgspec.json.encode(next(each for each in msgspec.json.decode(body) if "error" in each))
+        error = parse_refusal(Reply(status, {}, body)).error
+        return error.code, error.outcome == "unknown"
+
+    def _on_failure(self, connection: Connection, status: int, body: bytes) -> None:
+        lost = ("UNANSWERED", True) if connection.was_open else ("UNREACHABLE", False)
+        code, is_unknown = self._failure(status, body) if status else lost
+        self.counts.failures[code] += 1
+        self._unknown += is_unknown and self._filling is None
+        if code not in OVERLOADED and (node := connection.node) in self.leaders:
+            other = random.choice([each for each in self._members() if each != node] or [node])
+            self.leaders = [other if each == node else each for each in self.leaders]
+        asyncio.get_running_loop().call_later(PAUSE_S, self._next)
+
+
+async def _run_until_input_closes(load: FloodLoad, ticks: BinaryIO) -> None:
+    closed = asyncio.Event()
+    asyncio.get_running_loop().add_reader(sys.stdin.fileno(), closed.set)
+    await load.run(ticks, closed)
+
+
+def main() -> None:
+    job = msgspec.json.decode(sys.argv[1], type=Job)
+    with suppress(ValueError):  # macOS refuses its own hard limit.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    with Path(job.file).open("ab", buffering=0) as ticks, suppress(BrokenPipeError):  # The starter is gone.
+        load = FloodLoad(job)
+        os.write(sys.stdout.fileno(), f"{load.fill() or READY}\n".encode())
+        if sys.stdin.readline():
+            os.nice(NICENESS)  # Only now, or a busy machine would hardly let it start.
+            uvloop.run(_run_until_input_closes(load, ticks))
+    Path(job.file).unlink(missing_ok=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,37 @@
+"""Keeps a flood going beside a run's clients and faults, and checks that it got something done."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import asdict, dataclass
+
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.history.records import Check, Validity
+
+NAME = "the flood was served"
+
+
+@dataclass(frozen=True)
+class Flooding:
+    """One flood of a cluster. ``text`` names it, as in ``batches 256``."""
+
+    cluster: Cluster
+    text: str
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Flood the cluster during the block. Raises Refused if the flood does not start."""
+        try:
+            await asyncio.to_thread(self.cluster.flood, self.text)
+            yield
+        finally:
+            await asyncio.to_thread(self.cluster.operator.end_floods)
+
+    def check(self) -> Check:
+        """The result is unknown if the flood died or got nothing done, since the run has then tested something else."""
+        flood = self.cluster.operator.floods[-1]
+        tally, trouble = flood.tally(), flood.trouble()
+        validity = Validity.UNKNOWN if trouble else Validity.VALID
+        return Check(name=NAME, validity=validity, sentence=trouble or str(tally), detail=asdict(tally))
