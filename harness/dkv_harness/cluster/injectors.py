@@ -82,6 +82,9 @@ class FaultPortInjector:
         now = self._states()
         if both := sorted(before.keys() & now.keys()):
             self._ask_nodes(lambda name: ("PUT", "/faults/clock", _clocks(before[name], now[name])), both)
+        # A point counts its hits from when it is armed, so those that are still armed are left alone.
+        if disarmed := [name for name in both if before[name]["points"] != now[name]["points"]]:
+            self._ask_nodes(lambda name: ("PUT", "/faults/points", before[name]["points"]), disarmed)
 
     def _states(self) -> dict[str, Any]:
         nodes = ask(self._run_dir, "state")["nodes"]

@@ -10,6 +10,7 @@ import psutil
 import pytest
 from dkv_harness.cluster import partitions
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.exchange import exchange
 from dkv_harness.cluster.observe import is_paused
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State
@@ -97,10 +98,14 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     assert (partitions.current_faults(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
 
     partitions.throttle(cluster, "n1", "90%")
+    port, points = cluster.run_dir.load().node("n2").fault, {"fsync": {"kill_at": 7}}
+    exchange(port, "PUT", "/faults/points", points, timeout_s=60)
     with cluster.operator.restoring():
         cluster.resume("n3")
+        partitions.heal(cluster)
         partitions.isolate(cluster, "n2")
         cluster.pause("n1")
+    assert exchange(port, "GET", "/faults", timeout_s=60).body["points"] == points
     assert partitions.current_faults(cluster.run_dir).sentences() == ["n1 runs 90% of the time"]
     assert [member.state for member in cluster.survey().members] == [State.RUNNING, State.RUNNING, State.PAUSED]
 
