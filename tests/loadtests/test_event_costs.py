@@ -14,7 +14,16 @@ from dkv_harness.load.hiccups import Hiccups
 from dkv_harness.load.requirement import parse_requirement
 from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
-from dkv_harness.measures.event_costs import Cost, EventWindow, Request, RequestLog, costs, lines
+from dkv_harness.measures.event_costs import (
+    Cost,
+    EventWindow,
+    Request,
+    RequestLog,
+    costs,
+    lines,
+    numbered,
+    with_outside,
+)
 
 USUAL = (0.002, "")
 Write = Callable[[float], tuple[float, str]]
@@ -102,6 +111,33 @@ def test_a_kind_of_request_that_was_not_made_has_no_stall() -> None:
 )
 def test_failures_before_the_first_event_need_a_term_that_allows_them(required: str, held: bool) -> None:
     assert verdict(required, rows(lambda at_s: (0.001, "TOO_LARGE") if 1 <= at_s < 1.2 else USUAL)).held is held
+
+
+def with_one_failure(step: int, *more: EventWindow) -> list[Cost]:
+    """Ten writes a second for 10 s, of which the first and the last second are in no window."""
+    requests = [Request(each / 10, 0.002, True, "BUSY" if each == step else "") for each in range(100)]
+    windows = [EventWindow("quiet", 1, 1, 4), EventWindow("kill leader", 4, 5, 9), *more]
+    return with_outside(costs(requests, windows), requests)
+
+
+def test_each_request_is_in_one_row_even_if_its_event_did_not_happen() -> None:
+    table = with_one_failure(0, EventWindow("add", 9, 9, 9.5, "no room"))
+    counts = [(row.command, row.requests) for _, row in numbered(table)]
+    assert counts == [("warm-up", 10), ("quiet", 30), ("kill leader", 50), ("add", 0), ("rest", 10)]
+    assert "failures in the warm-up: 1 BUSY" in lines(table)
+
+
+@pytest.mark.parametrize(
+    ("step", "held", "missed", "told"),
+    [
+        (0, "events.failures<3%", "events.failures=0", "1 of 40 failed before the first event"),
+        (95, "1.stall<50ms,recovery<1s,events.rate>9", "stall<50ms", "was 102ms in the rest"),
+        (99, "stall<50ms", "events.failures=0", "was 1 in the rest"),
+    ],
+)
+def test_requests_outside_the_windows_are_in_the_gates(step: int, held: str, missed: str, told: str) -> None:
+    assert verdict(held, with_one_failure(step)).missed == []
+    assert told in verdict(missed, with_one_failure(step)).missed[0]
 
 
 def with_hiccup(write: Write, from_s: float, to_s: float) -> Cost:

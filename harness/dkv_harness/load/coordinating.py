@@ -187,6 +187,7 @@ class CoordinatingRun(Run, ABC):
         """End the current measurement window, begin the next, and return the one that ended."""
         self.collect()
         window, self.window = self.window, Window(self.window.ended_s)
+        self._events.counted_from_s = window.ended_s
         self._added_before += window.counts["added"]
         return window
 

@@ -132,6 +132,7 @@ class Course:
             run.offer(0, {})
             sleep(min(run.options.dkv_timeout, run.options.dkv_event_time))  # The requests under way end.
             run.cut()
+            run.environment.stats.reset_all()
             run.timeline.shares.take()
             run.plan = replace(run.plan, rate_per_s=lower)
             self._events_at(lower, lowerings - 1)

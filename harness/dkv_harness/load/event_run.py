@@ -39,6 +39,8 @@ class EventRun:
         """Why the listed events broke off, if they did."""
         self.judged: recorded_clients.Judged | None = None
         """The recorded clients' history and its verdict; final after ``finish``."""
+        self.counted_from_s = 0.0
+        """When the statistics were last reset. Requests that ended earlier count only in an event's window."""
         self._began_s, self._ended_s = time.time(), 0.0
         self._process: EventProcess | None = None
         self._listed_by = 0
@@ -108,7 +110,8 @@ class EventRun:
         requests = self._log.requests() if windows else []
         if is_closed_loop and self.windows and (quiet_to_s := self.windows[0].to_s):
             requests += quiet.unanswered(requests, quiet_to_s, self._ended_s)
-        return costs(requests, windows)
+        counted = [each for each in requests if each.began_s + each.took_s >= self.counted_from_s]
+        return event_costs.with_outside(costs(requests, windows), counted)
 
     def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
         """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""

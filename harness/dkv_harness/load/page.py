@@ -71,7 +71,7 @@ def _table(rows: Sequence[Cost], zero_s: float) -> str:
     def row(tag: str, texts: Sequence[str]) -> str:
         return f"<tr>{''.join(f'<{tag}>{escape(text)}</{tag}>' for text in texts)}</tr>"
 
-    body = "".join(row("td", event_costs.cells(number, cost, zero_s)) for number, cost in enumerate(rows))
+    body = "".join(row("td", event_costs.cells(number, cost, zero_s)) for number, cost in event_costs.numbered(rows))
     return f"<table>{row('th', event_costs.TITLES)}{body}</table>" if rows else ""
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dkv_harness.load.latency import Latencies
 from dkv_harness.load.replies import is_write
 from dkv_harness.measures import wording
-from dkv_harness.measures.event_costs import Cost, KindCost
+from dkv_harness.measures.event_costs import REST, Cost
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
@@ -142,29 +142,34 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
     return [finding for finding in found if finding.value is not None and not finding.held]
 
 
-def allows_failures(terms: Sequence[Term], quiet: Cost) -> bool:
-    """Whether the failures of the quiet window, which no event can have caused, are within a term on failures."""
+def allows_failures(terms: Sequence[Term], before: Sequence[Cost]) -> bool:
+    """Whether the failures of the rows ``before`` the first event, taken together, are within a term on failures."""
 
     def allows(term: Term, failed: int, requests: int) -> bool:
         return Finding(term, 100 * failed / requests if term.unit else failed).held
 
-    def allows_kind(kind: KindCost | None, of_writes: bool) -> bool:
+    def allows_kind(of_writes: bool) -> bool:
         its = [term for term in general if term.name and is_write("", term.name) == of_writes]
-        return not kind or not kind.failed or any(allows(term, kind.failed, kind.requests) for term in its)
+        kinds = [kind for row in before if (kind := row.writes if of_writes else row.reads)]
+        failed = sum(kind.failed for kind in kinds)
+        return not failed or any(allows(term, failed, sum(kind.requests for kind in kinds)) for term in its)
 
     general = [term for term in terms if term.measure == FAILURES and not term.event]
-    if allows_kind(quiet.writes, True) and allows_kind(quiet.reads, False):
+    if allows_kind(True) and allows_kind(False):
         return True
-    of_all = [allows(term, quiet.failures.total(), quiet.requests) for term in general if not term.name]
+    failed, requests = sum(row.failures.total() for row in before), sum(row.requests for row in before)
+    of_all = [allows(term, failed, requests) for term in general if not term.name]
     return bool(of_all) and all(of_all)
 
 
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
-    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event."""
+    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST."""
     if term.event != EACH_EVENT:
         return Finding(term, _of_event(term, costs[term.event or 0]))
     each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
     each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
+    if each and (rest := costs[0].outside.get(REST)) and (value := _of_event(term, rest)) is not None:
+        each.append(Finding(term, value, f" in the {REST}"))
     sign = -1 if term.measure == RATE else 1
     return max(
         each, key=lambda found: math.inf if found.value is None else sign * found.value, default=Finding(term, None)

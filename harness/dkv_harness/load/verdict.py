@@ -94,9 +94,11 @@ class Verdict:
     def _unexcused_failures(self) -> str:
         """Describe the failed requests that neither an event, a search nor a term allows; "" if there are none."""
         if self.plan.events:
-            if not self.costs or allows_failures(self.plan.terms, quiet := self.costs[0]):
+            before = [row for _, row in event_costs.numbered(self.costs[:1]) if row.command != event_costs.REST]
+            if allows_failures(self.plan.terms, before):
                 return ""
-            return f"{quiet.failures.total():,} of {quiet.requests:,} failed before the first event"
+            failed, requests = sum(row.failures.total() for row in before), sum(row.requests for row in before)
+            return f"{failed:,} of {requests:,} failed before the first event"
         has_term = any(term.measure == FAILURES and not term.name for term in self.plan.terms)
         return f"{self.failed:,} failed" if self.failed and not has_term and not self.plan.finds_limit else ""
 

@@ -14,8 +14,8 @@ import textwrap
 from array import array
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -41,6 +41,8 @@ LATE_S = 0.05
 """A timed event that comes later than this gets a remark."""
 COLUMNS_MAX, TITLE_MAX = 120, 32
 """The widths in a terminal of a row and of its title. A remark has what is cut off."""
+WARM_UP, REST = "warm-up", "rest"
+"""The rows of the requests before the quiet window, and of all others that are in no window, as after the last."""
 
 
 class Request(NamedTuple):
@@ -173,6 +175,8 @@ class Cost:
     error: str = ""
     held: int = 0
     """The number of requests that the load generator delayed."""
+    outside: Mapping[str, Cost] = field(default_factory=dict)
+    """The rows WARM_UP and REST, if they have requests. The quiet row holds them, since they have no numbers."""
 
     @property
     def command(self) -> str:
@@ -216,8 +220,34 @@ def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Co
     return rows
 
 
+def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost]:
+    """Return the table with rows for those of ``requests`` that are in none yet.
+
+    Their stalls end with the test at the latest, since no success can follow a failure at its very end.
+    """
+    if not rows or not (ordered := sorted(requests)):
+        return [*rows]
+    begins_s, names = [each.began_s for each in ordered], [REST] * len(ordered)
+    spans = [("", row.window.from_s, row.window.to_s or 0) for row in rows if row.requests]
+    for name, from_s, to_s in ((WARM_UP, -math.inf, rows[0].window.from_s), *spans):
+        first, end = bisect_left(begins_s, from_s), bisect_left(begins_s, to_s)
+        names[first:end] = [name] * (end - first)
+    stalls_s, ended_s, outside = _stalls_s(ordered), max(each.began_s + each.took_s for each in ordered), {}
+    for name in (WARM_UP, REST):
+        if own := [index for index, each in enumerate(names) if each == name]:
+            own_s = [min(stalls_s[index], ended_s - begins_s[index]) for index in own]
+            outside[name] = _cost(EventWindow(name), [ordered[index] for index in own], own_s, None, None)
+    return [replace(rows[0], outside=outside), *rows[1:]]
+
+
+def numbered(rows: Sequence[Cost]) -> list[tuple[int, Cost]]:
+    """Return all rows in the order in which they are shown. Those of no event have the number 0."""
+    first, last = ([(0, row.outside[name]) for row in rows if name in row.outside] for name in (WARM_UP, REST))
+    return [*first, *enumerate(rows), *last]
+
+
 def _cost(
-    window: EventWindow, own: Sequence[Request], stalls_s: Sequence[float], rate_per_s: float, quiet: Cost | None
+    window: EventWindow, own: Sequence[Request], stalls_s: Sequence[float], rate_per_s: float | None, quiet: Cost | None
 ) -> Cost:
     held = sum(each.held_s > 0 for each in own)
     if held <= HELD_SHARE_MAX * len(own):
@@ -331,13 +361,13 @@ def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
 def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
     """Yield the lines of the table, followed by the ``remarks``. Times count from ``zero_s``."""
     shown, cut_off = list[Sequence[str]](HEAD), []
-    for number, row in enumerate(rows):
+    for number, row in numbered(rows):
         label, title, *figures, failures = cells(number, row, zero_s)
         if len(title) > TITLE_MAX:
             cut_off.append(f"event {number} is {title}")
             title = f"{title[: TITLE_MAX - 1]}…"
         if failures:
-            cut_off.append(f"failures in {_called(number)}: {failures}")
+            cut_off.append(f"failures in {_called(number, row)}: {failures}")
         shown.append((label, title, *figures, f"{row.failures.total():,}" if failures else ""))
     yield from table(shown)
     for remark in (*cut_off, *remarks(rows)):
@@ -347,7 +377,7 @@ def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
     """Yield a sentence for each event that was skipped, late or flooded, and on the load generator's delays."""
     excused, overloaded = 0, []
-    for number, row in enumerate(rows):
+    for number, row in numbered(rows):
         window = row.window
         if window.left_out:
             yield f"event {number}, {row.command}, is left out: {window.left_out}"
@@ -355,7 +385,7 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
             yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
         yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
         if row.held > HELD_SHARE_MAX * row.requests:
-            overloaded.append(_called(number))
+            overloaded.append(_called(number, row))
         else:
             excused += row.held
     if overloaded:
@@ -364,7 +394,9 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
         yield f"the load generator itself delayed {wording.count(excused, 'request')}; the rows leave that delay out"
 
 
-def _called(number: int) -> str:
+def _called(number: int, row: Cost) -> str:
+    if row.command in (WARM_UP, REST):
+        return f"the {row.command}"
     return f"event {number}" if number else "the quiet window"
 
 
@@ -414,6 +446,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         "writes": row.writes and plain(asdict(row.writes)),
         "reads": row.reads and plain(asdict(row.reads)),
         "floods": [*map(asdict, window.floods)],
+        "outside": {name: _document(0, each, zero_s) for name, each in row.outside.items()},
         "error": row.error,
         "left_out": window.left_out,
     }
