@@ -2,6 +2,7 @@
 
 It takes names, and knows nothing of the system that runs. Choosing nodes by role, and waiting until they serve again,
 is up to its callers: ``commands`` for the command line and lists of events, and the kinds of ``dkv_harness.faults``.
+Those kinds break links and disks from an event loop, so they do it within ``acting``, which does not block.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
@@ -48,6 +49,14 @@ class Command:
 current_command: ContextVar[Command | None] = ContextVar("current_command", default=None)
 """The command that this thread is carrying out. Without one, each act is a command of its own."""
 
+Acting = Callable[[str, Iterable[str]], AbstractContextManager[object]]
+"""The type of ``Operator.acting``."""
+
+
+def unrecorded(verb: str, names: Iterable[str]) -> AbstractContextManager[object]:
+    """The ``Acting`` of a system without a run directory, and of the steps within another act."""
+    return nullcontext()
+
 
 class Operator:
     """Acts on the cluster of a run directory. Each method blocks until its act is done, and may raise HarnessError."""
@@ -63,7 +72,8 @@ class Operator:
         """Record the block as an act, unless it raises. It yields the list of nodes, to which the block may add."""
         nodes = list(names)
         command = current_command.get() or Command(f"{verb} {','.join(nodes)}".strip())
-        time.sleep(max(0, command.due_s - time.time()))
+        if (early_s := command.due_s - time.time()) > 0:
+            time.sleep(early_s)
         began_s = time.time()
         yield nodes
         act = Act(verb, tuple(nodes), began_s, time.time(), command.text, command.given_s, os.getpid())

@@ -9,12 +9,14 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
 from typing import Any
 
 from dkv_harness.cluster import flood
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.injectors import NETWORK_VERBS
 from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.operator import unrecorded
 from dkv_harness.disk import mounts
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.target import Target
@@ -68,7 +70,8 @@ class TargetInjector:
     """The fault number under which ``Links`` keeps the cuts and delays of all events."""
 
     def __init__(self, target: Target, system: Supervised) -> None:
-        self._target, self._system, self._world = target, system, target.world(time.monotonic)
+        self._target, self._system = target, system
+        self._world = replace(target, acting=unrecorded).world(time.monotonic)
         self._loop = asyncio.get_running_loop()
 
     def lacks(self, verb: str) -> str:

@@ -15,6 +15,7 @@ from typing import cast
 from dkv_harness.checker.leases import Leases
 from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
+from dkv_harness.cluster.operator import Acting, unrecorded
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.disk import mounts
@@ -84,6 +85,7 @@ class Target:
     clocks: Clocks | None = None
     packet_effects: Callable[[Link], int] | None = None
     kernel: Kernel | None = None
+    acting: Acting = unrecorded
     default_clients: Callable[[], DefaultClients] | None = None
     rough_client: Callable[[float, str], Client] | None = None
     """Makes a client of the workload that is a rough caller, from a timeout in seconds and a seed."""
@@ -111,7 +113,7 @@ class Target:
         """Make the ``World`` that faults act on."""
         return World(
             self.system,
-            Links(self.network),
+            Links(self.network, self.acting),
             self.hooks,
             self.members,
             clock=clock,
@@ -122,6 +124,7 @@ class Target:
             clocks=self.clocks,
             packet_effects=self.packet_effects,
             kernel=self.kernel,
+            acting=self.acting,
         )
 
 
@@ -308,6 +311,7 @@ def dkv_target(system: DkvSystem) -> Target:
         disks=system if system.fuse else None,
         packet_effects=system.kernel.effects if system.kernel else None,
         kernel=system.kernel,
+        acting=system.operator.acting,
         default_clients=system.default_clients,
     )
 
@@ -340,6 +344,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         clocks=system.clocks,
         packet_effects=effects,
         kernel=network,
+        acting=system.operator.acting,
         own_system=None if system.name in registry.BUILT_IN else system,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),

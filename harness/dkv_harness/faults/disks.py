@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from dkv_harness.disk.operations import Faults
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
@@ -51,12 +50,12 @@ class DiskKind(Kind):
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if world.disks is None:
-            dead = [name for name in injection.nodes if not await world.tell(name, lambda n: world.ports.disk(n, {}))]
+            dead = [name for name in injection.nodes if not await world.tell(name, lambda n: world.set_disk(n, {}))]
             await world.launch(dead)
             return
         felt = [name for name in injection.nodes if await world.disks.disk_effects(name)]
         for name in injection.nodes:
-            await world.disks.set_disk(name, Faults())
+            await world.set_disk(name, {})
         if felt and self.needs_restart(world):
             await world.system.kill(felt)
         await world.launch(await world.dead(injection.nodes))

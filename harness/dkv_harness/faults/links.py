@@ -7,12 +7,14 @@ on). The cuts are the union of all faults' cuts. Shapes are combined as if a mes
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import reduce
 from typing import TypeVar
 
-from dkv_harness.system import Link, Network, Shape
+from dkv_harness.cluster.operator import Acting, unrecorded
+from dkv_harness.system import CLIENTS, Link, Network, Shape
 
 K = TypeVar("K")
 
@@ -49,25 +51,26 @@ class Links:
     """
 
     network: Network | None
+    acting: Acting = unrecorded
     cuts: dict[int, frozenset[Link]] = field(default_factory=dict)
     shapes: dict[int, Mapping[Link, Shape]] = field(default_factory=dict)
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def cut(self, fault: int, links: Collection[Link]) -> None:
         """Cut these links for this fault, in place of its earlier cuts."""
-        async with self.lock:
+        async with self._changing("cut", links, self.cuts.get(fault, ())):
             self.cuts[fault] = frozenset(links)
             await self._tell_cuts()
 
     async def shape(self, fault: int, shapes: Mapping[Link, Shape]) -> None:
         """Shape these links for this fault, in place of its earlier shapes."""
-        async with self.lock:
+        async with self._changing("slow", shapes, self.shapes.get(fault, ())):
             self.shapes[fault] = dict(shapes)
             await self._tell_shapes()
 
     async def release(self, fault: int) -> None:
         """Remove this fault's cuts and shapes."""
-        async with self.lock:
+        async with self._changing("heal", [*self.cuts.get(fault, ()), *self.shapes.get(fault, ())]):
             if self.cuts.pop(fault, None) is not None:
                 await self._tell_cuts()
             if self.shapes.pop(fault, None) is not None:
@@ -97,6 +100,14 @@ class Links:
     def shaped(self) -> dict[Link, Shape]:
         """Return the shape of each link, with all faults combined."""
         return reduce(overlaid, self.shapes.values(), dict[Link, Shape]())
+
+    @asynccontextmanager
+    async def _changing(self, verb: str, links: Collection[Link], former: Collection[Link] = ()) -> AsyncIterator[None]:
+        """Hold the lock for an act on the ends of ``links``. Without any, the act heals the ``former`` ones."""
+        names = sorted({name for link in links or former for name in link} - {CLIENTS})
+        async with self.lock:
+            with (self.acting if names else unrecorded)(verb if links else "heal", names):
+                yield
 
     async def _tell_cuts(self) -> None:
         assert self.network is not None, "a cut was planned for a system without a network"

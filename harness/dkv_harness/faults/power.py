@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.links import both_ways
-from dkv_harness.disk.operations import Faults, Loss
+from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.process import OUTAGE_S, all_dead, draw_targets, poll_for, slow_down
@@ -54,7 +54,7 @@ STALL_S = 0.2
 """How long all flushes are stalled before the power fails. Without the stall, a node that replies before its flush has
 finished would be caught only if the kill fell into that millisecond. With it, such a node is caught every time.
 """
-STALLED = Faults(fsync_delay_s=5.0)
+STALLED = {"fsync_delay_s": 5.0}
 """The disk fault that stalls the flushes. Its delay is long because a busy testbed may kill the nodes late. If the kill
 comes later still, the flushes finish and their data survives.
 """
@@ -66,9 +66,10 @@ async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random |
         await world.system.kill(nodes)
         return Injection(tuple(nodes), at_s=world.clock())
     for name in nodes:
-        await world.disks.set_disk(name, STALLED)
+        await world.set_disk(name, STALLED)
     await world.sleep(STALL_S)
-    losses = await world.disks.cut_power(nodes, tearing)
+    with world.acting("power-loss", nodes):
+        losses = await world.disks.cut_power(nodes, tearing)
     facts = {name: {"is_used": loss.is_used} for name, loss in losses.items()}
     detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
     return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
@@ -227,7 +228,7 @@ class CrashPoint(Kind):
         point, kill_at = fault.parameters["point"], fault.parameters["kill_at"]
         volatile = {"volatile": fault.parameters["volatile"], "torn": fault.parameters["torn"]}
         for name in nodes:
-            await world.require(name, lambda n: world.ports.disk(n, volatile))
+            await world.require(name, lambda n: world.set_disk(n, volatile, by_hook=True))
             await world.require(name, lambda n: world.ports.points(n, {point: kill_at}))
         at_s = world.clock()
         detail = f"{point} at hit {kill_at}"
@@ -246,7 +247,7 @@ class CrashPoint(Kind):
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         async def disarm(name: str) -> None:
             await world.ports.points(name, {})
-            await world.ports.disk(name, {})
+            await world.set_disk(name, {}, by_hook=True)
 
         await world.launch([name for name in injection.nodes if not await world.tell(name, disarm)])
 

@@ -116,7 +116,7 @@ class CrashInjector:
         For a crash while installing a snapshot, no node is cut off here, because no write then depends on the victim.
         """
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
-        await self.world.require(roles.victim, lambda n: self.world.ports.disk(n, disk))
+        await self.world.require_disk(roles.victim, disk)
         if crash.point not in INSTALL:
             await self.world.links.cut(LINKS, around(roles.idle, self.world.view.nodes))
             await self._wait_grown(lambda: self.reads.known.order.writes, AT_STAKE, STAKE_S)

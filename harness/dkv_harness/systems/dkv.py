@@ -57,7 +57,7 @@ class HookNetwork:
     faults until the next ``cut`` or ``shape``, which send the whole state to every node. Meanwhile its peers still
     enforce the cuts at their ends.
 
-    ``nodes`` returns the current members. ``untold`` maps each node that did not get the last update to the reason.
+    ``nodes`` returns the current members.
     """
 
     name = "hook"
@@ -67,7 +67,6 @@ class HookNetwork:
         self._cuts: frozenset[Link] = frozenset()
         self._shapes: Mapping[Link, Shape] = {}
         self._lock = asyncio.Lock()
-        self.untold: Mapping[str, str] = {}
 
     async def cut(self, links: Sequence[Link]) -> None:
         """Cut exactly these links. Nodes that do not run are skipped, and get the state with the next call."""
@@ -99,8 +98,7 @@ class HookNetwork:
 
     async def _tell(self) -> None:
         async with self._lock:  # a later update must not overtake an earlier one
-            nodes = tuple(self._nodes())
-            self.untold = await self._ports.each(nodes, documents(nodes, self._cuts, self._shapes))
+            await self._ports.each(documents(self._nodes(), self._cuts, self._shapes))
 
 
 CHANGE_S = 15.0

@@ -10,7 +10,7 @@ Invariant: a fault that may make a node exit is recorded before it is sent, so t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Protocol
 
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
@@ -76,21 +76,13 @@ class FaultPorts:
         """Remove all of the node's faults."""
         await self._ask(name, "DELETE", "/faults")
 
-    async def each(self, names: Iterable[str], states: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-        """Set the links of all ``names`` concurrently, each to its state in ``states``.
-
-        Return the nodes for which that failed, with the reasons.
-        """
-        wanted = list(names)
-        results = await asyncio.gather(*(self.links(name, states[name]) for name in wanted), return_exceptions=True)
-        return _failures(dict(zip(wanted, results, strict=True)))
+    async def each(self, states: Mapping[str, Mapping[str, Any]]) -> None:
+        """Set the links of all these nodes concurrently. A node that does not take them is skipped."""
+        await _answers({name: self.links(name, state) for name, state in states.items()})
 
     async def states(self, names: Iterable[str]) -> dict[str, dict[str, Any]]:
         """Return the ``state`` of each of these nodes that answers."""
-        wanted = list(names)
-        results = await asyncio.gather(*map(self.state, wanted), return_exceptions=True)
-        _failures(answers := dict(zip(wanted, results, strict=True)))
-        return {name: answer for name, answer in answers.items() if not isinstance(answer, BaseException)}
+        return await _answers({name: self.state(name) for name in names})
 
     async def _ask(self, name: str, method: str, path: str, body: Any = None) -> Reply:
         address = self._address(name)
@@ -110,12 +102,10 @@ class FaultPorts:
         return reply
 
 
-def _failures(results: Mapping[str, Any]) -> dict[str, str]:
-    """Return the reason for each node whose result is Refused or Undecided. Any other exception is raised."""
-    failures: dict[str, str] = {}
-    for name, result in results.items():
-        if isinstance(result, Refused | Undecided):
-            failures[name] = str(result)
-        elif isinstance(result, BaseException):
-            raise result
-    return failures
+async def _answers(calls: Mapping[str, Awaitable[Any]]) -> dict[str, Any]:
+    """Await all calls, and return the results of those that raise neither Refused nor Undecided."""
+    results = zip(calls, await asyncio.gather(*calls.values(), return_exceptions=True), strict=True)
+    answers = {name: result for name, result in results if not isinstance(result, Refused | Undecided)}
+    if defect := next((each for each in answers.values() if isinstance(each, BaseException)), None):
+        raise defect
+    return answers

@@ -77,11 +77,10 @@ async def test_a_node_that_does_not_run_is_passed_over_and_told_again(fakes: Fak
     network = HookNetwork(ports, lambda: tuple(fakes))
     fakes["n1"].refusal = "I am not up yet"
     await network.cut([("n1", "n2")])
-    assert set(network.untold) == {"n1"}
+    assert fakes["n1"].told["links"] == {}
     assert await network.passes([("n1", "n2")]) == {("n1", "n2"): False}  # the other end knows
     fakes["n1"].refusal = ""
     await network.cut([("n1", "n2")])
-    assert network.untold == {}
     assert fakes["n1"].told["links"] == {"n2": {"send": {"cut": True}}}
 
 
