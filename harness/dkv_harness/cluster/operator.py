@@ -2,6 +2,7 @@
 
 It takes names, and knows nothing of the system that runs. Choosing nodes by role, and waiting until they serve again,
 is up to its callers: ``commands`` for the command line and lists of events, and the kinds of ``dkv_harness.faults``.
+Those kinds break links and disks from an event loop, so they do it within ``acting``, which does not block.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
@@ -18,6 +19,7 @@ from dkv_harness.cluster import acts
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
+from dkv_harness.cluster.flood import Flood
 from dkv_harness.cluster.injectors import FaultPortInjector, Injector
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.observe import cpu_share, state_of
@@ -47,6 +49,14 @@ class Command:
 current_command: ContextVar[Command | None] = ContextVar("current_command", default=None)
 """The command that this thread is carrying out. Without one, each act is a command of its own."""
 
+Acting = Callable[[str, Iterable[str]], AbstractContextManager[object]]
+"""The type of ``Operator.acting``."""
+
+
+def unrecorded(verb: str, names: Iterable[str]) -> AbstractContextManager[object]:
+    """The ``Acting`` of a system without a run directory, and of the steps within another act."""
+    return nullcontext()
+
 
 class Operator:
     """Acts on the cluster of a run directory. Each method blocks until its act is done, and may raise HarnessError."""
@@ -54,13 +64,16 @@ class Operator:
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
         self.injector: Injector = FaultPortInjector(run_dir)
+        self.floods: list[Flood] = []
+        """The floods that this operator has begun, also those that have ended."""
 
     @contextmanager
     def acting(self, verb: str, names: Iterable[str] = ()) -> Iterator[list[str]]:
         """Record the block as an act, unless it raises. It yields the list of nodes, to which the block may add."""
         nodes = list(names)
         command = current_command.get() or Command(f"{verb} {','.join(nodes)}".strip())
-        time.sleep(max(0, command.due_s - time.time()))
+        if (early_s := command.due_s - time.time()) > 0:
+            time.sleep(early_s)
         began_s = time.time()
         yield nodes
         act = Act(verb, tuple(nodes), began_s, time.time(), command.text, command.given_s, os.getpid())
@@ -105,12 +118,26 @@ class Operator:
         with self.acting("slow-disk", names):
             return self.injector.slow_disks(names, delay_s)
 
+    def flood(self, kind: str, in_flight: int, first: str) -> None:
+        """Begin a flood at the address ``first``, beside any others. It lasts until ``heal`` or this process's end."""
+        flood = Flood(self._run_dir, kind, in_flight, first)
+        with self.acting("flood"):
+            flood.begin()
+            self.floods.append(flood)
+
+    def end_floods(self) -> None:
+        """End this operator's floods, and wait until their processes are gone."""
+        for flood in self.floods:
+            flood.end()
+
     def heal(self) -> list[str]:
-        """End all throttling, and all that the injector has done. Return warnings."""
+        """End all floods and throttling, and all that the injector has done. Return warnings."""
         with self.acting("heal"):
+            self.end_floods()
+            self._run_dir.remove_floods()
             if throttled := self._throttled():
                 ask(self._run_dir, "throttle", names=list(throttled), share=1)
-            return [] if throttled and self.injector.lacks("heal") else self.injector.heal()
+            return [] if (throttled or self.floods) and self.injector.lacks("heal") else self.injector.heal()
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
@@ -119,6 +146,7 @@ class Operator:
         try:
             yield
         finally:
+            self.end_floods()
             with suppress(HarnessError):  # The cluster is gone.
                 self._restore(paused, shares, restore)
 

@@ -9,11 +9,14 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
 from typing import Any
 
+from dkv_harness.cluster import flood
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.injectors import NETWORK_VERBS
 from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.operator import unrecorded
 from dkv_harness.disk import mounts
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.target import Target
@@ -67,7 +70,8 @@ class TargetInjector:
     """The fault number under which ``Links`` keeps the cuts and delays of all events."""
 
     def __init__(self, target: Target, system: Supervised) -> None:
-        self._target, self._system, self._world = target, system, target.world(time.monotonic)
+        self._target, self._system = target, system
+        self._world = replace(target, acting=unrecorded).world(time.monotonic)
         self._loop = asyncio.get_running_loop()
 
     def lacks(self, verb: str) -> str:
@@ -77,6 +81,8 @@ class TargetInjector:
         if verb in NETWORK_VERBS:
             needed = Ability.SHAPE if verb == "slow" else Ability.CUT
             return "" if target.network and needed in abilities else f"{name}'s links cannot be reached here"
+        if verb == "flood":
+            return "" if name in flood.SYSTEMS else f"floods speak to dkv and etcd, not to {name}"
         if verb == "slow-disk":
             return "" if target.disks or target.hooks else f"{name}'s data are not on the testbed's FUSE disks"
         return "" if Ability.PROCESS in abilities else f"the adapter of {name} allows no signals"
