@@ -47,6 +47,7 @@ class Elections:
         self.leader_heard_at = float("-inf")
         self._grants: set[NodeId] = set()
         self._quick_tries = 0
+        self._may_give_way = False
         self.pre_vote_term: int | None = None
         """The term that the running pre-vote round is for."""
         self.deadline = 0.0
@@ -63,7 +64,7 @@ class Elections:
         """Note a message from the current term's leader: cancel the pre-vote and restart the timer."""
         self.leader_heard_at = now
         self.pre_vote_term = None
-        self._quick_tries = 0
+        self._quick_tries, self._may_give_way = 0, False
         self.rearm(now)
 
     def voted(self, now: float) -> None:
@@ -74,8 +75,17 @@ class Elections:
     def lost_leader(self, now: float) -> None:
         """Note that the leader's process closed its connection: end the stickiness and cut the timer short."""
         self.leader_heard_at = float("-inf")
-        self._quick_tries = QUICK_TRIES
+        self._quick_tries, self._may_give_way = QUICK_TRIES, True
         self.deadline = min(self.deadline, now + self._options.leader_lost_jitter_s * self._rng.random())
+
+    def give_way(self, now: float) -> None:
+        """Let a rival go first, since after ``lost_leader`` all followers stand at once and could split the vote.
+
+        This is done only once, because the rival may be one that hears no answers.
+        """
+        if self._may_give_way:
+            self._may_give_way, self.pre_vote_term = False, None
+            self.deadline = now + self._options.election_timeout_min_s / QUICK_DIVISOR
 
     def hears_leader(self, now: float) -> bool:
         """Whether the leader was heard within the maximum election timeout, and may still be named as the leader."""
@@ -171,8 +181,11 @@ class Candidate:
         """
         if sender == self._library.leader and request.term == self._library.term and self.refuses_votes:
             self.elections.lost_leader(self._clock.now())
-        up_to_date = LogPosition(request.last_term, request.last_index) >= self._log.last_position
-        granted = request.next_term > self._library.term and up_to_date and not self.refuses_votes
+        theirs, ours = LogPosition(request.last_term, request.last_index), self._log.last_position
+        granted = request.next_term > self._library.term and theirs >= ours and not self.refuses_votes
+        is_ahead = self.elections.pre_vote_term is None or theirs > ours or sender < self._me
+        if granted and is_ahead and sender != self._library.leader:
+            self.elections.give_way(self._clock.now())
         self._send(sender, PreVoteReply(self._library.term, request.next_term, granted))
 
     def on_pre_vote_reply(self, sender: NodeId, reply: PreVoteReply) -> None:

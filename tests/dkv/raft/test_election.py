@@ -334,3 +334,21 @@ def test_without_a_pre_vote_nothing_is_won():
     timer = elections()
     timer.granted(2, B)
     assert not timer.pre_vote_won((A,))
+
+
+@pytest.mark.parametrize(("sender", "term", "is_lost"), [(B, TERM, True), (B, TERM - 1, False), (C, TERM, False)])
+def test_a_pre_vote_of_the_leader_itself_says_that_it_has_stepped_down(sender, term, is_lost):
+    stand = Stand(leader=B)
+    stand.candidacy.heard_leader()
+    stand.candidacy.on_pre_vote(sender, PreVote(term, term + 1, 3, TERM))
+    assert (stand.elections.deadline <= stand.time + OPTIONS.leader_lost_jitter_s) == is_lost
+
+
+@pytest.mark.parametrize(("last_index", "gives_way"), [(3, False), (4, True)])
+def test_of_two_followers_that_stand_at_once_one_gives_way_and_only_once(last_index, gives_way):
+    stand = Stand(leader=C)
+    stand.elections.lost_leader(stand.time)
+    for wanted in (gives_way, False):
+        stand.step_when_due()
+        stand.candidacy.on_pre_vote(B, PreVote(TERM, TERM + 1, last_index, TERM))
+        assert (stand.elections.pre_vote_term is None) == wanted
