@@ -33,6 +33,10 @@ LARGE_CALLS_MAX: Final = 8
 more would only wait there, and a call that runs out of time here is certainly not applied.
 """
 
+UNBUILT: Final = "unbuilt"
+LARGE_COMMANDS: Final = 500
+"""The queue in which large sets, and batches above ``LARGE_COMMANDS``, wait before ``AsyncClient`` builds them."""
+
 TIME_LEFT_SHARE_MIN: Final = 0.125
 """A call with less than this fraction of its timeout left is not admitted, as its outcome would likely be unknown."""
 
@@ -120,6 +124,6 @@ class Admission:
     def queue(self, group: int, name: str) -> Queue:
         found = self._queues.get((group, name))
         if found is None:
-            limit = LARGE_CALLS_MAX if name == LARGE else SHARED_CALLS_MAX if name else OTHER_CALLS_MAX
+            limit = LARGE_CALLS_MAX if name in (LARGE, UNBUILT) else SHARED_CALLS_MAX if name else OTHER_CALLS_MAX
             return self._queues.setdefault((group, name), Queue(limit))
         return found

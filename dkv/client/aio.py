@@ -22,7 +22,7 @@ from weakref import WeakSet
 import aiohttp
 
 from dkv.client import calls, cleanup, tokens
-from dkv.client.admission import Admission, Queue, Ticket
+from dkv.client.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Admission, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.connection_aio import Exchange, wake
 from dkv.client.dialling import Trust
@@ -176,6 +176,9 @@ class AsyncClient(Forkable):
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
         key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set.
         """
+        if isinstance(value, (str, bytes)) and len(value) > LARGE_BYTES:
+            build = partial(self._session.put, key, value, cas, ttl, idempotent, keep_ttl)
+            return (await self._run_large(key, build)).revision
         return (await self._run(self._session.put(key, value, cas, ttl, idempotent, keep_ttl))).revision
 
     async def incr(
@@ -224,6 +227,9 @@ class AsyncClient(Forkable):
         With ``atomic=False``, a sharded cluster may apply each group's commands separately, which costs far less. If
         one group fails, its commands get its error or ``UnknownOutcome``, and the other commands are still applied.
         """
+        if isinstance(commands, list) and len(commands) > LARGE_COMMANDS and isinstance(commands[0], dict):
+            build = partial(self._session.batch, [*commands], level, idempotent, atomic)
+            return await self._run_large(commands[0].get("key"), build)
         return await self._run(self._session.batch(commands, level, idempotent, atomic))
 
     def watch(self, prefix: str = "", *, token: str | None = None, key: str | None = None) -> AsyncWatch:
@@ -475,6 +481,24 @@ class AsyncClient(Forkable):
             done = await self._drive(session, call, only, timeout_s)
             recording.ok(done)
             return done.value
+
+    async def _run_large(self, key: object, build: Callable[[], Call[T]]) -> T:
+        """Build a large call only once it has its turn.
+
+        Building hundreds at once would block the event loop for seconds, in which the calls in flight would time out.
+        """
+        session, resources, timeout_s = self._session, await self._resources(), self._session.timeout_s
+        group = session.group_of(key) if isinstance(key, str) and key.isprintable() else 0
+        queue, arrived_at = resources.admission.queue(group, UNBUILT), self._clock()
+        began_at = arrived_at if queue.enter() else await self._wait_for_turn(resources.pool, queue, timeout_s)
+        try:
+            if (left_s := timeout_s - (began_at - arrived_at)) <= 0:
+                raise queue.refusal()
+            value = await self._run(build(), None, left_s)
+            queue.record(self._clock() - began_at)
+            return value
+        finally:
+            queue.leave(self._clock())
 
     async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
         resources = self._resources_by_loop.get(asyncio.get_running_loop())

@@ -376,7 +376,7 @@ def _identified(command: Command, id: str, place: int) -> Command:
 
 def _slim(command: Command) -> Command:
     """Drop the fields that were not given, and an empty ``id``."""
-    return {name: value for name, value in command.items() if value is not None and (name, value) != ("id", "")}
+    return {name: value for name, value in command.items() if value is not None and (name != "id" or value != "")}
 
 
 def _post(path: str, document: Any) -> Request:
