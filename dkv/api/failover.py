@@ -43,6 +43,7 @@ class Failover:
     async def serve(self, exchange: Exchange, handler: Handler, failure: DkvError | None = None) -> Response:
         """Serve a request for keys or locks. ``failure`` is how the lane's attempt at this node has ended, if any."""
         repeats, target, parameters = Repeats(), exchange.target, exchange.parameters
+        pause_s = 0.0
         while True:
             end: Response | DkvError
             try:
@@ -57,7 +58,8 @@ class Failover:
                 return self._in_doubt(exchange, response) if repeats.is_in_doubt else response
             exchange.target, exchange.parameters = target, parameters  # Undo ``name_cas``.
             exchange.progress, failure = Progress(), None
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(pause_s)
+            pause_s = PAUSE_S
 
     async def serve_once(self, exchange: Exchange, handler: Handler, timeout_s: float) -> Response:
         target, parameters = exchange.target, exchange.parameters
@@ -84,9 +86,8 @@ class Failover:
             return await self._forwarder.forward(exchange, error.holder, node, exchange.deadline(timeout_s))
         if not isinstance(error, NotLeader) or error.leader is None or not self._forwards(exchange, error):
             raise error
-        reply = self._forwarder.forward(
-            exchange, error.leader, node, exchange.deadline(timeout_s + exchange.may_wait_s)
-        )
+        deadline = exchange.deadline(timeout_s + exchange.may_wait_s)
+        reply = self._forwarder.forward(exchange, error.leader, node, deadline, error.group)
         if exchange.stamp is None and exchange.progress.is_submitted:  # Only this leader can tell the outcome.
             return await reply
         return await self._leader_changes.while_leading(error.group, error.leader.id, reply)
@@ -100,13 +101,17 @@ class Failover:
         if stamp is not None and repeats.may_renew_mark(refusal):
             stamp.mark = refusal.mark
             return left_s > PAUSE_S
-        waits = not is_write or self._handling.is_forwardable(exchange)
+        if not refusal.is_of_change:
+            return False
+        expects_leader = self._store.keys.expects_leader()
+        if not (is_write or expects_leader):
+            return False
         return repeats.allow(
             refusal if is_write else Refusal(refusal.code),
             age_s=now - exchange.started,
             left_s=left_s,
             is_stamped=stamp is not None,
-            awaits_leader=waits and self._store.keys.expects_leader(),
+            awaits_leader=expects_leader and (not is_write or self._handling.is_forwardable(exchange)),
         )
 
     def _refusal(self, exchange: Exchange, end: Response | DkvError) -> Refusal | None:

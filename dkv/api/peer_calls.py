@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import socket
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -47,6 +48,17 @@ class Egress:
         """
         if self.passage is not None:
             await self.passage(rest)
+
+    def make_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
+        """Make a socket from which to connect to ``address``."""
+        made = socket.socket(*address[:3])
+        try:
+            if self.source is not None:
+                made.bind(self.source)
+        except OSError:
+            made.close()
+            raise
+        return made
 
     def connector(self, **options: Any) -> aiohttp.TCPConnector:
         """Make a connector without a DNS cache, since a node may come back at another address."""

@@ -49,6 +49,11 @@ class Refusal(msgspec.Struct):
     def codes(self) -> set[str]:
         return {each.code for each in self.replies or [self]}
 
+    @property
+    def is_of_change(self) -> bool:
+        """Whether another leader may do better."""
+        return not OF_A_CHANGE.isdisjoint(self.codes)
+
 
 def refusal_of(error: DkvError, outcome: Outcome) -> Refusal:
     replies = [Refusal(getattr(each, "code", "")) for each in error.details.get("replies", ())]
@@ -66,9 +71,9 @@ class Repeats:
         return not self.is_in_doubt and refusal.codes == {MarkExpired.code}
 
     def allow(self, refusal: Refusal, *, age_s: float, left_s: float, is_stamped: bool, awaits_leader: bool) -> bool:
-        """Return whether to make another attempt after this refusal, and if so, note its doubt."""
+        """Return whether to make another attempt after a refusal that ``is_of_change``, and if so, note its doubt."""
         may_have_run = refusal.outcome is Outcome.UNKNOWN or bool(refusal.replies)
-        if OF_A_CHANGE.isdisjoint(refusal.codes) or (may_have_run and not is_stamped) or left_s < 2 * PAUSE_S:
+        if (may_have_run and not is_stamped) or left_s < 2 * PAUSE_S:
             return False
         is_in_doubt = self.is_in_doubt or may_have_run
         if age_s >= HANDOVER_S and not (awaits_leader and (is_in_doubt or age_s < ELECTION_S)):

@@ -74,7 +74,8 @@ def not_connected(error: Exception) -> Failed:
     if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
         return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
     reason = "timed out" if isinstance(error, TimeoutError) else explain(error)
-    return Failed(Failure.NOT_SENT, reason, is_refused=is_refused(error))
+    lacks_tls = isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLCertVerificationError)
+    return Failed(Failure.NOT_SENT, reason, is_refused=is_refused(error), lacks_tls=lacks_tls)
 
 
 def is_refused(error: Exception | None) -> bool:

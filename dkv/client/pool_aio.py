@@ -102,7 +102,7 @@ class Pool:
     """
 
     def __init__(self, tls: ssl.SSLContext | None, make_socket: SocketFactoryType) -> None:
-        self._tls, self._make_socket, self._loop = tls, make_socket, asyncio.get_running_loop()
+        self.tls, self._make_socket, self._loop = tls, make_socket, asyncio.get_running_loop()
         self._nodes: defaultdict[str, _Node] = defaultdict(_Node)
         self._busy: set[Connection] = set()
         self._shared: dict[Connection, asyncio.Task[None]] = {}
@@ -393,7 +393,7 @@ class Pool:
         return None
 
     def _target(self, node: str) -> Target:
-        return Target(node, self._tls is not None)
+        return Target(node, self.tls is not None)
 
     async def _dial(self, connection: Connection, deadline: float | None, connect_s: float) -> Connection:
         """Look the node up and connect by ``deadline``. ``connect_s`` counts from the end of the lookup."""
@@ -404,6 +404,6 @@ class Pool:
             sock = await start_connection(
                 addresses, happy_eyeballs_delay=NEXT_ADDRESS_S, socket_factory=self._make_socket
             )
-            name = None if self._tls is None else host.rstrip(".")
-            await self._loop.create_connection(lambda: connection, sock=sock, ssl=self._tls, server_hostname=name)
+            name = None if self.tls is None else host.rstrip(".")
+            await self._loop.create_connection(lambda: connection, sock=sock, ssl=self.tls, server_hostname=name)
         return connection

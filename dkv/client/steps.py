@@ -33,12 +33,14 @@ class Failed(msgspec.Struct, frozen=True):
 
     ``is_local`` means that this client or its process reached a limit, so the node is not at fault.
     ``is_refused`` means that the address's host has answered that nothing listens there.
+    ``lacks_tls`` means that the handshake has failed, and not for the other side's certificate.
     """
 
     failure: Failure
     reason: str
     is_local: bool = False
     is_refused: bool = False
+    lacks_tls: bool = False
 
 
 class Send(msgspec.Struct, frozen=True):

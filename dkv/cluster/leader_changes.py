@@ -14,7 +14,7 @@ from dkv.raft.contracts import GroupId
 
 T = TypeVar("T")
 
-CHECK_S: Final = 0.02
+CHECK_S: Final = 0.01
 """How often the leaders are looked up while any request waits. One timer serves all requests."""
 
 GRACE_S: Final = 0.1

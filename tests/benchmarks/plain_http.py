@@ -26,7 +26,7 @@ EVENTS = (
     ("follower", "cut all {leader}", "heal"),
     ("haproxy", "transfer", "status"),
     ("haproxy", "stop {leader}", "start {leader}"),
-    ("haproxy", "roll", "status"),
+    ("haproxy", "roll all", "status"),
     ("haproxy", "slow-disk {follower} 100ms", "heal"),
     ("haproxy", "slow {follower} 100ms", "heal"),
     ("haproxy", "leave {leader}", "add"),
@@ -64,7 +64,8 @@ def run(cluster, target, event, undoing):
         cluster.run(*event.format(**names).split())
         return time.monotonic()
 
-    with haproxy(cluster.directory, servers) if target == "haproxy" else nullcontext(nodes[1]["url"]) as address:
+    balancer = haproxy(cluster.directory, servers, "/readyz?slow" if event.startswith("slow") else "/readyz")
+    with balancer if target == "haproxy" else nullcontext(nodes[1]["url"]) as address:
         time.sleep(1.5)
         figures = uvloop.run(window(address, act))
     cluster.run(*undoing.format(**names).split())

@@ -21,13 +21,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="need
 
 
 @contextmanager
-def haproxy(directory, nodes):
+def haproxy(directory, nodes, probe="/readyz"):
     address = f"127.0.0.1:{free_pair()[0]}"
-    text = EXAMPLE.read_text().replace("bind :7400", f"bind {address}")
+    text = EXAMPLE.read_text().replace("bind :7400", f"bind {address}").replace("/readyz", probe)
     for node in nodes:
         text = text.replace(f"{node.name}.example:7400", node.ready["rest"])
     (directory / "haproxy.cfg").write_text(text)
-    with subprocess.Popen([PROGRAM, "-db", "-n", "1000", "-f", directory / "haproxy.cfg"]) as process:
+    with subprocess.Popen([PROGRAM, "-db", "-q", "-n", "1000", "-f", directory / "haproxy.cfg"]) as process:
         try:
             yield f"http://{address}"
         finally:

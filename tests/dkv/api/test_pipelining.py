@@ -207,12 +207,12 @@ async def test_requests_in_flight_have_a_limit_for_a_connection_and_one_in_all(s
 async def test_who_sends_gets_of_large_values_and_never_reads_costs_bounded_memory(start_edge):
     store = Groups()
     group = store.groups["a"]
-    store.machine.apply(1, encode_batch(Batch(1, [Command(Op.SET, "a", "x" * 200_000)])))
     async with start_edge(store) as edge:
         _, writer = await asyncio.open_connection("127.0.0.1", edge.port)
         writer.transport.pause_reading()
         writer.write(get("a") * 500)
         await until(lambda: len(group.round) == 500)
+        store.machine.apply(2, encode_batch(Batch(1, [Command(Op.SET, "a", "x" * 200_000)])))  # After their admission.
         group.confirm()
         (lane,) = edge.server._lanes.open
         assert hot.UNSENT_BYTES_MAX < lane.unsent_bytes() < hot.UNSENT_BYTES_MAX + 300_000
