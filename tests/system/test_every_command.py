@@ -5,7 +5,10 @@ A new ``Op`` needs a row in ``EXAMPLES``, and is then tried in all these ways.
 
 import http.client
 import json
-from contextlib import closing
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from typing import NamedTuple
 
 import pytest
@@ -17,7 +20,7 @@ from dkv.kv.properties import IN_TRANSACTIONS, ON_LOCKS, PROPERTIES
 from dkv.slots import slot_of
 from tests.system.commands import dkv
 from tests.system.kept_data import found, settle
-from tests.system.processes import PATIENCE_S, cluster, eventually
+from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 from tests.system.releases import COMMITS, released
 
 BEFORE = ("1", 9)
@@ -163,3 +166,43 @@ def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, grou
     restored = start("restored", "--groups", "1")
     with Client(restored.ready["rest"], timeout=PATIENCE_S) as client:
         repeat_all(restored, client, applied, keys)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("groups", [1, 2])
+def test_a_rolling_upgrade_applies_no_forwarded_write_twice(start, tmp_path, groups):
+    """Each write makes a new key, so a second application leaves a revision that is not the key's first."""
+    flags = ("--on-follower", "forward", "--groups", str(groups))
+    nodes = cluster(released(list(COMMITS)[-1], start, tmp_path), 3, *flags)
+    acknowledged, is_over = set(), threading.Event()
+
+    def write(writer):
+        for number in range(100_000):
+            with suppress(OSError, http.client.HTTPException):
+                if nodes[writer % 3].ask("PUT", f"/v1/kv/{writer}-{number}", "v").status == 200:
+                    acknowledged.add(f"{writer}-{number}")
+            if is_over.wait(0.02):
+                return
+
+    def restart(place):
+        wanted = len(acknowledged) + 20
+        eventually(lambda: len(acknowledged) > wanted, True)
+        nodes[place].end(signal.SIGKILL)
+        nodes[place] = start(nodes[place].name, *flags, rest=nodes[place].ready["rest"])
+        assert nodes[place].settled("GET", "/readyz").status == 200
+
+    with ThreadPoolExecutor(6) as pool:
+        writers = pool.map(write, range(6))
+        try:
+            for place in (1, 0, 2):
+                restart(place)
+            eventually(lambda: [node.ask("GET", "/status").json["feature_level"] for node in nodes], [LATEST] * 3)
+            restart(nodes.index(leading(nodes)))
+        finally:
+            is_over.set()
+        list(writers)
+    with Client([node.ready["rest"] for node in nodes], timeout=PATIENCE_S) as client:
+        rows = found(client)
+    assert acknowledged <= rows.keys()
+    assert [key for key, (_, revision, created, _) in rows.items() if created not in (0, revision)] == []
+    assert sum(created > 0 for _, _, created, _ in rows.values()) > 60
