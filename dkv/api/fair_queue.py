@@ -225,7 +225,8 @@ class Window:
     def record(self, job: Job, now: float, *, is_full: bool) -> None:
         """Note a job that has succeeded. ``is_full`` says that the window has held others back."""
         took_s = now - job.started_at
-        self._usual_s[job.kind] = self.usual_s(job) + (took_s - self.usual_s(job)) / SAMPLES
+        usual_s = self.usual_s(job)  # It rises faster than it falls, since too low a value leaves writes in doubt.
+        self._usual_s[job.kind] = usual_s + (took_s - usual_s) / (SAMPLES / 4 if took_s > usual_s else SAMPLES)
         if now - self._epoch_at > EPOCH_S:
             self._former_size, self._size = self._size, WINDOW_MIN
             self._epoch_at, self._quickest_s = now, {}
