@@ -63,7 +63,7 @@ ELECTIONS = (
                 ("lastLogTerm < self.__getCurrentLogTerm()", "False"),
                 ("lastLogIdx < self.__getCurrentLogIndex()", "False"),
             ),
-            edit(Candidate, "on_pre_vote", (">= self._log.last_position", "is not None")),
+            edit(Candidate, "on_pre_vote", (">= ours", "is not None")),
         ),
         faults="power-loss-slow-disks",
     ),
