@@ -32,6 +32,11 @@ QUICK_DIVISOR, QUICK_TRIES = 4, 3
 of the timeout is still many round trips of any network that dkv is made for.
 """
 
+DEAF_SHARE = 0.75
+"""A leader that has run for this share of ``check_quorum_s`` without a message from anyone is *deaf*. That is twice the
+longest time between an idle follower's replies.
+"""
+
 
 def is_majority(agreeing: Collection[NodeId], voters: Collection[NodeId]) -> bool:
     """Whether more than half of ``voters`` are in ``agreeing``. Non-voters do not count."""
@@ -137,6 +142,11 @@ class Candidate:
     ) -> None:
         self._me, self._log, self._library, self._learners, self._guard = me, log, library, learners, guard
         self._clock, self._options, self._is_connected, self._send = clock, options, is_connected, send
+        self.has_heard = False
+        """Set for every message, and cleared by ``step``. A flag costs less than reading the clock."""
+        self._heard_at = clock.now()
+        self.is_deaf = False
+        """A deaf leader may still be heard. It sends no appends, which would keep its followers from replacing it."""
         self._told_to_stand = False
         self._transferred = False
         self.elections = Elections(options, rng, clock.now())
@@ -155,18 +165,31 @@ class Candidate:
         # its state, and would wait a second for no reason.
         if now - last_tick_at > self._options.election_timeout_min_s / 2 and self._log.voters != (self._me,):
             self.elections.rearm(now)
+            self._heard_at = now
+        self._check_hearing(now)
         if self._library.is_leader or self._me not in self._log.voters:
             self._told_to_stand = False
             return
         if now >= self.elections.deadline:
-            next_term, last = self._library.term + 1, self._log.last_position
-            self.elections.begin_pre_vote(next_term, self._me, now)
-            for voter in self._log.voters:
-                if voter != self._me:
-                    self._send(voter, PreVote(self._library.term, next_term, last.index, last.term))
+            self.elections.begin_pre_vote(self._library.term + 1, self._me, now)
+            self._send_pre_votes()
         is_transfer, self._told_to_stand = self._told_to_stand, False
         if is_transfer or self.elections.pre_vote_won(self._log.voters):
             self._campaign(transferred=is_transfer)
+
+    def _check_hearing(self, now: float) -> None:
+        # Of one or two voters, no majority can do without the leader.
+        if self.has_heard or not self._library.is_leader or len(self._log.voters) < 3:
+            self.has_heard, self._heard_at, self.is_deaf = False, now, False
+        elif not self.is_deaf and now - self._heard_at > DEAF_SHARE * self._options.check_quorum_s:
+            self.is_deaf = True
+            self._send_pre_votes()
+
+    def _send_pre_votes(self) -> None:
+        term, last = self._library.term, self._log.last_position
+        for voter in self._log.voters:
+            if voter != self._me:
+                self._send(voter, PreVote(term, term + 1, last.index, last.term))
 
     def heard_leader(self) -> None:
         """Note a message from the current term's leader."""
@@ -176,7 +199,7 @@ class Candidate:
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
         """Answer a pre-vote, without changing term or vote.
 
-        A pre-vote from the leader itself says that it has stepped down, as one does that is heard but hears nobody. Its
+        A pre-vote from the leader itself says that it is deaf, or has stepped down for want of a majority. Its
         followers need not wait out the election timeout as well.
         """
         if sender == self._library.leader and request.term == self._library.term and self.refuses_votes:

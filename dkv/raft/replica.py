@@ -249,6 +249,7 @@ class Replica(Generic[M]):
 
     def receive(self, sender: NodeId, message: m.Message) -> None:
         """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
+        self._candidacy.has_heard = True
         self._dispatch.receive(sender, message)
 
     # ---- requests
@@ -464,7 +465,7 @@ class Replica(Generic[M]):
     def _library_sends(self, node: NodeId, message: LibraryMessage) -> None:
         match message:
             case m.AppendEntries() | m.SnapshotNotice():
-                if self._outbox.append(node, message, self._clock.now()):
+                if not self._candidacy.is_deaf and self._outbox.append(node, message, self._clock.now()):
                     # The peer's window is full. Reporting it as disconnected makes the library stop sending.
                     self._library.disconnected(node, learner=node in self._learners)
             case m.AppendReply():

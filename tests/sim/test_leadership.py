@@ -62,10 +62,10 @@ def test_a_node_that_slept_reads_its_post_before_it_stands() -> None:
     assert stage[A].term == 1
 
 
-def test_a_leader_that_is_heard_but_hears_nobody_is_replaced_as_it_steps_down() -> None:
+def test_a_leader_that_is_heard_but_hears_nobody_is_replaced_before_it_steps_down() -> None:
     stage = led_by_a(B, C)
     stage.stall((B, A), (C, A))
-    stage.run(1.45)
+    stage.run(1.15)
     assert stage[B].is_leader or stage[C].is_leader
 
 
