@@ -191,7 +191,8 @@ class Exchange:
         """Wait until the request's work may begin, unless it is cheap or has its turn already. Raises ``Busy``."""
         if job is not None and self.work is None:
             deadline, self.work = self.deadline(timeout_s), job
-            await bulk.wait(bulk.work, job, self.started, deadline, self.caller())
+            if not bulk.try_start(job):
+                await bulk.wait(bulk.work, job, self.started, deadline, self.caller())
 
     def reached_at(self) -> str:
         """``host:port`` of this node, as the client wrote it."""

@@ -95,6 +95,9 @@ _command_bodies: Final[msgspec.json.Decoder[CommandBody | list[CommandBody]]] = 
 _put_body: Final[msgspec.json.Decoder[PutBody | str]] = msgspec.json.Decoder(PutBody | str)
 _plain_sets: Final = msgspec.json.Decoder(list[PlainSet])
 _delete_body: Final = msgspec.json.Decoder(DeleteBody)
+_fields: Final = msgspec.structs.astuple
+"""Gets all fields at once. In compiled code that costs as much as getting one by name."""
+_NO_RARE_FIELDS: Final = _fields(CommandBody("", ""))[7:]
 
 
 def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
@@ -104,7 +107,7 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise BadRequest(f"The body is not a command: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
     if isinstance(commands, CommandBody):
-        count, values = 1, int(commands.val is not None)
+        count, values = 1, (commands.val is not None) + (commands.level is not None) + (commands.id is not None)
     else:
         count, values = len(commands), sum(command.val is not None for command in commands)
         if not 1 <= count <= BATCH_COMMANDS_MAX:
@@ -257,7 +260,7 @@ def _is_surely_valid(key: str, value: Value) -> bool:
     """A quick check that nearly all commands pass. It saves the call of ``validate``, which is not compiled."""
     if not 0 < len(key) <= KEY_BYTES_MAX or key.startswith(SYSTEM_PREFIX) or len(value) > VALUE_BYTES_MAX:
         return False
-    return key.isascii() and value.isascii()
+    return key.isascii() and (len(value) == 0 or value.isascii())
 
 
 def get_command(key: str) -> Command:
@@ -459,6 +462,8 @@ def _command(exchange: Exchange, body: bytes) -> Plan:
     commands = parse_commands(body)
     if isinstance(commands, list):
         return _batch(exchange, commands, len(body), is_atomic)
+    if (plain := _plain_command(exchange, commands)) is not None:
+        return plain
     level = _level(exchange, commands.level)
     command = to_command(commands, exchange.header(IDEMPOTENCY_KEY) or "")
     forms = None
@@ -467,6 +472,19 @@ def _command(exchange: Exchange, body: bytes) -> Plan:
     if command.op is _GET:
         return _read(exchange, (command.key,), level, forms=forms)
     return WritePlan((command,), False, "", forms)
+
+
+def _plain_command(exchange: Exchange, body: CommandBody) -> Plan | None:
+    """The fast path for a get or a set without rare fields. Returns None for any other command."""
+    fields = _fields(body)
+    if fields[7:] != _NO_RARE_FIELDS:
+        return None
+    op, key, level, cas, ttl_s = OPS.get(fields[0]), fields[1], _level(exchange, fields[3]), fields[4], fields[5]
+    if op is _SET:
+        command_id = one_id(fields[6], exchange.header(IDEMPOTENCY_KEY) or "")
+        return WritePlan((set_command(key, fields[2], cas, ttl_s, command_id),), False)
+    is_plain_get = op is _GET and cas is None and ttl_s is None and _is_surely_valid(key, "")
+    return _read(exchange, (key,), level) if is_plain_get else None
 
 
 def _forms(bodies: list[CommandBody]) -> Sequence[Form] | None:

@@ -114,7 +114,13 @@ class ScanRoutes:
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
         rows = reply.page.rows
-        items = [_item(key, row, reply.time_ms, keys_only=scan.keys_only) for key, row in rows if row.revision]
+        items = [
+            _item(key, row, reply.time_ms, keys_only=scan.keys_only)
+            if row.expires_ms or scan.keys_only or type(row.value) is not str
+            else Item(key, row.value, row.revision)  # Most rows are spared the call.
+            for key, row in rows
+            if row.revision
+        ]
         folders = [key for key, row in rows if not row.revision] if reply.delimiter else msgspec.UNSET
         body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token, folders))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)

@@ -175,9 +175,11 @@ class TxnRoutes:
         has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
         deadline = exchange.deadline(self._timeout_s)
         body = await exchange.body(self._store.keys.check_leader)
-        await exchange.take_turn(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
+        if (job := costs.of_body(body, is_single=False)) is not None:
+            await exchange.take_turn(self._bulk, job, self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
-        exchange.grant.check_read(each.key for each in transaction.compares)
-        check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
+        if not exchange.grant.is_admin:
+            exchange.grant.check_read(each.key for each in transaction.compares)
+            check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
         (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
         return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result, has_replies)))
