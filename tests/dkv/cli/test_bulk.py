@@ -148,7 +148,7 @@ def test_the_line_that_a_node_refuses_is_found(node: Any) -> None:
     )
 
 
-@pytest.mark.parametrize(("retry_after_s", "exit_code"), [(0.01, 0), (600, 4)])
+@pytest.mark.parametrize(("retry_after_s", "exit_code"), [(0.01, 0), (600, 1)])
 def test_an_import_outlasts_a_busy_cluster_but_not_for_ever(node: Any, retry_after_s: float, exit_code: int) -> None:
     node.script = [*[refusal(node, 429, "BUSY", retry_after_s=retry_after_s)] * 3, stored(node, 1)]
     assert run("import", "-n", node.address, input=line("a")).exit_code == exit_code
