@@ -179,7 +179,7 @@ def main():
     parser.add_argument("--seconds", type=float, default=8)
     target = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    os.environ |= {"ETCD_MAX_TXN_OPS": "1024", "ETCD_QUOTA_BACKEND_BYTES": str(8 << 30)}
+    os.environ |= {"ETCD_QUOTA_BACKEND_BYTES": str(8 << 30)}
     flags = ["--node-command", callers.node_command(target.build), "--groups", target.groups, *["--tls"] * target.tls]
     with (
         ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), os.nice, (19,)) as pool,
