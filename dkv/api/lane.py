@@ -170,7 +170,9 @@ class Lane(asyncio.Protocol):
         return self._replies_bytes + (self._transport.get_write_buffer_size() if self._unread else 0)
 
     def client(self) -> str:
-        """The client's address."""
+        """The client's address, or "" once it is gone. uvloop may fail if it is asked then."""
+        if self._transport.is_closing():
+            return ""
         return str((self._transport.get_extra_info("peername") or ("",))[0])
 
     # ---- what the transport calls

@@ -4,6 +4,8 @@ import asyncio
 import heapq
 import json
 import random
+import socket
+import struct
 from itertools import count
 
 import pytest
@@ -145,3 +147,17 @@ async def test_stalled_requests_give_up_their_turns(start_edge):
         assert (await edge.ask("POST", "/", batch(1000), X_DKV_Timeout="60")).status == 200
         gate.set()
         await stalled
+
+
+@pytest.mark.asyncio
+async def test_callers_that_are_gone_before_they_are_accepted_can_wait_too(start_edge):
+    async with start_edge(clock=standing_clock(), fast_lane=True) as edge:
+        gate = edge.store.gate = asyncio.Event()
+        for _ in range(30):
+            with socket.create_connection(("127.0.0.1", edge.port)) as gone:
+                gone.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                gone.sendall(b"POST / HTTP/1.1\r\nHost: h\r\n\r\nGET /v1/kv HTTP/1.1\r\nHost: h\r\n\r\n")
+        for _ in range(10):
+            metrics = await edge.ask("GET", "/metrics")
+        gate.set()
+        assert b"dkv_connection_errors_total 0.0" in metrics.body
