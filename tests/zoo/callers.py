@@ -55,7 +55,7 @@ CALLERS = (
                 ("progress, failure = Progress(), None", "progress, failure, exchange.stamp = Progress(), None, None"),
             ),
         ),
-        faults="rough,kill-leader",
-        workload="incr",
+        faults="rough,pause,one-way",
+        workload="list-append",
     ),
 )

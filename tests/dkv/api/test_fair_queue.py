@@ -150,14 +150,12 @@ async def test_stalled_requests_give_up_their_turns(start_edge):
 
 
 @pytest.mark.asyncio
-async def test_callers_that_are_gone_before_they_are_accepted_can_wait_too(start_edge):
-    async with start_edge(clock=standing_clock(), fast_lane=True) as edge:
-        gate = edge.store.gate = asyncio.Event()
-        for _ in range(30):
-            with socket.create_connection(("127.0.0.1", edge.port)) as gone:
+async def test_a_caller_that_was_gone_before_it_was_accepted_has_no_address(start_edge):
+    async with start_edge(fast_lane=True) as edge:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            with socket.create_connection(listener.getsockname()) as gone:
                 gone.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-                gone.sendall(b"POST / HTTP/1.1\r\nHost: h\r\n\r\nGET /v1/kv HTTP/1.1\r\nHost: h\r\n\r\n")
-        for _ in range(10):
-            metrics = await edge.ask("GET", "/metrics")
-        gate.set()
-        assert b"dkv_connection_errors_total 0.0" in metrics.body
+            accepted, _ = listener.accept()
+        _, lane = await asyncio.get_running_loop().connect_accepted_socket(edge.server._lanes.lane, accepted)
+        await eventually(lambda: lane not in edge.server._lanes.open)
+        assert lane.client() == ""
