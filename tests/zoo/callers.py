@@ -55,7 +55,6 @@ CALLERS = (
                 ("progress, failure = Progress(), None", "progress, failure, exchange.stamp = Progress(), None, None"),
             ),
         ),
-        faults="rough,pause,one-way",
-        workload="list-append",
+        faults="rough,reset-peers",
     ),
 )
