@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -43,8 +44,9 @@ write leaves allocated.
 """
 
 STEPS_PER_PASS: Final = 4
-"""The maximum number of handshake steps per pass of the event loop. Each takes up to 1 ms, so hundreds at once would
-stall Raft long enough to cause elections.
+STEPS_S: Final = 0.002
+"""A pass of the event loop takes at most so many handshake steps, and begins none after this time. A step takes 1 to
+10 ms, so hundreds at once would stall Raft long enough to cause elections.
 """
 
 
@@ -73,12 +75,13 @@ class Buffers:
 class Pacer:
     """Schedules the TLS work of one port: a few handshake steps per pass of the loop, and all short reads together.
 
-    A connection is queued here at most once, so the limit on connections bounds the queues.
+    Hosts take turns, so that a storm of connections from one does not delay the handshakes of another. A connection is
+    queued here at most once, so the limit on connections bounds the queues.
     """
 
     def __init__(self) -> None:
         self.buffers = Buffers()
-        self._waiting: deque[Callable[[], None]] = deque()
+        self._waiting: dict[str, deque[Callable[[], None]]] = {}
         self._soon: asyncio.Handle | None = None
         self._readers: list[TlsLayer] = []
 
@@ -100,16 +103,22 @@ class Pacer:
             except Exception as error:
                 layer.fail(error)
 
-    def add(self, step: Callable[[], None]) -> None:
-        self._waiting.append(step)
+    def add(self, step: Callable[[], None], host: str = "") -> None:
+        self._waiting.setdefault(host, deque()).append(step)
         if self._soon is None:
             self._soon = asyncio.get_running_loop().call_soon(self._pass)
 
     def _pass(self) -> None:
-        steps = [self._waiting.popleft() for _ in range(min(STEPS_PER_PASS, len(self._waiting)))]
+        until = time.thread_time() + STEPS_S
+        for _ in range(STEPS_PER_PASS):
+            host = next(iter(self._waiting))
+            steps = self._waiting.pop(host)
+            if len(steps) > 1:
+                self._waiting[host] = steps
+            steps.popleft()()
+            if not self._waiting or time.thread_time() > until:
+                break
         self._soon = asyncio.get_running_loop().call_soon(self._pass) if self._waiting else None
-        for step in steps:
-            step()
 
 
 class TlsLayer(asyncio.Protocol):
@@ -174,7 +183,7 @@ class TlsLayer(asyncio.Protocol):
                 self._handshake()
             else:
                 self._raw.pause_reading()
-                self._pacer.add(self._take_turn)
+                self._pacer.add(self._take_turn, self._host)
         elif not self._takes_plain:
             self._refuse(NoTls("the other side speaks no TLS: give it a certificate, or see --plain-peers"))
         else:

@@ -111,7 +111,18 @@ async def test_half_a_handshake_keeps_no_place(start_edge, pki, sent):
         writer.close()
 
 
-async def test_handshakes_take_turns_with_everything_else():
+async def test_slow_handshakes_get_a_pass_each_and_hosts_take_turns(monkeypatch):
+    monkeypatch.setattr(tls.time, "thread_time", lambda: float(len(done)))
+    pacer, done = tls.Pacer(), []
+    for host in "aaaab":
+        pacer.add(lambda host=host: done.append(host), host)
+    for count in range(1, 6):
+        await asyncio.sleep(0)
+        assert "".join(done) == "abaaa"[:count]
+
+
+async def test_handshakes_take_turns_with_everything_else(monkeypatch):
+    monkeypatch.setattr(tls.time, "thread_time", float)
     pacer, done, seen = tls.Pacer(), [], []
     for number in range(3 * tls.STEPS_PER_PASS):
         pacer.add(lambda number=number: done.append(number))
