@@ -80,6 +80,8 @@ class Connection(asyncio.Protocol):
     def may_carry(self, send: Send, now: float) -> bool:
         """Whether this idle connection can be used for the request."""
         is_young = self.made_at >= now - send.connection_age_s_max
+        if self._pinging_for is not None:  # It is unused, and its ping is still to come.
+            return self.is_open and is_young and send.cluster == self.cluster
         return self.is_open and is_young and strangers.may_carry(send, self._stream.headers)
 
     def begin(self, exchange: Exchange, data: bytes) -> None:

@@ -518,13 +518,34 @@ class AsyncLock(BaseLock):
             self._tenure = None
             raise
         self._keep(tenure, in_loop(asyncio.get_running_loop(), self._on_lost))
+        self._hedging = asyncio.create_task(self._hedge(tenure))
         return self
+
+    async def _hedge(self, tenure: Tenure) -> None:
+        """Renew from the event loop too whenever half of the time to live has passed.
+
+        The renewing thread needs a connection of its own, which a node in a storm of connections is slow to accept. The
+        loop has the one by which it took the lock.
+        """
+        import asyncio
+
+        hedges = self._renewals.hedges
+        while tenure.is_held:
+            early_s = tenure.held_until - tenure.terms.ttl_s / 2 - tenure.now()
+            if early_s <= 0 and hedges.acquire(blocking=False):
+                try:
+                    with suppress(DkvError):  # The thread judges errors, and reports a loss.
+                        await drive_async(tenure.renewing(), self._run)
+                finally:
+                    hedges.release()
+            await asyncio.sleep(max(early_s, RETRY_S))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Release the lock, and report a loss as ``Lock.__exit__`` does."""
         tenure, lost = self._finish()
+        self._hedging.cancel()
         await self._drive(tenure, tenure.giving_back())
         _report_loss(tenure, lost, error)
 

@@ -87,6 +87,8 @@ class _Node:
 
     def __init__(self) -> None:
         self.idle: deque[Connection] = deque()
+        self.dialling: dict[Connection, Exchange] = {}
+        """The connections that are being made, each with the exchange that waits for it, the oldest first."""
         self.shared: dict[tuple[int, str], Connection] = {}
         self.unshared_until: dict[tuple[int, str], float] = {}
         self.calls = self.in_flight_max = 0
@@ -236,6 +238,8 @@ class Pool:
 
     def _on_connect_ended(self, exchange: Exchange, task: asyncio.Task[None]) -> None:
         self._connecting.discard(task)
+        if exchange.connecting is not task:
+            return
         if task.cancelled():
             exchange.end(Failed(Failure.NOT_SENT, "the client was closed"))
         elif (error := task.exception()) is not None:
@@ -257,19 +261,45 @@ class Pool:
         if not self._take_place(exchange) and not await self._wait_for_place(exchange):
             exchange.end(Failed(Failure.NOT_SENT, f"all its {CONNECTIONS_MAX} connections are in use", True))
             return
-        connection = self._take_idle(send)
-        if connection is None:
-            try:
-                connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
-                await self._dial(connection, exchange.deadline, send.connect_timeout_s)
-            except (OSError, ValueError) as error:  # The latter means an invalid host name.
-                self._nodes[send.node].heard.set()
-                exchange.end(not_connected(error))
-                return
         if exchange.is_over:  # ``asyncio.timeout`` can swallow a cancellation that comes together with its own.
+            return
+        if (connection := self._take_idle(send)) is not None:
+            self._begin_on(connection, exchange)
+        else:
+            await self._dial_for(exchange, self._nodes[send.node])
+
+    async def _dial_for(self, exchange: Exchange, node: _Node) -> None:
+        """Make a connection for the exchange, or for a later one if ``_reuse`` has given it another meanwhile."""
+        send, task = exchange.send, exchange.connecting
+        try:
+            connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
+            node.dialling[connection] = exchange
+            try:
+                await self._dial(connection, exchange.deadline, send.connect_timeout_s)
+            finally:
+                node.dialling.pop(connection, None)
+        except (OSError, ValueError) as error:  # The latter means an invalid host name.
+            node.heard.set()
+            if exchange.connecting is task:
+                exchange.end(not_connected(error))
+            return
+        if exchange.connecting is task and not exchange.is_over:
+            self._begin_on(connection, exchange)
+        elif self.is_closed:
             connection.close()
         else:
-            self._begin_on(connection, exchange)
+            self._reuse(connection, node)
+
+    def _reuse(self, connection: Connection, node: _Node) -> None:
+        """Give a free connection to an exchange that waits for a new one, which takes long at a flooded node."""
+        if node.dialling:
+            dialled, exchange = next(iter(node.dialling.items()))
+            if not exchange.is_over and connection.may_carry(exchange.send, self._loop.time()):
+                del node.dialling[dialled]
+                exchange.connecting = None
+                self._begin_on(connection, exchange)
+                return
+        node.idle.append(connection)
 
     def _take_place(self, exchange: Exchange) -> bool:
         if exchange.has_place or exchange.send.is_long:
@@ -300,7 +330,7 @@ class Pool:
             if self.is_closed or not connection.is_idle:  # An abandoned request may go on waiting at the node.
                 connection.close()
             elif connection.is_open:
-                node.idle.append(connection)
+                self._reuse(connection, node)
         if exchange.has_place:
             exchange.has_place = False
             while self._place_waiters:

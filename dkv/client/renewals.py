@@ -93,6 +93,8 @@ class Renewals:
         self._lock = threading.RLock()
         self._alarm = threading.Lock()
         """Released to wake the scheduler. An ``Event`` can deadlock in a signal handler."""
+        self.hedges = threading.Semaphore(WORKERS_MAX)
+        """Limits the late renewals that event loops send a second time."""
         self._wake_at = math.inf
         self._runner: Runner | None = None
         self._due: dict[Lease, float] = {}

@@ -85,3 +85,28 @@ async def test_only_what_has_not_left_counts_as_not_sent(dead_address):
         assert (await echo.ask("/waits", 0.01)).failure is Failure.NOT_SENT
         await echo.pool.close()
         assert (await late).failure is Failure.LOST
+
+
+@pytest.mark.parametrize("dial_fails", [False, True])
+async def test_a_request_takes_a_freed_connection_while_its_own_is_being_made(monkeypatch, dial_fails):
+    monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 2)
+    async with echoing() as echo:
+        await echo.ask("/")
+        dial, accepted = echo.pool._dial, asyncio.Event()
+
+        async def dial_slowly(*arguments):
+            await accepted.wait()
+            if dial_fails:
+                raise TimeoutError
+            await dial(*arguments)
+
+        monkeypatch.setattr(echo.pool, "_dial", dial_slowly)
+        first, second = echo.ask("/a"), echo.ask("/late")
+        assert (await first).body == b"/a"
+        accepted.set()
+        await asyncio.gather(*echo.pool._connecting)
+        if not dial_fails:
+            assert (await echo.ask("/b")).body == b"/b"
+            assert len(echo.connections) == 2
+        await echo.pool.close()
+        assert (await second).failure is Failure.LOST

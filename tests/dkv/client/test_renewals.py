@@ -1,5 +1,6 @@
 """One client's renewals share a few threads, and none waits for another's trouble."""
 
+import asyncio
 import json
 import math
 import threading
@@ -8,6 +9,7 @@ import time
 import pytest
 
 from dkv.client import calls
+from dkv.client.locks import AsyncLock, GrantReply, Terms
 from dkv.client.protocol import Answer
 from dkv.client.renewals import BATCH_COMMANDS_MAX, WORKERS_MAX, Renewals, Runner, renew_together
 from dkv.errors import Forbidden
@@ -88,3 +90,25 @@ def test_keys_share_batches_and_a_forbidden_one_fails_alone():
     assert {lease.renewals for lease in leases[1:]} == {1}
     assert len(cluster.sizes) < 30
     assert max(cluster.sizes) <= BATCH_COMMANDS_MAX
+
+
+@pytest.mark.asyncio
+async def test_the_event_loop_keeps_a_lock_whose_thread_gets_no_connection(monkeypatch):
+    now, asked, connected = [0.0], asyncio.Queue(), threading.Event()
+    monkeypatch.setattr("dkv.client.locks.now", lambda: now[0])
+
+    async def run(call, timeout_s):
+        asked.put_nowait(call)
+        return GrantReply(1, 1.0, 0.0)
+
+    def run_in_thread(call, timeout_s):
+        connected.wait(PATIENCE_S)
+        return GrantReply(1, 1.0, 0.0)
+
+    async with AsyncLock(Terms.of("a", 1.0, None, None), run, lambda: (run_in_thread, int), None) as lock:
+        asked.get_nowait()
+        for _ in range(3):
+            now[0] += 0.6
+            await asyncio.wait_for(asked.get(), PATIENCE_S)
+            lock.check()
+    connected.set()
