@@ -23,8 +23,8 @@ _READS: Final = -2
 
 
 def of_length(size_bytes: int) -> Job:
-    """The job of reading a body into memory. Its cost is in bytes."""
-    return Job(_class_of(size_bytes), size_bytes)
+    """The job of reading a body into memory. Its cost is in bytes, and its class that of a value of this size."""
+    return Job(_class_of(size_bytes // BYTES_PER_UNIT), size_bytes)
 
 
 def of_body(body: bytes, *, is_single: bool) -> Job | None:

@@ -188,11 +188,16 @@ class Exchange:
         return f"{self.client()}{token}{node}"
 
     async def take_turn(self, bulk: Bulk, job: Job | None, timeout_s: float) -> None:
-        """Wait until the request's work may begin, unless it is cheap or has its turn already. Raises ``Busy``."""
+        """Wait until the request's work may begin, unless it is cheap or has its turn already.
+
+        Raises ``Busy``, or ``ConnectionError`` if no reply can be sent any more.
+        """
         if job is not None and self.work is None:
             deadline, self.work = self.deadline(timeout_s), job
             if not bulk.try_start(job):
                 await bulk.wait(bulk.work, job, self.started, deadline, self.caller())
+                if self.is_disconnected:
+                    raise ConnectionResetError("the client has stopped waiting")
 
     def reached_at(self) -> str:
         """``host:port`` of this node, as the client wrote it."""
@@ -231,6 +236,11 @@ class Exchange:
     def is_read(self) -> bool:
         """Whether the whole body has arrived, so that none of it is left on the connection."""
         return True
+
+    @property
+    def is_disconnected(self) -> bool:
+        """Whether the connection is known to be lost."""
+        return False
 
     @property
     def is_abandoned(self) -> bool:
@@ -273,9 +283,13 @@ class StreamedExchange(Exchange):
         return self.request.content.is_eof()
 
     @property
-    def is_abandoned(self) -> bool:
+    def is_disconnected(self) -> bool:
         transport = self.request.transport
-        return transport is None or transport.is_closing() or cast(Connection, self.request.protocol).has_ended
+        return transport is None or transport.is_closing()
+
+    @property
+    def is_abandoned(self) -> bool:
+        return self.is_disconnected or cast(Connection, self.request.protocol).has_ended
 
     def client(self) -> str:
         return self.request.remote or ""
@@ -285,8 +299,7 @@ class StreamedExchange(Exchange):
         named = self.headers.get(HOST, "")
         if named:
             return named
-        transport = self.request.transport
-        host, port, *_ = transport.get_extra_info("sockname") if transport is not None else ("localhost", 0)
+        host, port, *_ = ("localhost", 0) if self.is_disconnected else self.request.get_extra_info("sockname")
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     async def body(self, check: Callable[[], None] | None = None) -> bytes:

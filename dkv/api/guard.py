@@ -167,6 +167,10 @@ class Guard:
         if grant is ANYBODY and self._by_hash:
             self._metrics.anonymous_requests += 1
 
+    def renew_grant(self, exchange: Exchange) -> None:
+        """Check the token again after a wait for a body or a turn, since it may have been revoked meanwhile."""
+        exchange.grant = self.grant_of(exchange.headers.get(AUTHORIZATION, ""))
+
     async def admit(self, exchange: Exchange, need: Need, timeout_s: float) -> None:
         """Check that the request has the authorization that its route needs.
 

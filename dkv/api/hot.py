@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
-from dkv.api.exchange import AUTHORIZATION, REQUEST_ID, Exchange
+from dkv.api.exchange import REQUEST_ID, Exchange
 from dkv.api.fair_queue import Job
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
@@ -252,7 +252,7 @@ class HotRoutes:
         """
         plan = exchange.plan
         if plan is not None:
-            exchange.grant = self._guard.grant_of(exchange.headers.get(AUTHORIZATION, ""))
+            self._guard.renew_grant(exchange)
             return plan
         self._handling.screen(exchange)
         self._guard.identify(exchange)

@@ -177,6 +177,7 @@ class TxnRoutes:
         body = await exchange.body(self._store.keys.check_leader)
         if (job := costs.of_body(body, is_single=False)) is not None:
             await exchange.take_turn(self._bulk, job, self._timeout_s)
+        self._guard.renew_grant(exchange)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         if not exchange.grant.is_admin:
             exchange.grant.check_read(each.key for each in transaction.compares)

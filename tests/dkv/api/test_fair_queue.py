@@ -138,6 +138,25 @@ async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(st
 
 
 @pytest.mark.asyncio
+async def test_a_queued_write_whose_connection_was_reset_is_not_served(start_edge):
+    async with start_edge(clock=standing_clock()) as edge:
+        gate, bulk = asyncio.Event(), edge.server._admission.bulk
+        edge.store.gate = gate
+        running = asyncio.gather(*(edge.ask("PUT", "/v1/kv/a", "v" * 1_000_000) for _ in range(2)))
+        await eventually(lambda: len(edge.store.deadlines) == 2)
+        _, writer = await asyncio.open_connection(*edge.rest.split(":"))
+        writer.write(b"PUT /v1/kv/b HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n" + b"v" * 1_000_000)
+        await eventually(lambda: bulk.work.waiting)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.close()
+        await eventually(lambda: edge.server._watches.streams.places.taken == 2)
+        gate.set()
+        await running
+        await eventually(lambda: not edge.server._admission.in_flight)
+        assert len(edge.store.deadlines) == 2
+
+
+@pytest.mark.asyncio
 async def test_stalled_requests_give_up_their_turns(start_edge):
     async with start_edge() as edge:
         gate = edge.store.gate = asyncio.Event()

@@ -16,7 +16,8 @@ from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.auth import hash_of
 from tests.dkv.api.conftest import FakeStore
-from tests.dkv.api.test_watches import Watched, listening
+from tests.dkv.api.test_planned_changes import standing_clock
+from tests.dkv.api.test_watches import Watched, eventually, listening
 
 pytestmark = pytest.mark.asyncio
 ROOTS = ("r" * 20, "s" * 20)
@@ -180,6 +181,22 @@ async def test_a_node_that_is_behind_judges_by_what_it_catches_up_with(start_edg
         behind.store.machine = states[not was_revoked]
         behind.store.gate.set()
         assert (await asked).status in ((401,) if was_revoked else (200, 404))
+
+
+@pytest.mark.parametrize("path", ["/", "/v1/txn"])
+async def test_a_write_that_waits_in_the_queue_meets_a_revocation(start_edge, path):
+    sets = [{"cmd": "set", "key": "w/a", "val": "v" * 1_000_000}]
+    async with start_edge(policy=policy(), clock=standing_clock()) as edge:
+        headers, bulk = await shop(edge), edge.server._admission.bulk
+        gate = edge.store.gate = asyncio.Event()
+        asked = asyncio.gather(
+            *(edge.ask("POST", path, sets if path == "/" else {"then": sets}, **headers) for _ in range(3))
+        )
+        await eventually(lambda: bulk.work.waiting)
+        edge.store.gate = None
+        await edge.ask("DELETE", "/v1/tokens/shop", **ROOT)
+        gate.set()
+        assert sorted(each.status for each in await asked) == [200, 200, 401]
 
 
 async def test_a_node_that_is_cut_off_calls_no_token_wrong(start_edge):
