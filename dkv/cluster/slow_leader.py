@@ -77,6 +77,8 @@ class SlowLeader:
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._asked_at = -NEVER
         self.is_stopping = False
+        self.is_loaded: Callable[[], bool] = lambda: False
+        """Whether large requests wait at this node."""
         self.handovers = 0
         """How many leaderships this process has handed over because it was slow."""
         host.channels[CHANNEL] = self
@@ -145,7 +147,7 @@ class SlowLeader:
             report = self._report(samples, asks=True)
             for node in voters:
                 self._send(node, report)
-        self._detector.observe(samples, voters, now)
+        self._detector.observe(samples, voters, now, is_loaded=self.is_loaded())
         if (found := self.slowness) is not None and before is None:
             stays = ". It hands nothing over: an operator has chosen it, or the last handover did not help"
             why = found.describe(name_in(found.peer))

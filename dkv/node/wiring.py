@@ -128,6 +128,7 @@ class Wiring:
             clock=self.clock,
             rng=self.rng,
         )
+        slow_leader.is_loaded = lambda: self.metrics.queue.waiting > 0
         sharding.reconciler.is_slow = slow_leader.is_avoided
         sharding.balancer.announce_choice = slow_leader.announce_choice
         return slow_leader

@@ -34,6 +34,11 @@ CONFIRM_S: Final = 0.5
 at twice the rate.
 """
 
+LOADED_SHARE: Final = 0.1
+"""While large requests wait at a node, only this share of the time counts towards ``CONFIRM_S``. The node's flushes
+then wait for its own work, and a handover would only move that work.
+"""
+
 STEP_S_MAX: Final = 0.25
 """One comparison adds at most this much time towards ``CONFIRM_S``, so that a single comparison after a pause of the
 process cannot decide.
@@ -228,14 +233,14 @@ class SlownessDetector:
         """Whether this node could be slower than a peer. In a healthy cluster at one site no node asks for reports."""
         return SLOWER_BY_S < commit_s(self._me, voters, {self._me: samples.worse()}) < NEVER
 
-    def observe(self, samples: Samples, voters: Collection[NodeId], now: float) -> None:
+    def observe(self, samples: Samples, voters: Collection[NodeId], now: float, *, is_loaded: bool = False) -> None:
         """Compare this node with the other ``voters`` of the cluster, and update ``slowness``."""
         step_s, self._observed_at = min(now - self._observed_at, STEP_S_MAX), now
         self._reports = {node: each for node, each in self._reports.items() if now - each[0] < REPORT_KEPT_S}
         self._delays = {node: report.delays for node, (_, report) in self._reports.items()}
         self._delays[self._me] = samples.typical()
         found = compare(self._me, voters, voters, self._delays)
-        change_s = -2 * step_s if found is None else step_s
+        change_s = -2 * step_s if found is None else step_s * (LOADED_SHARE if is_loaded else 1.0)
         self._slower_for_s = min(max(0.0, self._slower_for_s + change_s), 2 * CONFIRM_S)
         self._latest = (found or self._latest) if self._slower_for_s else None
         if self.slowness is None and self._slower_for_s < CONFIRM_S:

@@ -63,6 +63,7 @@ class Node:
 
     def __init__(self):
         self.now, self.detector, self.can_lead = 0.0, SlownessDetector("a", 0.0), True
+        self.is_loaded = False
 
     def lead(self, seconds, flush_s=0.001, wait_s=0.0, caught_up=("b", "c")):
         """Return the times at which it tries to hand over."""
@@ -77,7 +78,16 @@ class Node:
         self.now += 0.1
         for peer in "bc":
             self.detector.receive(peer, Report(QUICK, self.can_lead, False), self.now)
-        self.detector.observe(Samples([flush_s], [wait_s], [], {"b": [0.0003], "c": [0.0003]}), VOTERS, self.now)
+        samples = Samples([flush_s], [wait_s], [], {"b": [0.0003], "c": [0.0003]})
+        self.detector.observe(samples, VOTERS, self.now, is_loaded=self.is_loaded)
+
+
+def test_a_flooded_node_hands_over_only_if_it_stays_slow():
+    node = Node()
+    node.is_loaded = True
+    for _ in range(20):
+        assert node.lead(4, flush_s=0.09) == node.lead(0.3) == []
+    assert node.lead(6, flush_s=0.09)
 
 
 def test_short_stalls_cause_nothing_and_attempts_are_spaced():
