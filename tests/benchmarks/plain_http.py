@@ -16,6 +16,7 @@ from types import SimpleNamespace
 
 import uvloop
 
+from dkv.client import AsyncClient
 from tests.benchmarks import callers
 from tests.system.test_balancer import haproxy
 
@@ -24,6 +25,7 @@ EVENTS = (
     ("follower", "pause {leader}", "resume {leader}"),
     ("follower", "isolate {leader}", "heal"),
     ("follower", "cut all {leader}", "heal"),
+    ("AsyncClient", "cut all {leader}", "heal"),
     ("haproxy", "transfer", "status"),
     ("haproxy", "stop {leader}", "start {leader}"),
     ("haproxy", "roll all", "status"),
@@ -36,15 +38,20 @@ SET, GET = b'{"cmd": "set", "key": "k%d", "val": "v"}', b'{"cmd": "get", "key": 
 KEYS, RATE, WINDOW_S = 100, 300, 8
 
 
-async def window(address, act):
+async def window(address, act, by_client):
     url = f"{address}/?forward=1"
-    async with callers.plain_session() as session:
+    async with callers.plain_session() as session, AsyncClient(address) as client:
         await callers.ask(session, url, b"[%b]" % b",".join(SET % number for number in range(KEYS)))
         until, event = time.monotonic() + WINDOW_S, asyncio.create_task(asyncio.to_thread(act))
 
+        def call(body, number):
+            if not by_client:
+                return callers.ask(session, url, body % number)
+            return client.set(f"k{number}", "v") if body is SET else client.get(f"k{number}")
+
         def steadily(body):
             return callers.steadily(
-                lambda number: callers.ask(session, url, body % (number % KEYS)),
+                lambda number: call(body, number % KEYS),
                 RATE,
                 lambda: event.done() and time.monotonic() > until,
             )
@@ -67,7 +74,7 @@ def run(cluster, target, event, undoing):
     balancer = haproxy(cluster.directory, servers, "/readyz?slow" if event.startswith("slow") else "/readyz")
     with balancer if target == "haproxy" else nullcontext(nodes[1]["url"]) as address:
         time.sleep(1.5)
-        figures = uvloop.run(window(address, act))
+        figures = uvloop.run(window(address, act, target == "AsyncClient"))
     cluster.run(*undoing.format(**names).split())
     return figures
 

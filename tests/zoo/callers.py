@@ -56,5 +56,6 @@ CALLERS = (
             ),
         ),
         faults="rough,reset-peers",
+        pace=("--every", "1s", "--lasting", "0.3s"),
     ),
 )

@@ -58,6 +58,7 @@ class Mutant:
 
     ``nodes``, ``faults``, ``workload``, ``settings``: what the testbed is asked to find it with; the faults and
     workload by default are what it does when nobody asks. ``time_s_max``: of what shows at the end of a run only.
+    ``pace``: flags of ``chaos`` for more faults than usual.
     ``harmless``: why nobody could notice it, for one that only the simulator sees, who compares what is inside.
     """
 
@@ -71,6 +72,7 @@ class Mutant:
     faults: str = "all"
     workload: str = "register"
     settings: tuple[str, ...] = ()
+    pace: tuple[str, ...] = ()
     time_s_max: float = inf
     harmless: str = ""
 

@@ -59,6 +59,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     reached: tuple[str, ...] = ()
     load: float = 0.0
     settings: tuple[str, ...] = ()
+    pace: tuple[str, ...] = ()
     groups: int = 1
     replicas: int | None = None
 
@@ -71,7 +72,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def key(self) -> tuple[Any, ...]:
         """What need not be done again."""
         asked = (self.nodes, self.time_s, self.faults, self.workload, self.settings, self.groups, self.replicas)
-        return self.version, self.system, self.mutant, self.seed, *asked
+        return self.version, self.system, self.mutant, self.seed, *asked, *self.pace
 
 
 @dataclass(frozen=True)
@@ -97,6 +98,7 @@ class Laboratory:
             workload=mutant.workload if mutant else "register",
             outcome=Outcome.TROUBLE,
             settings=mutant.settings if mutant else (),
+            pace=mutant.pace if mutant else (),
             groups=mutant.groups if mutant else 1,
             replicas=mutant.replicas if mutant else None,
         )
@@ -127,7 +129,7 @@ class Laboratory:
         command = [sys.executable, "-m", "dkv_harness", "chaos", "--output", "json", "--out", str(path)]
         command += ["--nodes", str(trial.nodes), "--time", str(trial.time_s), "--seed", str(trial.seed)]
         command += ["--faults", trial.faults, "--workload", trial.workload, "--system", trial.system]
-        command += ["--network", self.network, "--port-offset", str(self.port_offset)]
+        command += ["--network", self.network, "--port-offset", str(self.port_offset), *trial.pace]
         command += [word for setting in trial.settings for word in ("--setting", setting)]
         command += ["--groups", str(trial.groups)] if trial.groups > 1 else []
         command += ["--replicas", str(trial.replicas)] if trial.replicas else []
