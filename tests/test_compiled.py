@@ -99,6 +99,17 @@ def test_each_trap_is_found(source: str) -> None:
     assert len(list(traps(ast.parse(source)))) == 1
 
 
+def test_errors_of_compiled_modules_survive_the_garbage_collector() -> None:
+    """A native subclass of a Python exception has its attributes and its weak references in one slot. The process ends
+    with a segmentation fault when the collector finds such an error in a cycle."""
+    for module in MODULES:
+        for each in tree_of(module).body:
+            kind = getattr(importlib.import_module(module), each.name) if isinstance(each, ast.ClassDef) else None
+            if kind is not None and issubclass(kind, BaseException) and kind.__base__.__module__ != "builtins":
+                assert "native_class=False" in ast.unparse(each), kind
+                assert kind.__weakrefoffset__ != kind.__dictoffset__, kind
+
+
 def test_what_nodes_ask_each_other_can_be_decoded() -> None:
     """A field that has lost its type shows as a custom one, and fails only when such a request crosses a link."""
     paths = [path for folder in ("backup", "sharding", "watch") for path in (ROOT / "dkv" / folder).glob("[a-z]*.py")]

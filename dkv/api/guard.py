@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import msgspec
+from mypy_extensions import mypyc_attr
 
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, MARK, STAMP, Exchange
 from dkv.api.parameters import parse_flag
@@ -57,6 +58,7 @@ class Policy:
     guards_probes: bool = False
 
 
+@mypyc_attr(native_class=False)
 class UnknownToken(Unauthorized):
     """The token is not in this node's state, but a newer state may have it."""
 

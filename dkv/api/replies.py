@@ -31,6 +31,7 @@ from collections.abc import Sequence
 from typing import Any, Final, cast
 
 import msgspec
+from mypy_extensions import mypyc_attr
 
 from dkv.api.bodies import CommandReply, DetailedReply, FailedReply
 from dkv.api.limits import REPLY_VALUE_BYTES_MAX
@@ -206,6 +207,7 @@ def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> CommandRe
     return detailed
 
 
+@mypyc_attr(native_class=False)
 class BatchFailure(DkvError):
     """A command of a batch has failed. This has the first failure's code, and the results of all commands."""
 

@@ -138,7 +138,8 @@ class Soak:
             await asyncio.gather(*(one_by_one() for _ in range(AT_ONCE)))
 
         uvloop.run(together())
-        assert self.node.child.poll() is None, f"ended after {self.connections}: {self.node.output()[-2000:]}"
+        code = self.node.child.poll()
+        assert code is None, f"ended with {code} after {self.connections}: {self.node.output()[-2000:]}"
 
     def at_rest(self) -> Sample:
         """Wait until the node has let go of every socket and request, which may take the 10 s that a body has."""
