@@ -77,7 +77,8 @@ async def passes():
 
 
 @pytest.fixture
-def visit(tmp_path):
+def visit(tmp_path, monkeypatch):
+    monkeypatch.setattr(tls.time, "thread_time", float)  # So the steps of a pass do not depend on the machine.
     pki, pacer = Pki(tmp_path), tls.Pacer()
     contexts = pki.of("n1").contexts.serving, pki.trusting()
 
