@@ -92,15 +92,15 @@ async def test_a_request_takes_a_freed_connection_while_its_own_is_being_made(mo
     monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 2)
     async with echoing() as echo:
         await echo.ask("/")
-        dial, accepted = echo.pool._dial, asyncio.Event()
+        dial, accepted = pool_aio.start_connection, asyncio.Event()
 
-        async def dial_slowly(*arguments):
+        async def dial_slowly(*arguments, **options):
             await accepted.wait()
             if dial_fails:
                 raise TimeoutError
-            await dial(*arguments)
+            return await dial(*arguments, **options)
 
-        monkeypatch.setattr(echo.pool, "_dial", dial_slowly)
+        monkeypatch.setattr(pool_aio, "start_connection", dial_slowly)
         first, second = echo.ask("/a"), echo.ask("/late")
         assert (await first).body == b"/a"
         accepted.set()
