@@ -270,20 +270,20 @@ class Pool:
 
     async def _dial_for(self, exchange: Exchange, node: _Node) -> None:
         """Make a connection for the exchange, or for a later one if ``_reuse`` has given it another meanwhile."""
-        send, task = exchange.send, exchange.connecting
+        send, is_awaited = exchange.send, True
         try:
             connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
             node.dialling[connection] = exchange
             try:
                 await self._dial(connection, exchange.deadline, send.connect_timeout_s)
             finally:
-                node.dialling.pop(connection, None)
+                is_awaited = node.dialling.pop(connection, None) is not None
         except (OSError, ValueError) as error:  # The latter means an invalid host name.
             node.heard.set()
-            if exchange.connecting is task:
+            if is_awaited:
                 exchange.end(not_connected(error))
             return
-        if exchange.connecting is task and not exchange.is_over:
+        if is_awaited and not exchange.is_over:
             self._begin_on(connection, exchange)
         elif self.is_closed:
             connection.close()
