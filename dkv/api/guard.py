@@ -194,6 +194,9 @@ class Guard:
         if need is Need.ADMIN and not exchange.grant.is_admin:
             route = f"{exchange.method} {exchange.meter.template}"
             raise Forbidden(f"{route} is for admins, and token {exchange.grant.name} is not one. Nothing was done.")
+        if not is_sure and need is Need.ADMIN and exchange.content is None and not exchange.is_read:
+            await exchange.body()  # A caller must not keep its rights past a revocation by holding its body back.
+            await self.admit(exchange, need, timeout_s)
 
     def scoped(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
         """Return the commands as they go into the log, with the token's name and the mark added to each idempotency id.

@@ -199,6 +199,22 @@ async def test_a_write_that_waits_in_the_queue_meets_a_revocation(start_edge, pa
         assert sorted(each.status for each in await asked) == [200, 200, 401]
 
 
+@pytest.mark.parametrize(("is_revoked", "status"), [(False, b"200"), (True, b"401")])
+async def test_an_admin_whose_body_comes_late_meets_a_revocation(start_edge, is_revoked, status):
+    async with start_edge(policy=policy()) as edge:
+        await edge.ask("PUT", "/v1/tokens/boss", {"admin": True, "sha256": hash_of("b" * 20)}, **ROOT)
+        reader, writer = await asyncio.open_connection(*edge.rest.split(":"))
+        head = b"PUT /v1/tokens/next HTTP/1.1\r\nHost: a\r\nContent-Length: 15\r\nExpect: 100-continue\r\n"
+        writer.write(head + b"Authorization: Bearer " + b"b" * 20 + b"\r\n\r\n")
+        assert b" 100 " in await reader.readuntil(b"\r\n\r\n")
+        if is_revoked:
+            await edge.ask("DELETE", "/v1/tokens/boss", **ROOT)
+        writer.write(b'{"admin": true}')
+        line = await reader.readline()
+        writer.close()
+        assert line.split()[1] == status
+
+
 async def test_a_node_that_is_cut_off_calls_no_token_wrong(start_edge):
     async with start_edge(FakeStore(fail=NoLeader("Alone.")), policy=policy()) as edge:
         assert (await edge.ask("GET", "/v1/kv/a", Authorization="Bearer new")).status == 503
