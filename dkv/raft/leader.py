@@ -154,7 +154,7 @@ class Leader:
         if reply.success and reply.next_index > self._library.commit_index + 1:
             self._thrifty_quorum.answered(sender)
         if self._outbox.replied(sender, lost=reply.reset):
-            self._library.connected(sender, learner=sender in self._learners)
+            self._library.connected(sender)
         if reply.success and reply.next_index > self._log.last_index:
             self._outbox.caught_up(sender, self._replied_at[sender])
         self._library.deliver(sender, reply)

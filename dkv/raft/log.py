@@ -35,6 +35,8 @@ class Log:
         self.commit_index = state.commit_index
         self._base_voters = tuple(state.base_voters)
         self.size_bytes = sum(len(entry.command) for entry in self.entries)
+        self.appended_bytes = 0
+        """The size of all entries that this process has appended. Unlike ``size_bytes``, it never falls."""
         self.voters = self.voters_at(self.last_index)
 
     @property
@@ -69,6 +71,7 @@ class Log:
         assert entry.index == self.last_index + 1, f"entry {entry.index} does not follow {self.last_index}"
         self.entries.append(entry)
         self.size_bytes += len(entry.command)
+        self.appended_bytes += len(entry.command)
         self._disk.append(entry)
         if is_change(entry.command):
             self.voters = self.voters_at(entry.index)

@@ -64,7 +64,12 @@ class Options:
     """Of the log that a checkpoint covers, up to ``keep_entries`` entries and ``keep_bytes`` bytes are kept, so that a
     peer that was briefly away needs no snapshot.
     """
+    catch_up_bytes: int = 256 * 1024 * 1024
+    """How much more of that log is kept for a peer that pulls a snapshot, or the size of the state if that is more. It
+    lasts for ten seconds of a flood of large values on two cores.
+    """
     snapshot_chunk_bytes: int = 256 * 1024
+    """Chunks are larger while the log grows quickly (``catch_up``)."""
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
     """The sender of a snapshot closes its file when no peer has pulled from it for this long."""
@@ -107,4 +112,5 @@ def shared(options: Options, groups: int) -> Options:
         checkpoint_bytes=max(1, options.checkpoint_bytes // groups),
         checkpoint_entries=max(min(options.checkpoint_entries, 1000), options.checkpoint_entries // groups),
         keep_bytes=options.keep_bytes // groups,
+        catch_up_bytes=options.catch_up_bytes // groups,
     )

@@ -337,7 +337,7 @@ class Replica(Generic[M]):
         self._candidacy.step(now, self._last_tick_at)
         for node in self._outbox.take_resumed(now):
             if node in self._up:
-                self._library.connected(node, learner=node in self._learners)
+                self._library.connected(node)
         if self._library.is_leader:
             self._changes.step(now)
             if not self._handover.is_pending:
@@ -350,6 +350,8 @@ class Replica(Generic[M]):
             self.elections.deadline = now
         self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
         self._read_step(now)
+        if not self._state.catch_up.is_empty:
+            self._state.catch_up.observe(self._leading.progress(), self._library.commit_index, now)
         self._state.tick(self._library.term, now)
         self._last_tick_at = now
         self._following.ticked_index = self._log.last_index
@@ -467,7 +469,7 @@ class Replica(Generic[M]):
             case m.AppendEntries() | m.SnapshotNotice():
                 if not self._candidacy.is_deaf and self._outbox.append(node, message, self._clock.now()):
                     # The peer's window is full. Reporting it as disconnected makes the library stop sending.
-                    self._library.disconnected(node, learner=node in self._learners)
+                    self._library.disconnected(node)  # Never as a learner, whose progress the library would forget.
             case m.AppendReply():
                 reply = self._following.judge(message)
                 if reply is not None:

@@ -43,7 +43,9 @@ class SnapshotSender:
         self._sent_whole_index = 0
         self._was_sent_twice = False
 
-    def answer(self, pull: SnapshotPull, newest_index: int, term: int, now: float) -> SnapshotChunk | None:
+    def answer(
+        self, pull: SnapshotPull, newest_index: int, term: int, now: float, chunk_bytes: int = 0
+    ) -> SnapshotChunk | None:
         """Return the requested chunk, or the newest checkpoint's first chunk if the requested checkpoint is gone.
 
         Returns None if there is nothing to send. Raises ``CheckpointCorrupt``.
@@ -61,7 +63,7 @@ class SnapshotSender:
         self._open[index] = (file, now)
         if offset > file.size_bytes:
             return None
-        data = file.read(offset, self._options.snapshot_chunk_bytes)
+        data = file.read(offset, chunk_bytes or self._options.snapshot_chunk_bytes)
         if offset + len(data) >= file.size_bytes or not data:
             self._was_sent_twice, self._sent_whole_index = self._sent_whole_index == index, index
         return SnapshotChunk(term, index, offset, file.size_bytes, data)

@@ -1,10 +1,10 @@
 """A replica's applied state: its state machine, the checkpoints of it, and the snapshots that it sends and receives.
 
 A checkpoint begins when the log has grown enough since the last one, at a different index on each node. So as not to
-delay the log, it is written one block per *turn* (a pass of the node's Raft work, with one commit to disk) and flushed
-in a thread. Then the log that it covers is trimmed, except for a tail for peers that were briefly away. On a nearly
-full disk a checkpoint is written as soon as deletes have made the state smaller than the last one, because only that
-frees their space.
+delay the log, it is written a little per *turn* (a pass of the node's Raft work, with one commit to disk) and flushed
+in a thread. Then the log that it covers is trimmed, except for a tail for peers that were briefly away or are catching
+up. On a nearly full disk a checkpoint is written as soon as deletes have made the state smaller than the last one,
+because only that frees their space.
 
 Invariant: checkpoints are written after a turn's commit, so one at index i never becomes visible before the log up to i
 is durable.
@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
+from dkv.raft.catch_up import CatchUp
 from dkv.raft.contracts import (
     CheckpointCorrupt,
     CheckpointFile,
@@ -43,6 +44,11 @@ earlier. That is seconds under load, and a minute when idle.
 SHRUNK_SHARE_MIN: Final = 1 / 32
 """On a nearly full disk, a checkpoint is written early once the state has shrunk by this fraction since the last
 one.
+"""
+
+PACE_FACTOR: Final = 2
+"""A checkpoint is written at least this many times as fast as the log grows, with up to ``append_bytes`` in a turn. A
+flooded node has few turns: at one block each, its log would grow to several times the state before it is trimmed.
 """
 
 log = logging.getLogger(__name__)
@@ -73,7 +79,7 @@ class Checkpointing:
         """The index that a backup needs a checkpoint to cover."""
         self.is_bad = False
         """Whether the newest checkpoint was found damaged. Another is then due at once, even at the same index."""
-        self._state_bytes = 0
+        self._state_bytes = self._appended_before_bytes = 0
         self._blocks: Iterator[bytes] | None = None
         self._writer: CheckpointWriter | None = None
         self._header: CheckpointHeader | None = None
@@ -82,6 +88,9 @@ class Checkpointing:
         self._was_short = False
         self._frozen_bytes = self.written_bytes = 0
         self.found_no_room = False
+        self.catch_up = CatchUp(options)
+        self._held_bytes = 0
+        """The size of the entries that the last trim has kept only for peers that are catching up."""
 
     @property
     def is_writing(self) -> bool:
@@ -89,12 +98,16 @@ class Checkpointing:
         return self._preparing or self._blocks is not None
 
     def step(self, applied_index: int, machine: StateMachine, *, short_of_room: bool = False) -> None:
-        """Write the next block, or begin a checkpoint if one is due. Call after a turn's commit."""
+        """Write the next blocks, or begin a checkpoint if one is due. Call after a turn's commit."""
         if self._was_short and not short_of_room:
             self._pause_turns = 0
         self._was_short = short_of_room
         if self._blocks is not None:
+            due_bytes = PACE_FACTOR * (self._log.appended_bytes - self._appended_before_bytes)
+            due_bytes = min(due_bytes, self._state_bytes + self._options.append_bytes)
             self._take_block()
+            while self.is_writing and self._state_bytes < due_bytes:
+                self._take_block()
         elif self._preparing or (not self._flushing and self._is_due(applied_index, machine)):
             self._preparing = not machine.prepare()
             if not self._preparing:
@@ -150,7 +163,7 @@ class Checkpointing:
         """Return the allowance for entries that the last checkpoint covers but that are still kept in the log. They do
         not count towards the next checkpoint.
         """
-        return self._options.keep_bytes if self.index else 0
+        return self._options.keep_bytes + self._held_bytes if self.index else 0
 
     def _begin(self, applied_index: int, machine: StateMachine) -> None:
         header = CheckpointHeader(
@@ -165,7 +178,7 @@ class Checkpointing:
         except DiskFull:
             self._has_no_room()
             return
-        self._frozen_bytes = machine.size_bytes
+        self._frozen_bytes, self._appended_before_bytes = machine.size_bytes, self._log.appended_bytes
         self._header, self._blocks, self._state_bytes = header, machine.freeze(), 0
 
     def _take_block(self) -> None:
@@ -216,7 +229,23 @@ class Checkpointing:
             if size_bytes > self._options.keep_bytes:
                 keep_from = position
                 break
-        self._log.trim_to(keep_from)
+        self._log.trim_to(self._hold(keep_from))
+
+    def _hold(self, keep_from: int) -> int:
+        """Return ``keep_from``, lowered for the peers that are catching up and whose entries fit into the limit."""
+        self._held_bytes = 0
+        for index in [] if self._was_short else sorted(self.catch_up.needed_indexes):
+            if self._log.first_index <= index < keep_from:
+                size_bytes = sum(len(self._log.entry(position).command) for position in range(index, keep_from))
+                if size_bytes <= max(self._options.catch_up_bytes, self.written_bytes):
+                    self._held_bytes = size_bytes
+                    return index
+        return keep_from
+
+    def release_held(self) -> None:
+        """Trim the entries that were kept for peers, once no peer needs them or the disk needs their space."""
+        if self._held_bytes and (self._was_short or self.catch_up.is_empty):
+            self._trim(self.index)
 
 
 def _raise_unless_full(outcome: object) -> None:
@@ -271,6 +300,7 @@ class State(Generic[M]):
         newest = start.applied_index if start.checkpoint is not None else 0
         self._checkpointing = Checkpointing(log, checkpoints, options, background, newest, cluster, group)
         self._checkpointing.written_bytes = self.machine.size_bytes
+        self._log, self.catch_up = log, self._checkpointing.catch_up
 
     @property
     def checkpoint_index(self) -> int:
@@ -339,8 +369,11 @@ class State(Generic[M]):
         index = self._checkpointing.index
         if self._checkpointing.is_bad:
             return  # The peer asks again.
+        chunk_bytes = self.catch_up.chunk_bytes(sender, pull.offset, self._log.appended_bytes, now)
         try:
-            self._send_if(sender, self._sender.answer(pull, index, term, now))
+            if (chunk := self._sender.answer(pull, index, term, now, chunk_bytes)) is not None:
+                self.catch_up.sent(sender, chunk, self._log.appended_bytes, now)
+                self._send(sender, chunk)
         except CheckpointCorrupt as error:
             self.rewrite_checkpoint(index, error)
         if self._sender.take_sent_twice():
@@ -373,11 +406,12 @@ class State(Generic[M]):
         self._send_if(sender, self._receiver.chunk(sender, chunk, term, now))
 
     def tick(self, term: int, now: float) -> None:
-        """Repeat a pull that got no answer, and close the checkpoint files that no peer pulls any more."""
+        """Repeat a pull that got no answer, and let go of the files and entries that no peer needs any more."""
         pull = self._receiver.resend(term, now)
         if pull is not None:
             self._send(*pull)
         self._sender.close_idle(now)
+        self._checkpointing.release_held()
 
     def take_ready(self) -> ReadySnapshot[M] | None:
         """Return a received snapshot that is durable, verified and loaded, if there is one."""

@@ -190,6 +190,18 @@ def test_the_log_behind_it_goes_but_for_a_tail(keep_entries, keep_bytes, first):
     assert {stand.log.term_at(7), stand.log.term_at(8)} == {1}, "what the checkpoint ends with"
 
 
+@pytest.mark.parametrize(("entry_bytes", "turns"), [(1, 101), (50, 11), (5000, 6)])
+def test_a_checkpoint_keeps_ahead_of_the_log_with_a_limit_for_each_turn(entry_bytes, turns):
+    stand = Stand(append_bytes=200)
+    stand.machine = Machine(*[bytes(10)] * 100)
+    stand.step()
+    for _ in range(turns):
+        assert stand.checkpointing.is_writing
+        stand.log.append(Entry(bytes(entry_bytes), stand.log.last_index + 1, 1))
+        stand.step()
+    assert not stand.checkpointing.is_writing
+
+
 def test_only_older_ones_are_discarded():
     """Two orders to keep only one checkpoint may overtake each other, and the older one would delete the newest."""
     stand = Stand(index=5, checkpoints=(4, 5, 30), checkpoint_entries=6)

@@ -1,0 +1,75 @@
+"""Lets a follower that pulls a snapshot catch up while the leader's log grows quickly. This module does no I/O.
+
+A snapshot is of use only if the leader still has the entries that follow it. Otherwise the follower needs another, and
+so on for as long as the load lasts. So the leader keeps those entries, and sends the snapshot faster than they grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dkv.raft.contracts import NodeId
+from dkv.raft.messages import SnapshotChunk
+from dkv.raft.options import Options
+from dkv.raft.status import PeerProgress
+
+LEAD_FACTOR: Final = 4
+"""Chunks grow as needed to send a snapshot this many times as fast as the log grows."""
+
+RETRY_SHARE: Final = 0.4
+"""At the last chunk's speed, a larger chunk takes at most this share of ``snapshot_retry_s``. On a slow link it would
+otherwise hold up the heartbeats, and be asked for again while it is still on its way.
+"""
+
+
+@dataclass(slots=True)
+class _Peer:
+    """A peer that needs the entries after ``index``. ``log_bytes`` is ``Log.appended_bytes`` at its first pull."""
+
+    index: int
+    advanced_at: float
+    log_bytes: int
+    offset: int
+    chunk_bytes: int
+
+
+class CatchUp:
+    """The peers that have pulled a snapshot from this leader, until they have all committed entries."""
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._peers: dict[NodeId, _Peer] = {}
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._peers
+
+    @property
+    def needed_indexes(self) -> list[int]:
+        """For each peer, the index after which it needs the log."""
+        return [peer.index for peer in self._peers.values()]
+
+    def chunk_bytes(self, node: NodeId, offset: int, log_bytes: int, now: float) -> int:
+        """Return how much to send to a peer that pulls at ``offset``."""
+        options, peer = self._options, self._peers.get(node)
+        if peer is None or offset != peer.offset + peer.chunk_bytes or now <= peer.advanced_at:
+            return options.snapshot_chunk_bytes
+        timely_bytes = int(peer.chunk_bytes * RETRY_SHARE * options.snapshot_retry_s / (now - peer.advanced_at))
+        wanted_bytes = LEAD_FACTOR * (log_bytes - peer.log_bytes) - offset
+        return max(options.snapshot_chunk_bytes, min(wanted_bytes, timely_bytes, options.append_bytes))
+
+    def sent(self, node: NodeId, chunk: SnapshotChunk, log_bytes: int, now: float) -> None:
+        if chunk.offset and node in self._peers:
+            log_bytes = self._peers[node].log_bytes
+        self._peers[node] = _Peer(chunk.index, now, log_bytes, chunk.offset, len(chunk.data))
+
+    def observe(self, progress: Mapping[NodeId, PeerProgress], commit_index: int, now: float) -> None:
+        """Forget the peers that have caught up, or have stood still for ``snapshot_idle_s``."""
+        for node, peer in list(self._peers.items()):
+            match_index = progress[node].match_index if node in progress else 0
+            if match_index > peer.index:
+                peer.index, peer.advanced_at = match_index, now
+            if match_index >= commit_index or now - peer.advanced_at > self._options.snapshot_idle_s:
+                del self._peers[node]

@@ -1,0 +1,88 @@
+"""A follower gets from a snapshot into the log although the leader writes many checkpoints meanwhile."""
+
+from dataclasses import replace
+
+import pytest
+
+from dkv.raft.catch_up import CatchUp
+from dkv.raft.messages import SnapshotChunk
+from dkv.raft.options import Options
+from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, Stage, with_checkpoints
+
+
+def flood(stage, steps):
+    for _ in range(steps):
+        for key in "abc":
+            stage.write(A, key, padding=100)
+        stage.run(STEP_S)
+
+
+def returning(**changes):
+    """C has begun to pull a snapshot from A, which takes far longer than from one checkpoint to the next."""
+    stage = Stage(A, B, C, options=with_checkpoints(snapshot_chunk_bytes=400, **changes))
+    stage.elect(A, B, C)
+    stage.crash(C)
+    for number in range(100):
+        stage.write(A, f"k{number}", padding=200)
+    flood(stage, 20)
+    stage.enter(C)
+    flood(stage, 30)
+    assert stage[C].status().is_receiving
+    return stage
+
+
+def entries_kept(stage):
+    return stage[A].status().last_index - stage[A].status().first_index
+
+
+def test_a_follower_catches_up_under_a_flood_and_the_log_is_then_short_again():
+    stage = returning()
+    flood(stage, 200)
+    assert stage[A].applied_index - stage[C].applied_index < 20
+    assert entries_kept(stage) < 60
+    stage.reckon()
+
+
+def test_the_entries_for_a_follower_that_dies_meanwhile_are_let_go_without_further_writes():
+    stage = returning(snapshot_idle_s=1)
+    stage.crash(C)
+    assert entries_kept(stage) > 80
+    stage.run(1.1)
+    assert entries_kept(stage) < 30
+
+
+def test_a_learner_whose_window_fills_gets_each_entry_once():
+    stage = Stage(A, B, C, options=replace(OPTIONS, window_bytes=800))
+    stage.elect(A, B, C)
+    flood(stage, 50)
+    stage.enter(D)
+    stage[A].add_voter(D, added := Ask())
+    matches = [stage.run(STEP_S) or stage[A].status().peers[D].match_index for _ in range(100)]
+    assert added.succeeded
+    assert any(0 < each < 100 for each in matches)
+    assert stage.bytes_sent[A, D] < 1.5 * stage.bytes_sent[A, B]
+
+
+def test_no_more_is_kept_than_the_limit():
+    stage = returning(catch_up_bytes=100_000)
+    stage.isolate(C)
+    sizes = [flood(stage, 10) or stage[A].status().log_bytes for _ in range(40)]
+    assert 90_000 < max(sizes) < 110_000
+    assert sizes[-1] < 10_000
+    stage.reckon(10)
+
+
+@pytest.mark.parametrize(
+    ("offset", "grown_bytes", "took_s", "size_bytes"),
+    [
+        pytest.param(100, 0, 0.01, 100, id="a quiet log"),
+        pytest.param(100, 200, 0.01, 700, id="faster than the log"),
+        pytest.param(100, 900, 0.01, 1000, id="no larger than an append"),
+        pytest.param(100, 900, 0.25, 160, id="as much as a slow link carries in time"),
+        pytest.param(0, 900, 0.01, 100, id="a chunk that is asked for again"),
+    ],
+)
+def test_the_size_of_the_next_chunk(offset, grown_bytes, took_s, size_bytes):
+    catch_up = CatchUp(Options(snapshot_chunk_bytes=100, append_bytes=1000))
+    catch_up.sent(C, SnapshotChunk(1, 20, 0, 9000, bytes(100)), 500, 0.0)
+    assert catch_up.chunk_bytes(C, offset, 500 + grown_bytes, took_s) == size_bytes
