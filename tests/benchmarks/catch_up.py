@@ -12,6 +12,7 @@ import time
 from contextlib import suppress
 from urllib.request import urlopen
 
+from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.rundir import RunDir
 
@@ -19,9 +20,9 @@ from dkv.client import Client, Set
 from tests.benchmarks import callers
 
 
-def seconds_until_current(cluster, client, name, *command):
+def seconds_until_current(cluster, client, name, begin):
     began = time.monotonic()
-    cluster.run(*command, "--timeout", "120")
+    begin()
     (url,) = (node["url"] for node in cluster.nodes() if node["name"] == name)
     for number in range(100):
         client.set("new", str(number))
@@ -42,8 +43,8 @@ def measure(kind, options):
             testbed.flood(kind, "256")
             time.sleep(10)
             began = time.time()
-            back_s = seconds_until_current(cluster, client, name, "start", name)
-            new_s = seconds_until_current(cluster, client, "n4", "add")
+            back_s = seconds_until_current(cluster, client, name, lambda: testbed.start(name))
+            new_s = seconds_until_current(cluster, client, "n4", lambda: membership.add(testbed, timeout_s=120))
             served = testbed.operator.floods[0].tally(began).succeeded
             callers.print_row(kind, back_s, new_s, served / (time.time() - began))
 

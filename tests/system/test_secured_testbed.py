@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import signal
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -59,6 +61,28 @@ def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
     assert "follower" in harness.run("top", "--once").out
     assert [harness.run(*verb.split()).code for verb in ("leave n1", "down", "clean")] == [0, 0, 0]
     assert not harness.directory.exists()
+
+
+def test_a_forwarded_write_gets_through_a_frozen_leader_and_counts_once(harness: Harness) -> None:
+    assert harness.run("up", "3", "-d", "--tls", "--tokens").code == 0
+    run_dir = RunDir(harness.directory)
+    roster = run_dir.load()
+    user = security.client_credentials(run_dir, roster)
+    nodes = {node["role"]: node for node in map(harness.node, ("n1", "n2", "n3"))}
+
+    def increment() -> object:
+        address, body = nodes["follower"]["url"].removeprefix("https://"), {"cmd": "incr", "key": "n"}
+        reply = exchange(address, "POST", "/?forward=1", body, timeout_s=30.0, credentials=user)
+        assert reply.status == 200, reply.body
+        return int(reply.body["val"])
+
+    assert increment() == 1
+    os.kill(nodes["leader"]["pid"], signal.SIGSTOP)
+    try:
+        assert increment() == 2
+    finally:
+        os.kill(nodes["leader"]["pid"], signal.SIGCONT)
+    assert increment() == 3
 
 
 def test_the_exports_of_one_cluster_do_not_reach_the_nodes_of_another(harness: Harness) -> None:
