@@ -45,6 +45,11 @@ TIME_LEFT_FACTOR: Final = 3.0
 because a call's first attempt gets only half of the remaining time.
 """
 
+LARGE_TIME_LEFT_FACTOR: Final = 2.0
+"""A large call needs this many times the usual duration left, or half of its timeout, to be admitted at all. Its work
+takes long even at a healthy cluster, whereas small calls are quick again as soon as a stall is over.
+"""
+
 
 class Ticket:
     """A call that waits for admission. ``wake`` is called when it is admitted."""
@@ -55,15 +60,16 @@ class Ticket:
         self.deadline, self.timeout_s, self.wake = now + timeout_s, timeout_s, wake
         self.is_waiting, self.is_admitted = True, False
 
-    def has_chance(self, now: float) -> bool:
-        return self.is_waiting and self.deadline - now >= TIME_LEFT_SHARE_MIN * self.timeout_s
+    def has_chance(self, now: float, needed_s: float = 0.0) -> bool:
+        least_s = max(TIME_LEFT_SHARE_MIN * self.timeout_s, min(needed_s, self.timeout_s / 2))
+        return self.is_waiting and self.deadline - now >= least_s
 
 
 class Queue:
     """Counts one client's calls of one kind to one Raft group, and holds those that wait for admission."""
 
-    def __init__(self, limit: int) -> None:
-        self.limit, self.in_progress = limit, 0
+    def __init__(self, limit: int, *, is_large: bool = False) -> None:
+        self.limit, self.in_progress, self._is_large = limit, 0, is_large
         self.waiting: deque[Ticket] = deque()
         self._usual_s = 0.0
 
@@ -91,7 +97,7 @@ class Queue:
                 ticket = waiting.pop() if is_short else waiting.popleft()
             except IndexError:  # A call made in a signal handler has taken the last ticket.
                 break
-            if ticket.has_chance(now):
+            if ticket.has_chance(now, LARGE_TIME_LEFT_FACTOR * self._usual_s if self._is_large else 0.0):
                 ticket.is_waiting, ticket.is_admitted = False, True
                 ticket.wake()
                 return
@@ -124,6 +130,7 @@ class Admission:
     def queue(self, group: int, name: str) -> Queue:
         found = self._queues.get((group, name))
         if found is None:
-            limit = LARGE_CALLS_MAX if name in (LARGE, UNBUILT) else SHARED_CALLS_MAX if name else OTHER_CALLS_MAX
-            return self._queues.setdefault((group, name), Queue(limit))
+            is_large = name in (LARGE, UNBUILT)
+            limit = LARGE_CALLS_MAX if is_large else SHARED_CALLS_MAX if name else OTHER_CALLS_MAX
+            return self._queues.setdefault((group, name), Queue(limit, is_large=is_large))
         return found

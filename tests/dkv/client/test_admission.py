@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from dkv.client import AsyncClient, Client, Retry, Timeout, Unreachable, pool_aio
-from dkv.client.admission import Queue, Ticket
+from dkv.client.admission import LARGE, Admission, Queue, Ticket
 from dkv.errors import Outcome
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import Run
@@ -41,6 +41,20 @@ def test_four_times_too_many_calls_get_most_of_the_capacity_done_in_time(capacit
     assert sum(done) >= timeout_s * capacity / 2
     assert sum(done) >= 0.9 * len(done)
     assert (queue.in_progress, len(queue.waiting)) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("name", "usual_s", "left_s", "is_admitted"),
+    [(LARGE, 0.7, 1.0, False), (LARGE, 0.7, 1.5, True), (LARGE, 9.0, 2.5, True), ("", 0.7, 1.0, True)],
+)
+def test_a_large_call_is_not_sent_with_less_time_than_it_needs(name, usual_s, left_s, is_admitted):
+    queue, ticket = Admission().queue(1, name), Ticket(0.0, 5.0, lambda: None)
+    for _ in range(100):
+        queue.record(usual_s)
+    queue.enter()
+    queue.waiting.append(ticket)
+    queue.leave(5.0 - left_s)
+    assert ticket.is_admitted is is_admitted
 
 
 def test_after_a_stall_the_youngest_call_goes_first_and_the_others_keep_their_place():
