@@ -12,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
+import dkv
 from tests.sim.mutants import MUTANTS, Mutant, caught_by
 from tests.sim.world import World
 
-SEEDS = 200
+SEEDS = 200 if dkv.FORM == "compiled" else 40
+"""A seed is the same world in both forms (``.ci/compiled`` compares them), so the faster form runs the long series."""
 CHUNK = 10
 WORKERS = 2
 SOME_SEED = 7
