@@ -26,6 +26,7 @@ EVENTS = (
     ("follower", "isolate {leader}", "heal"),
     ("follower", "cut all {leader}", "heal"),
     ("AsyncClient", "cut all {leader}", "heal"),
+    ("haproxy", "status", "status"),
     ("haproxy", "transfer", "status"),
     ("haproxy", "stop {leader}", "start {leader}"),
     ("haproxy", "roll all", "status"),
@@ -33,7 +34,7 @@ EVENTS = (
     ("haproxy", "slow {follower} 100ms", "heal"),
     ("haproxy", "leave {leader}", "add"),
 )
-"""Where the program sends, the event, and what undoes it."""
+"""Where the program sends, the event, and what undoes it. ``status`` changes nothing, and is the control."""
 SET, GET = b'{"cmd": "set", "key": "k%d", "val": "v"}', b'{"cmd": "get", "key": "k%d"}'
 KEYS, RATE, WINDOW_S = 100, 300, 8
 
