@@ -20,6 +20,7 @@ from typing import Any
 
 from dkv_harness.cluster import ports
 from dkv_harness.cluster.awake_clock import AwakeClock
+from dkv_harness.cluster.links import Broken
 from dkv_harness.disk import mounts
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.target import Target
@@ -293,8 +294,7 @@ async def examine_relay(kernel: KernelNetwork | None, kernel_reason: str, kind: 
     reason = kernel_reason
     if kernel is not None:
         try:
-            await kernel.heal()
-            await kernel.shape({link: Shape(delay_s=RELAY_DELAY_S)})
+            await asyncio.to_thread(kernel.set_links, Broken(shapes={link: Shape(delay_s=RELAY_DELAY_S)}))
             reason = "" if await _passes(kernel, link) and kernel.effects(link) else "it had no effect"
         except HarnessError as error:
             reason = str(error)
@@ -318,7 +318,7 @@ async def examine_reset(kernel: KernelNetwork | None, kernel_reason: str) -> Fin
 
 async def _passes(kernel: KernelNetwork, link: Link) -> bool:
     if link[1] != CLIENTS:
-        return bool((await kernel.passes([link]))[link])
+        return bool((await asyncio.to_thread(kernel.passes, [link]))[link])
     try:  # The node's process has ended by now, so a refused connection shows that packets pass the link.
         await asyncio.wait_for(asyncio.open_connection(kernel.addresses[link[0]], ports.LOW.rest), READY_S)
     except OSError as error:

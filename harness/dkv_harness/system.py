@@ -227,6 +227,10 @@ class System(Protocol):
         """
         ...
 
+    async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
+        """Give a node's disk exactly these faults (Ability.DISK), as ``Operator.set_disks`` does."""
+        ...
+
     def crashes(self) -> Sequence[str]:
         """Return a sentence for every node that exited by itself or logged an assertion, panic or traceback."""
         ...
@@ -235,21 +239,21 @@ class System(Protocol):
 class Network(Protocol):
     """Cuts and shapes the links between nodes.
 
-    It provides Ability.CUT, and Ability.SHAPE unless ``shape`` raises NotImplementedError. ``name`` is "kernel" if the
-    kernel's network does the work, or "hook" if the nodes' own transport does.
+    It provides Ability.CUT and Ability.SHAPE. ``name`` is "kernel" if the kernel's network does the work, or "hook" if
+    the nodes' own transport does.
     """
 
     name: str
 
-    async def cut(self, links: Sequence[Link]) -> None:
-        """Drop all traffic on exactly these links from now on, also on open connections. Neither end is notified."""
-        ...
+    async def set_links(
+        self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]
+    ) -> None:
+        """Cut and shape exactly these links from now on, as the act ``verb`` on ``names``.
 
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Shape exactly these links from now on."""
+        A cut drops all traffic, also on open connections, and neither end is notified. With the verb "" the state is
+        only sent again, which is no act. Changes take effect in the order of the calls.
+        """
         ...
-
-    async def heal(self) -> None: ...
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         """Return whether traffic passes each link now, or None where that is unknown.

@@ -14,6 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from dkv_harness.errors import Refused
 from dkv_harness.experiment.target import Target
 from dkv_harness.history.records import NodeSample
 from dkv_harness.system import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
@@ -154,19 +155,24 @@ class FakeSystem:
     async def throttle(self, names: Sequence[str], share: float) -> None:
         self.told.append(f"throttle {','.join(names)} {share:g}")
 
+    async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
+        self.at_fault_port(name).fault["disk"] = dict(faults)
+        if faults.get("io_error"):
+            self.die(self.members[name])
+
+    def at_fault_port(self, name: str) -> FakeNode:
+        node = self.members.get(name)
+        if node is None or node.process == "dead":
+            raise Refused(f"{name} does not answer at its fault port")
+        return node
+
     def crashes(self) -> Sequence[str]:
         return self.wrong
 
     # ---- Network
 
-    async def cut(self, links: Sequence[Link]) -> None:
-        self.cuts = frozenset(links)
-
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        self.shapes = dict(shapes)
-
-    async def heal(self) -> None:
-        self.cuts, self.shapes = frozenset(), {}
+    async def set_links(self, verb, names, cuts, shapes) -> None:
+        self.cuts, self.shapes = cuts, dict(shapes)
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         return {link: link not in self.cuts for link in links}

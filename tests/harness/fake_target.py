@@ -22,12 +22,7 @@ class FakeFaultHooks:
     def __init__(self, system: FakeSystem) -> None:
         self.system = system
         self._looks = 0
-
-    def _node(self, name: str) -> FakeNode:
-        node = self.system.members.get(name)
-        if node is None or node.process == "dead":
-            raise Refused(f"{name} does not answer at its fault port")
-        return node
+        self._node = system.at_fault_port
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None:
         clocks = self._node(name).fault.setdefault("clock", {})
@@ -35,11 +30,6 @@ class FakeFaultHooks:
             told = state.get(which, {})
             gained_s = clocks.get(which, {}).get("offset_s", 0.0) + told.get("jump_s", 0.0)
             clocks[which] = {"rate": told.get("rate", 1.0), "offset_s": gained_s}
-
-    async def disk(self, name: str, state: Mapping[str, Any]) -> None:
-        self._node(name).fault["disk"] = dict(state)
-        if state.get("io_error"):
-            self.system.die(self._node(name))
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None:
         self._node(name).hits = 0

@@ -55,6 +55,10 @@ class Cluster:
         self.cancelled = threading.Event()
         """Set by another thread to make ``wait`` give up."""
 
+    def lacks(self, verb: str) -> str:
+        """Return why this cluster does not support the command ``verb``, or "" if it does."""
+        return "" if self.operator.can(verb) else "the nodes were started without fault ports"
+
     @property
     def credentials(self) -> Credentials:
         """The CA certificate and the root token with which to call the nodes, if they require them."""

@@ -2,7 +2,8 @@
 
 It takes names, and knows nothing of the system that runs. Choosing nodes by role, and waiting until they serve again,
 is up to its callers: ``commands`` for the command line and lists of events, and the kinds of ``dkv_harness.faults``.
-Those kinds break links and disks from an event loop, so they do it within ``acting``, which does not block.
+Links and disks are broken through the nodes' fault ports, unless the process that started the nodes has given its
+operator the kernel's network or FUSE disks, which work for any system.
 """
 
 from __future__ import annotations
@@ -10,27 +11,33 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from typing import Any, Protocol
 
 from dkv_harness.cluster import acts
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.control import ANSWER_S, ask
+from dkv_harness.cluster.fault_ports import FaultPorts
 from dkv_harness.cluster.flood import Flood
-from dkv_harness.cluster.injectors import FaultPortInjector, Injector
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.observe import cpu_share, state_of
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
+from dkv_harness.system import Link
 
 GRACE_S = 10.0
 """The time that a node gets to stop after SIGTERM, before it is killed."""
 STILL_S, POLL_S = 2.0, 0.01
 """The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
+NETWORK_VERBS = ("isolate", "partition", "cut", "slow")
+DISK_VERBS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
+"""The name of the act that gives a disk each of its faults."""
 
 
 @dataclass(slots=True)
@@ -49,13 +56,29 @@ class Command:
 current_command: ContextVar[Command | None] = ContextVar("current_command", default=None)
 """The command that this thread is carrying out. Without one, each act is a command of its own."""
 
-Acting = Callable[[str, Iterable[str]], AbstractContextManager[object]]
-"""The type of ``Operator.acting``."""
+
+class LinkInjector(Protocol):
+    """The means by which links are broken. ``name`` and ``passes`` are as in ``system.Network``."""
+
+    name: str
+
+    def current(self) -> Broken: ...
+
+    def set_links(self, wanted: Broken) -> list[str]:
+        """Give the links exactly these cuts and shapes. Return a warning for each node that was not reached."""
+        ...
+
+    def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]: ...
 
 
-def unrecorded(verb: str, names: Iterable[str]) -> AbstractContextManager[object]:
-    """The ``Acting`` of a system without a run directory, and of the steps within another act."""
-    return nullcontext()
+class DiskInjector(Protocol):
+    """One node's FUSE disk (``disk.mounts.Mount``)."""
+
+    faults: Mapping[str, Any]
+
+    def set_faults(self, faults: Mapping[str, Any]) -> None: ...
+
+    def cut_power(self, seed: int | None, writeback_s: float) -> Any: ...
 
 
 class Operator:
@@ -63,9 +86,17 @@ class Operator:
 
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
-        self.injector: Injector = FaultPortInjector(run_dir)
+        self.ports = FaultPorts(self._nodes)
+        self.links: LinkInjector = self.ports
+        self.disks: Mapping[str, DiskInjector] = {}
         self.floods: list[Flood] = []
         """The floods that this operator has begun, also those that have ended."""
+
+    def can(self, verb: str) -> bool:
+        """Whether this operator has the means for the command ``verb``."""
+        if verb in NETWORK_VERBS:
+            return self.links is not self.ports or self.ports.exist()
+        return verb not in ("slow-disk", "heal") or bool(self.disks) or self.ports.exist()
 
     @contextmanager
     def acting(self, verb: str, names: Iterable[str] = ()) -> Iterator[list[str]]:
@@ -111,12 +142,32 @@ class Operator:
     def set_links(self, verb: str, names: Iterable[str], wanted: Broken) -> list[str]:
         """Give the links exactly the cuts and shapes of ``wanted``, as ``verb`` of these nodes. Return warnings."""
         with self.acting(verb, names):
-            return self.injector.set_links(wanted)
+            return self.links.set_links(wanted)
 
-    def slow_disks(self, names: Sequence[str], delay_s: float) -> list[str]:
-        """Add ``delay_s`` to each flush of these nodes. Return warnings."""
-        with self.acting("slow-disk", names):
-            return self.injector.slow_disks(names, delay_s)
+    def set_disks(self, names: Sequence[str], faults: Mapping[str, Any], *, by_hook: bool = False) -> list[str]:
+        """Give these nodes' disks exactly these faults, written in the fault port's format. Return warnings.
+
+        The FUSE disks take them if there are any, unless ``by_hook``.
+        """
+        with self.acting(next((verb for key, verb in DISK_VERBS.items() if faults.get(key)), "heal"), names):
+            if by_hook or not self.disks:
+                return self.ports.put("disk", dict.fromkeys(names, faults))
+            for name in names:
+                self.disks[name].set_faults(faults)
+            return []
+
+    def cut_power(self, seeds: Mapping[str, int | None], writeback_s: float) -> dict[str, Any]:
+        """Cut the power of these nodes, each with its seed for torn writes. Return the ``Loss`` of each FUSE disk.
+
+        A process that is blocked in a flush cannot die. So the order is: send SIGKILL, cut the disk's power, which
+        fails the flush, and only then wait for the process to end. The killed process never sees that failure.
+        """
+        with self.acting("power-loss", seeds) as names, ThreadPoolExecutor() as threads:
+            self.signal(names, signal.SIGKILL, wait=False)
+            losses = [*threads.map(lambda name: self.disks[name].cut_power(seeds[name], writeback_s), names)]
+            self.signal(names, signal.SIGKILL)
+            self._set_own_disks({name: {} for name in names})
+            return dict(zip(names, losses, strict=True))
 
     def flood(self, kind: str, in_flight: int, first: str) -> None:
         """Begin a flood at the address ``first``, beside any others. It lasts until ``heal`` or this process's end."""
@@ -130,31 +181,46 @@ class Operator:
         for flood in self.floods:
             flood.end()
 
-    def heal(self) -> list[str]:
-        """End all floods and throttling, and all that the injector has done. Return warnings."""
+    def heal(self, *, needs_ports: bool = False) -> list[str]:
+        """End all floods and throttling, and all faults of links, disks and fault ports. Return warnings.
+
+        With ``needs_ports``, nodes without fault ports are an error, unless there was something else to end.
+        """
         with self.acting("heal"):
             self.end_floods()
             self._run_dir.remove_floods()
-            if throttled := self._throttled():
+            if throttled := self.throttled():
                 ask(self._run_dir, "throttle", names=list(throttled), share=1)
-            return [] if (throttled or self.floods) and self.injector.lacks("heal") else self.injector.heal()
+            self._set_own_disks({name: {} for name in self.disks})
+            if self.links is not self.ports:
+                self.links.set_links(Broken())
+            return self.ports.heal() if self.ports.exist() or (needs_ports and not (throttled or self.floods)) else []
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
         """After the block, give the nodes exactly the faults that they have now. No node is started or stopped."""
-        paused, shares, restore = self._in_state(State.PAUSED), self._throttled(), self.injector.save()
+        paused, shares, restore_ports = self._in_state(State.PAUSED), self.throttled(), self.ports.save()
+        links = None if self.links is self.ports else self.links.current()
+        disks = {name: disk.faults for name, disk in self.disks.items()}
         try:
             yield
         finally:
             self.end_floods()
             with suppress(HarnessError):  # The cluster is gone.
-                self._restore(paused, shares, restore)
+                if slowed := (self._in_state(State.PAUSED) - paused) | self.throttled().keys():
+                    self.signal(sorted(slowed), signal.SIGCONT)  # Any signal ends throttling.
+                self._set_own_disks({name: disks.get(name, {}) for name in self.disks})
+                if links is not None:
+                    self.links.set_links(links)
+                with suppress(HarnessError):  # No node answers, or none has a fault port.
+                    restore_ports()
+                self._slow_again(paused, shares)
 
-    def _restore(self, paused: set[str], shares: dict[str, float], restore_injected: Callable[[], object]) -> None:
-        if slowed := (self._in_state(State.PAUSED) - paused) | self._throttled().keys():
-            self.signal(sorted(slowed), signal.SIGCONT)  # Any signal ends throttling.
-        with suppress(HarnessError):  # No node answers, or none has a fault port.
-            restore_injected()
+    def _set_own_disks(self, wanted: Mapping[str, Mapping[str, Any]]) -> None:
+        for name, faults in wanted.items():
+            self.disks[name].set_faults(faults)
+
+    def _slow_again(self, paused: set[str], shares: dict[str, float]) -> None:
         for name in self._in_state(State.RUNNING):
             if name in paused:
                 self.pause([name])
@@ -162,7 +228,11 @@ class Operator:
                 self.throttle([name], shares[name])
 
     def _in_state(self, state: State) -> set[str]:
-        return {node["name"] for node in ask(self._run_dir, "state")["nodes"] if state_of(node) is state}
+        return {node["name"] for node in self._nodes() if state_of(node) is state}
 
-    def _throttled(self) -> dict[str, float]:
-        return {node["name"]: cpu_share(node) for node in ask(self._run_dir, "state")["nodes"] if cpu_share(node) < 1}
+    def throttled(self) -> dict[str, float]:
+        """Return the share of the time for which each throttled node runs."""
+        return {node["name"]: cpu_share(node) for node in self._nodes() if cpu_share(node) < 1}
+
+    def _nodes(self) -> list[dict[str, Any]]:
+        return list(ask(self._run_dir, "state")["nodes"])

@@ -9,10 +9,8 @@ from itertools import chain
 
 from dkv_harness.cluster import links
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.injectors import FaultPortInjector
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.observe import cpu_share
+from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.errors import Refused, UsageError
@@ -25,8 +23,8 @@ _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 def current_faults(run_dir: RunDir) -> Broken:
     """Return the active faults, as the running nodes' fault ports and the supervisor report them."""
-    shares = {node["name"]: cpu_share(node) for node in ask(run_dir, "state")["nodes"] if cpu_share(node) < 1}
-    return replace(FaultPortInjector(run_dir).current(), cpu_shares=shares)
+    operator = Operator(run_dir)
+    return replace(operator.ports.current(), cpu_shares=operator.throttled())
 
 
 def survey_with_faults(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
@@ -41,7 +39,7 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
     If only one side is given, it is cut off from all other nodes.
     """
     groups = _groups(cluster, sides)
-    wanted = Broken(links.between(groups), cluster.operator.injector.current().shapes)
+    wanted = Broken(links.between(groups), cluster.operator.links.current().shapes)
     return [" | ".join(map(",".join, groups)), *cluster.operator.set_links("partition", groups[0], wanted)]
 
 
@@ -49,7 +47,7 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
     """Cut all links of the selected nodes, in addition to the earlier cuts."""
     survey = cluster.survey_for(selector)
     names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
-    now = cluster.operator.injector.current()
+    now = cluster.operator.links.current()
     wanted = Broken(now.cuts | links.around(names, survey.names), now.shapes)
     return [f"isolated {','.join(names)}", *cluster.operator.set_links("isolate", names, wanted)]
 
@@ -59,7 +57,7 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
     delay_s, survey = parse_duration(delay), cluster.survey_for(*ends)
     chosen = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
     slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
-    now = cluster.operator.injector.current()
+    now = cluster.operator.links.current()
     wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))})
     warnings = cluster.operator.set_links("slow", chain(*chosen), wanted)
     return [f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way", *warnings]
@@ -67,14 +65,14 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
-    directed, now = _directed(cluster, source, target), cluster.operator.injector.current()
+    directed, now = _directed(cluster, source, target), cluster.operator.links.current()
     warnings = cluster.operator.set_links("cut", sorted({*chain(*directed)}), Broken(now.cuts | directed, now.shapes))
     return [f"cut {source} → {target}", *warnings]
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     """Heal the direction from ``source`` to ``target``."""
-    directed, now = _directed(cluster, source, target), cluster.operator.injector.current()
+    directed, now = _directed(cluster, source, target), cluster.operator.links.current()
     shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
     warnings = cluster.operator.set_links("heal", sorted({*chain(*directed)}), Broken(now.cuts - directed, shapes))
     return [f"{source} → {target} is whole again", *warnings]
@@ -83,7 +81,7 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
 def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
     """Add ``delay`` to each fsync of the selected nodes."""
     delay_s, names = parse_duration(delay), _running(cluster, selector)
-    failures = cluster.operator.slow_disks(names, delay_s)
+    failures = cluster.operator.set_disks(names, {"fsync_delay_s": delay_s})
     return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
 
 
@@ -96,7 +94,8 @@ def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
 
 def heal(cluster: Cluster) -> list[str]:
     """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
-    return ["every link is whole again, and every other fault is taken back", *cluster.operator.heal()]
+    warnings = cluster.operator.heal(needs_ports=bool(cluster.lacks("heal")))
+    return ["every link is whole again, and every other fault is taken back", *warnings]
 
 
 def parse_share(text: str) -> float:

@@ -13,6 +13,7 @@ import socket
 import subprocess
 import tempfile
 import threading
+from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,7 @@ class Mount:
             raise Refused("nsenter is not installed (Debian: util-linux)")
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._log, self._lock = data.with_name(LOG), threading.Lock()
+        self.faults: Mapping[str, Any] = {}
         self._socket, theirs = socket.socketpair()
         command = [*module_command("dkv_harness.disk.server"), str(data)]
         with theirs, self._log.open("wb") as log:
@@ -59,9 +61,14 @@ class Mount:
             return ""
         return (self._log.read_text(errors="replace").strip().splitlines() or ["its process has ended"])[-1]
 
-    def set_faults(self, faults: Faults) -> None:
-        """Replace the disk's faults by these. If its power was cut, restore it."""
-        self._ask("set_faults", faults=asdict(faults))
+    def set_faults(self, faults: Mapping[str, Any]) -> None:
+        """Replace the disk's faults by these, written in the fault port's format. If its power was cut, restore it.
+
+        The disk always tracks unflushed writes, so it ignores "volatile". Writes are torn by ``cut_power``.
+        """
+        known = Faults(**{key: faults[key] for key in faults.keys() - {"volatile", "torn"}})
+        self._ask("set_faults", faults=asdict(known))
+        self.faults = faults
 
     def effects(self) -> int:
         """Return how many operations the present faults have failed or delayed."""

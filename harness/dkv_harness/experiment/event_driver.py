@@ -91,8 +91,7 @@ class EventDriver:
             await driving
 
     def _drive(self, threads: ThreadPoolExecutor) -> None:
-        lacks = self._cluster.operator.injector.lacks
-        reasons = left_out(self._events, lambda event: "" if event.verb == "heal" else lacks(event.verb))
+        reasons = left_out(self._events, lambda event: "" if event.verb == "heal" else self._cluster.lacks(event.verb))
         for window, reason in zip(self.windows[1:], reasons, strict=True):
             window.left_out = reason
         before, length_s = self.windows[0], self._window_s

@@ -15,7 +15,6 @@ from typing import cast
 from dkv_harness.checker.leases import Leases
 from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
-from dkv_harness.cluster.operator import Acting, unrecorded
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.disk import mounts
@@ -44,6 +43,7 @@ from dkv_harness.systems.maelstrom import Maelstrom
 from dkv_harness.systems.maelstrom_links import CarriedLinks
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.split_network import SplitNetwork
+from dkv_harness.systems.supervised import OperatedNetwork
 from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
@@ -85,7 +85,6 @@ class Target:
     clocks: Clocks | None = None
     packet_effects: Callable[[Link], int] | None = None
     kernel: Kernel | None = None
-    acting: Acting = unrecorded
     default_clients: Callable[[], DefaultClients] | None = None
     rough_client: Callable[[float, str], Client] | None = None
     """Makes a client of the workload that is a rough caller, from a timeout in seconds and a seed."""
@@ -113,7 +112,7 @@ class Target:
         """Make the ``World`` that faults act on."""
         return World(
             self.system,
-            Links(self.network, self.acting),
+            Links(self.network),
             self.hooks,
             self.members,
             clock=clock,
@@ -124,7 +123,6 @@ class Target:
             clocks=self.clocks,
             packet_effects=self.packet_effects,
             kernel=self.kernel,
-            acting=self.acting,
         )
 
 
@@ -311,7 +309,6 @@ def dkv_target(system: DkvSystem) -> Target:
         disks=system if system.fuse else None,
         packet_effects=system.kernel.effects if system.kernel else None,
         kernel=system.kernel,
-        acting=system.operator.acting,
         default_clients=system.default_clients,
     )
 
@@ -320,11 +317,12 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     """Make the ``Target`` of a system other than dkv. Only what its adapter promises is checked."""
     adapter, registers = system.adapter, FencedRegisters()
 
-    links: Network | None = network
+    system.operator.links = network or system.operator.ports
     effects: Callable[[Link], int] | None = network.effects if network else None
     if network is not None and isinstance(adapter, Maelstrom):
         carried = CarriedLinks(lambda: system.layout)
-        links, effects = SplitNetwork(network, carried), partial(_effects, network, carried)
+        system.operator.links = SplitNetwork(network, lambda wanted: carried.shape(wanted.shapes))
+        effects = partial(_effects, network, carried)
 
     def for_workload(client: Client) -> Client:
         if workload == "lock":
@@ -334,7 +332,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     return Target(
         system,
         lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
-        links,
+        OperatedNetwork(system.operator) if network else None,
         for_workload=for_workload,
         hear_start=partial(setattr, system, "say"),
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
@@ -344,7 +342,6 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         clocks=system.clocks,
         packet_effects=effects,
         kernel=network,
-        acting=system.operator.acting,
         own_system=None if system.name in registry.BUILT_IN else system,
         log_indexes=adapter.log_indexes,
         ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),

@@ -50,12 +50,14 @@ class DiskKind(Kind):
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if world.disks is None:
-            dead = [name for name in injection.nodes if not await world.tell(name, lambda n: world.set_disk(n, {}))]
+            dead = [
+                name for name in injection.nodes if not await world.tell(name, lambda n: world.system.set_disk(n, {}))
+            ]
             await world.launch(dead)
             return
         felt = [name for name in injection.nodes if await world.disks.disk_effects(name)]
         for name in injection.nodes:
-            await world.set_disk(name, {})
+            await world.system.set_disk(name, {})
         if felt and self.needs_restart(world):
             await world.system.kill(felt)
         await world.launch(await world.dead(injection.nodes))

@@ -6,14 +6,11 @@ on). The cuts are the union of all faults' cuts. Shapes are combined as if a mes
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Collection, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import reduce
 from typing import TypeVar
 
-from dkv_harness.cluster.operator import Acting, unrecorded
 from dkv_harness.system import CLIENTS, Link, Network, Shape
 
 K = TypeVar("K")
@@ -51,46 +48,34 @@ class Links:
     """
 
     network: Network | None
-    acting: Acting = unrecorded
     cuts: dict[int, frozenset[Link]] = field(default_factory=dict)
     shapes: dict[int, Mapping[Link, Shape]] = field(default_factory=dict)
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def cut(self, fault: int, links: Collection[Link]) -> None:
         """Cut these links for this fault, in place of its earlier cuts."""
-        async with self._changing("cut", links, self.cuts.get(fault, ())):
-            self.cuts[fault] = frozenset(links)
-            await self._tell_cuts()
+        former, self.cuts[fault] = self.cuts.get(fault, ()), frozenset(links)
+        await self._tell("cut" if links else "heal", links or former)
 
     async def shape(self, fault: int, shapes: Mapping[Link, Shape]) -> None:
         """Shape these links for this fault, in place of its earlier shapes."""
-        async with self._changing("slow", shapes, self.shapes.get(fault, ())):
-            self.shapes[fault] = dict(shapes)
-            await self._tell_shapes()
+        former, self.shapes[fault] = self.shapes.get(fault, ()), dict(shapes)
+        await self._tell("slow" if shapes else "heal", shapes or former)
 
     async def release(self, fault: int) -> None:
         """Remove this fault's cuts and shapes."""
-        async with self._changing("heal", [*self.cuts.get(fault, ()), *self.shapes.get(fault, ())]):
-            if self.cuts.pop(fault, None) is not None:
-                await self._tell_cuts()
-            if self.shapes.pop(fault, None) is not None:
-                await self._tell_shapes()
+        if former := [*self.cuts.pop(fault, ()), *self.shapes.pop(fault, ())]:
+            await self._tell("heal", former)
 
     async def tell_again(self) -> None:
-        """Send the cuts and shapes again, for a restarted node whose fault hook has forgotten them."""
-        async with self.lock:
-            if self.cuts:
-                await self._tell_cuts()
-            if self.shapes:
-                await self._tell_shapes()
+        """Send the cuts and shapes again, for a node whose fault hook has forgotten or missed them."""
+        await self._tell("", ())
 
     async def heal(self) -> None:
         """Remove the cuts and shapes of all faults."""
-        async with self.lock:
-            self.cuts.clear()
-            self.shapes.clear()
-            if self.network is not None:
-                await self.network.heal()
+        former = [*self.silent, *self.shaped()]
+        self.cuts.clear()
+        self.shapes.clear()
+        await self._tell("heal", former)
 
     @property
     def silent(self) -> frozenset[Link]:
@@ -101,18 +86,9 @@ class Links:
         """Return the shape of each link, with all faults combined."""
         return reduce(overlaid, self.shapes.values(), dict[Link, Shape]())
 
-    @asynccontextmanager
-    async def _changing(self, verb: str, links: Collection[Link], former: Collection[Link] = ()) -> AsyncIterator[None]:
-        """Hold the lock for an act on the ends of ``links``. Without any, the act heals the ``former`` ones."""
-        names = sorted({name for link in links or former for name in link} - {CLIENTS})
-        async with self.lock:
-            with (self.acting if names else unrecorded)(verb if links else "heal", names):
-                yield
-
-    async def _tell_cuts(self) -> None:
-        assert self.network is not None, "a cut was planned for a system without a network"
-        await self.network.cut(sorted(self.silent))
-
-    async def _tell_shapes(self) -> None:
-        assert self.network is not None, "a shape was planned for a system without a network"
-        await self.network.shape(self.shaped())
+    async def _tell(self, verb: str, changed: Collection[Link]) -> None:
+        """Give the network the whole state, as an act on the ends of the ``changed`` links if there are any."""
+        assert self.network is not None or not changed, "a fault of links was planned for a system without a network"
+        if self.network is not None:
+            names = sorted({name for link in changed for name in link} - {CLIENTS})
+            await self.network.set_links(verb if names else "", names, self.silent, self.shaped())

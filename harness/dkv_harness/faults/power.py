@@ -66,10 +66,9 @@ async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random |
         await world.system.kill(nodes)
         return Injection(tuple(nodes), at_s=world.clock())
     for name in nodes:
-        await world.set_disk(name, STALLED)
+        await world.system.set_disk(name, STALLED)
     await world.sleep(STALL_S)
-    with world.acting("power-loss", nodes):
-        losses = await world.disks.cut_power(nodes, tearing)
+    losses = await world.disks.cut_power(nodes, tearing)
     facts = {name: {"is_used": loss.is_used} for name, loss in losses.items()}
     detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
     return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
@@ -228,7 +227,7 @@ class CrashPoint(Kind):
         point, kill_at = fault.parameters["point"], fault.parameters["kill_at"]
         volatile = {"volatile": fault.parameters["volatile"], "torn": fault.parameters["torn"]}
         for name in nodes:
-            await world.require(name, lambda n: world.set_disk(n, volatile, by_hook=True))
+            await world.require(name, lambda n: world.system.set_disk(n, volatile, by_hook=True))
             await world.require(name, lambda n: world.ports.points(n, {point: kill_at}))
         at_s = world.clock()
         detail = f"{point} at hit {kill_at}"
@@ -247,7 +246,7 @@ class CrashPoint(Kind):
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         async def disarm(name: str) -> None:
             await world.ports.points(name, {})
-            await world.set_disk(name, {}, by_hook=True)
+            await world.system.set_disk(name, {}, by_hook=True)
 
         await world.launch([name for name in injection.nodes if not await world.tell(name, disarm)])
 

@@ -18,9 +18,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dkv.slots import HOME
 from dkv_harness.cluster.damage import Aim
-from dkv_harness.cluster.operator import Acting, unrecorded
 from dkv_harness.cluster.shards import Table
-from dkv_harness.disk.operations import Faults, Loss
+from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
@@ -105,8 +104,6 @@ ANSWER_S = 15.0
 longer on a busy machine.
 """
 POLL_S = 0.05
-DISK_ACTS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
-"""The name of the act that gives a disk each of its faults."""
 
 
 class Clocks(Protocol):
@@ -127,8 +124,6 @@ class FaultHooks(Clocks, Protocol):
     The result of ``state`` also has ``hits``: how often each crash point was reached.
     """
 
-    async def disk(self, name: str, state: Mapping[str, Any]) -> None: ...
-
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None: ...
 
 
@@ -139,10 +134,6 @@ class Disks(Protocol):
     """Unflushed changes that are at least this old survive a power loss. Infinite if only a flush makes data
     durable.
     """
-
-    async def set_disk(self, name: str, faults: Faults) -> None:
-        """Replace the faults of the node's disk by these."""
-        ...
 
     async def disk_effects(self, name: str) -> int:
         """Return how many disk operations the current faults have refused or delayed."""
@@ -267,8 +258,6 @@ class World:
     outside the nodes.
     """
     kernel: Kernel | None = None
-    acting: Acting = unrecorded
-    """Makes a block an act of the system's operator."""
 
     async def seen_since(self, time_s: float) -> View:
         """Wait for an observation that began after ``time_s``, and return it. After SEEN_S, return the latest one."""
@@ -401,21 +390,10 @@ class World:
                         self.lives[name] += 1
                         self.damaged.note(name, "replaced it", self.clock(), view.samples.values())
 
-    async def set_disk(self, name: str, state: Mapping[str, Any], *, by_hook: bool = False) -> None:
-        """Give a node's disk exactly these faults, written in the fault port's format. Raises HarnessError.
-
-        The testbed's own disks take them if there are any, unless ``by_hook``. Those always track unflushed writes, so
-        they need no "volatile", and "torn" is passed to ``cut_power``.
-        """
-        with self.acting(next((verb for key, verb in DISK_ACTS.items() if state.get(key)), "heal"), [name]):
-            if by_hook or self.disks is None:
-                await self.ports.disk(name, state)
-            else:
-                await self.disks.set_disk(name, Faults(**{k: state[k] for k in state.keys() - {"volatile", "torn"}}))
-
     async def require_disk(self, name: str, state: Mapping[str, Any]) -> None:
-        """Like ``set_disk``, but wait for the hook of a node that is starting. Raises Refused."""
-        await (self.set_disk(name, state) if self.disks else self.require(name, lambda n: self.set_disk(n, state)))
+        """Like ``System.set_disk``, but wait for the hook of a node that is starting. Raises Refused."""
+        set_disk = self.system.set_disk
+        await (set_disk(name, state) if self.disks else self.require(name, lambda n: set_disk(n, state)))
 
     async def require(self, name: str, request: Callable[[str], Awaitable[None]]) -> None:
         """Like ``tell``, but raise Refused if the node's process is dead. It waits for a node that is starting."""
@@ -455,10 +433,9 @@ class World:
         A cancelled fault may have told a node to pause or to exit while the node still looks healthy. So all nodes are
         resumed and all are started, which does nothing to those that need neither.
         """
-        with self.acting("heal", ()):
-            await self.links.heal()
-            if self.disks is not None:
-                await self.disks.heal_disks()
+        await self.links.heal()
+        if self.disks is not None:
+            await self.disks.heal_disks()
         samples = await self.system.observe()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)

@@ -12,15 +12,17 @@ import subprocess
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dkv_harness.cluster import observe, ports, startup
+from dkv_harness.cluster import flood, observe, ports, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import READY_S, Cluster, Say
 from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.operator import NETWORK_VERBS
 from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.cluster.survey import Sightings, State, Survey, quorum_runs
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.system import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapted import SERVE_S, AdaptedSystem, lay_out
 from dkv_harness.systems.adapted_client import status_of
@@ -64,6 +66,18 @@ class AdaptedCluster(Cluster):
             its, home = ports.ports_of(number, roster.offset), str(run_dir.data(name).absolute())
             host = roster.node(name).rest.rpartition(":")[0]
             self._nodes[name] = Node(number, host, its.rest, its.raft, its.fault, home)
+
+    def lacks(self, verb: str) -> str:
+        name, abilities, can = self._roster.system, self._adapter.abilities, self.operator.can(verb)
+        if verb in ("add", "leave", "remove", "transfer"):
+            return f"the adapter of {name} cannot change members or leaders"
+        if verb in NETWORK_VERBS:
+            return "" if can and Ability.CUT in abilities else f"{name}'s links cannot be reached here"
+        if verb == "flood":
+            return "" if name in flood.SYSTEMS else f"floods speak to dkv and etcd, not to {name}"
+        if verb == "slow-disk":
+            return "" if can else f"{name}'s data are not on the testbed's FUSE disks"
+        return "" if verb == "heal" or Ability.PROCESS in abilities else f"the adapter of {name} allows no signals"
 
     def status(self, name: str) -> NodeStatus | None:
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""

@@ -29,77 +29,21 @@ from dkv_harness.cluster.exchange import (
     exchange_all,
 )
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
-from dkv_harness.cluster.links import documents
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
 from dkv_harness.cluster.survey import statuses
-from dkv_harness.disk.operations import Faults
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
-from dkv_harness.system import Ability, Change, Link, Network, NotApplied, Shape, Unknown
+from dkv_harness.system import Ability, Change, NotApplied, Unknown
 from dkv_harness.systems import crashes, network_kernel
 from dkv_harness.systems.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.dkv_default_clients import DefaultClients
+from dkv_harness.systems.dkv_hooks import DkvHooks
 from dkv_harness.systems.dkv_pipeline import DkvPipeliner
-from dkv_harness.systems.fault_port import Call, FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
 from dkv_harness.systems.split_network import SplitNetwork
-from dkv_harness.systems.supervised import Supervised
-
-
-class HookNetwork:
-    """A ``system.Network`` that uses the fault hook in each node's transport, set through the node's fault port.
-
-    The fault port is the HTTP port through which faults are injected into a node. The hook works on any machine, and
-    can shape links (delay, lose or reorder their traffic) in ways that the kernel's network cannot. It drops or delays
-    whole *messages*: nothing is left half-sent, and a one-way cut is exactly one way. A restarted node has no link
-    faults until the next ``cut`` or ``shape``, which send the whole state to every node. Meanwhile its peers still
-    enforce the cuts at their ends.
-
-    ``nodes`` returns the current members.
-    """
-
-    name = "hook"
-
-    def __init__(self, ports: FaultPorts, nodes: Callable[[], Sequence[str]]) -> None:
-        self._ports, self._nodes = ports, nodes
-        self._cuts: frozenset[Link] = frozenset()
-        self._shapes: Mapping[Link, Shape] = {}
-        self._lock = asyncio.Lock()
-
-    async def cut(self, links: Sequence[Link]) -> None:
-        """Cut exactly these links. Nodes that do not run are skipped, and get the state with the next call."""
-        self._cuts = frozenset(links)
-        await self._tell()
-
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Shape exactly these links. Nodes that do not run are skipped, as in ``cut``."""
-        self._shapes = dict(shapes)
-        await self._tell()
-
-    async def heal(self) -> None:
-        """Remove all cuts and shapes."""
-        self._cuts, self._shapes = frozenset(), {}
-        await self._tell()
-
-    async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        """Return whether each link is open according to its two ends, or None if neither answers."""
-        states = await self._ports.states({name for link in links for name in link})
-
-        def is_cut(node: str, direction: str, peer: str) -> bool:
-            links_told = states.get(node, {}).get("links", {})
-            return bool(links_told.get(peer, {}).get(direction, {}).get("cut"))
-
-        return {
-            (a, b): not (is_cut(a, "send", b) or is_cut(b, "receive", a)) if {a, b} & states.keys() else None
-            for a, b in links
-        }
-
-    async def _tell(self) -> None:
-        async with self._lock:  # a later update must not overtake an earlier one
-            await self._ports.each(documents(self._nodes(), self._cuts, self._shapes))
-
+from dkv_harness.systems.supervised import OperatedNetwork, Supervised
 
 CHANGE_S = 15.0
 """The timeout of a membership change. It is half the command line's, because a chaos run cannot wait that long."""
@@ -120,6 +64,8 @@ class DkvSystem(Supervised):
     name = "dkv"
     abilities = frozenset(Ability)
     checks_files = True
+    disk_exits: Mapping[str, str] = {"io_error": "disk", "full": "full"}
+    """On a full disk a serving node waits for free space, but a starting one exits."""
 
     def __init__(
         self,
@@ -156,9 +102,11 @@ class DkvSystem(Supervised):
         These run with ``--on-damage stop``, or an old version.
         """
         self._adding = asyncio.Lock()  # two concurrent adds would prepare the place of the same node number
-        self.ports = FaultPorts(self._fault_address, self._within, self.arm)
-        self.hook = HookNetwork(self.ports, lambda: self.nodes)
-        self.network: Network = self.hook if kernel is None else SplitNetwork(kernel, self.hook)
+        self.cluster.operator, ports = self.operator, self.operator.ports
+        if kernel is not None:
+            ports.within = lambda name, call: network_kernel.inside(kernel.network(name), call)
+            self.operator.links = SplitNetwork(kernel, ports.set_links)
+        self.ports, self.network = DkvHooks(ports, self.arm), OperatedNetwork(self.operator)
 
     async def start(self) -> None:
         """Start a new cluster, and wait until a write is acknowledged and every node votes. Raises HarnessError."""
@@ -421,17 +369,6 @@ class DkvSystem(Supervised):
 
     def _place(self, number: int) -> Place:
         return self._on_disk(number, HERE if self.kernel is None else self.kernel.place(number))
-
-    def _expect_disk_errors(self, name: str, faults: Faults) -> None:
-        """Accept only those exits of the node that dkv's own disk fault hook may cause with the same faults."""
-        self.arm(name, "disk" if faults.io_error else "full")
-
-    def _fault_address(self, name: str) -> str:
-        return str(self._facts[name]["fault"]) if name in self._facts else ""
-
-    def _within(self, name: str, call: Call) -> Reply:
-        """Make an HTTP call from inside the node's network namespace, if it has one, to reach that node's loopback."""
-        return call() if self.kernel is None else network_kernel.inside(self.kernel.network(name), call)
 
 
 def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) -> NodeSample:

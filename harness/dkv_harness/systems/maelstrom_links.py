@@ -100,7 +100,7 @@ class Carrier:
 
 
 class CarriedLinks:
-    """The testbed's side of link faults, a ``split_network.Shaper``.
+    """The testbed's side of link faults, for a ``SplitNetwork``.
 
     ``layout`` is a function that returns the nodes, because they do not exist yet when this object is made.
     """
@@ -108,7 +108,7 @@ class CarriedLinks:
     def __init__(self, layout: Callable[[], Sequence[Node]]) -> None:
         self._layout = layout
 
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
+    def shape(self, shapes: Mapping[Link, Shape]) -> None:
         """Shape exactly these links from now on. Raises Refused."""
         for node in self._layout():
             own = {self._node(to).peer_address: shape for (by, to), shape in shapes.items() if by == node.name}
@@ -116,9 +116,6 @@ class CarriedLinks:
             with in_words():
                 draft.write_bytes(msgspec.json.encode(own))
                 draft.replace(draft.with_name(SHAPES))
-
-    async def heal(self) -> None:
-        await self.shape({})
 
     def effects(self, link: Link) -> int:
         """How many messages of this link were late, lost or overtaken so far."""

@@ -24,19 +24,22 @@ a user namespace, which needs no privileges. Files, processes and unix sockets a
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 import re
 import shutil
 import socket
 import subprocess
+import threading
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
 from dkv.runtime import linux
 from dkv_harness.cluster import ports
+from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.roster import Place
 from dkv_harness.errors import Refused
 from dkv_harness.system import CLIENTS, Link, Shape
@@ -232,7 +235,7 @@ CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFF
 
 
 class KernelNetwork:
-    """A ``system.Network`` of network namespaces, in which node n7 has 10.0.0.7. Close it when the nodes have ended."""
+    """A ``LinkInjector`` of network namespaces, in which node n7 has 10.0.0.7. Close it when the nodes have ended."""
 
     name = "kernel"
 
@@ -249,8 +252,9 @@ class KernelNetwork:
             raise Refused("the kernel's network is changed inside a namespace only (enter_namespace)")
         self._networks: dict[str, int] = {}
         self._relay: Relay | None = None
-        self._relayed: set[Link] = set()
-        self._teller = ThreadPoolExecutor(1, "nft")  # one thread: a later update must not overtake an earlier one
+        self._cuts = frozenset[Link]()
+        self._shapes: Mapping[Link, Shape] = {}
+        self._lock = threading.Lock()
         run("ip", "-batch", "-", script=f"link set lo up\naddr add {HUB}/32 dev lo\n")
         Path(linux.IP_FORWARD).write_text("1")
         run("nft", "-f", "-", script=SETUP)
@@ -292,19 +296,26 @@ class KernelNetwork:
     def _entry(self, name: str) -> list[str]:
         return [tool("nsenter"), f"--net={linux.path_of_network(self._networks[name])}", "--"]
 
-    async def cut(self, links: Sequence[Link]) -> None:
-        """Cut exactly these links, with one run of ``nft`` (about 10 ms) however many they are."""
-        await self._tell(cut_script(map(self._pair, links)))
+    def current(self) -> Broken:
+        return Broken(self._cuts, self._shapes)
 
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Shape the packets of these links. TCP resends lost ones and restores their order. Raises Refused."""
-        if any(shape.messages for shape in shapes.values()):
+    def set_links(self, wanted: Broken) -> list[str]:
+        """Cut and shape exactly these links. Raises Refused.
+
+        Cuts take one run of ``nft`` (about 10 ms) however many they are. Shapes apply to packets, so TCP resends lost
+        ones and restores their order.
+        """
+        if any(shape.messages for shape in wanted.shapes.values()):
             raise NotImplementedError("the kernel's network knows no kinds of messages; the nodes' own hook does")
-        await asyncio.get_running_loop().run_in_executor(self._teller, self._route, dict(shapes))
+        with self._lock:
+            if wanted.cuts != self._cuts:
+                run("nft", "-f", "-", script=cut_script(map(self._pair, wanted.cuts)))
+                self._cuts = wanted.cuts
+            if wanted.shapes != self._shapes:
+                self._route(wanted.shapes)
+        return []
 
     def _route(self, shapes: Mapping[Link, Shape]) -> None:
-        if not shapes and not self._relayed:
-            return
         if self._relay is None:
             self._relay = Relay()
             settings = Path(linux.IP_FORWARD).with_name("conf")
@@ -324,10 +335,10 @@ class KernelNetwork:
         rules = [
             f"rule {'add' if link in shapes else 'del'} priority {RELAY_PRIORITY} {self._selector(link)} "
             f"table {RELAY_TABLE}\n"
-            for link in sorted(self._relayed ^ shapes.keys())
+            for link in sorted(self._shapes.keys() ^ shapes.keys())
         ]
         run("ip", "-batch", "-", script="".join(rules))
-        self._relayed = set(shapes)
+        self._shapes = shapes
 
     def _selector(self, link: Link) -> str:
         """Return the ``ip rule`` selector for the packets of this link."""
@@ -358,24 +369,24 @@ class KernelNetwork:
 
     async def heal(self) -> None:
         """Remove all cuts and shapes."""
-        await self.cut(())
-        await self.shape({})
+        await asyncio.to_thread(self.set_links, Broken())
 
-    async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
+    def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         """Test each link by sending a datagram. This works for paused and dead nodes too, whose namespaces remain."""
-        return dict(zip(links, await asyncio.gather(*(self._passes(*link) for link in links)), strict=True))
-
-    async def _passes(self, source: str, target: str) -> bool:
-        token = os.urandom(TOKEN_BYTES)
-        with self._datagrams(source) as voice, self._datagrams(target) as ear:
-            voice.sendto(token, ear.getsockname())
-            # Count polls and not time: if this process stalls, a deadline could pass with the datagram unread.
+        unheard = {os.urandom(TOKEN_BYTES): link for link in links}
+        with ExitStack() as stack:
+            ends = {name: stack.enter_context(self._datagrams(name)) for name in set[str]().union(*links)}
+            for token, (source, target) in unheard.items():
+                ends[source].sendto(token, ends[target].getsockname())
+            # Count polls and not time: if this process stalls, a deadline could pass with a datagram unread.
             for _ in range(POLLS_MAX):
-                try:
-                    return ear.recv(TOKEN_BYTES) == token
-                except BlockingIOError:
-                    await asyncio.sleep(POLL_S)
-        return False
+                for _, target in [*unheard.values()]:
+                    with suppress(BlockingIOError):
+                        unheard.pop(ends[target].recv(TOKEN_BYTES), None)
+                if not unheard:
+                    break
+                time.sleep(POLL_S)
+        return {link: link not in unheard.values() for link in links}
 
     def _datagrams(self, name: str) -> socket.socket:
         made = inside(self._networks[name], lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
@@ -385,10 +396,10 @@ class KernelNetwork:
 
     def close(self) -> None:
         """Stop the relay and release the namespaces."""
-        self._teller.shutdown()
-        if self._relay is not None:
-            self._relay.close()
-            self._relay = None
+        with self._lock:
+            if self._relay is not None:
+                self._relay.close()
+                self._relay = None
         for network in self._networks.values():
             os.close(network)
         self._networks.clear()
@@ -396,7 +407,3 @@ class KernelNetwork:
     def _pair(self, link: Link) -> Pair:
         addresses = {**self.addresses, CLIENTS: HUB}
         return addresses[link[0]], addresses[link[1]]
-
-    async def _tell(self, script: str) -> None:
-        load_rules = functools.partial(run, "nft", "-f", "-", script=script)
-        await asyncio.get_running_loop().run_in_executor(self._teller, load_rules)

@@ -5,40 +5,36 @@ It is used for dkv and for Maelstrom programs.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
-from dkv_harness.system import CLIENTS, Link, Network, Shape
-
-
-class Shaper(Protocol):
-    """The part of a ``system.Network`` that shapes links, that is, adds delay, loss and the like to them."""
-
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None: ...
-
-    async def heal(self) -> None: ...
+from dkv_harness.cluster.fault_ports import Unreached
+from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.operator import LinkInjector
+from dkv_harness.system import CLIENTS, Link
 
 
 class SplitNetwork:
-    """A ``system.Network`` made of two.
+    """A ``LinkInjector`` made of two.
 
-    ``cutter`` cuts all links, and shapes those between clients and nodes. ``shaper`` shapes the links between nodes.
+    ``cutter`` cuts all links, and shapes those between clients and nodes. ``shape`` shapes the links between nodes.
     """
 
-    def __init__(self, cutter: Network, shaper: Shaper) -> None:
-        self.cutter, self.shaper = cutter, shaper
+    def __init__(self, cutter: LinkInjector, shape: Callable[[Broken], object]) -> None:
+        self._cutter, self._shape, self._current = cutter, shape, Broken()
         self.name = cutter.name
 
-    async def cut(self, links: Sequence[Link]) -> None:
-        await self.cutter.cut(links)
+    def current(self) -> Broken:
+        return self._current
 
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        await self.cutter.shape({link: shape for link, shape in shapes.items() if CLIENTS in link})
-        await self.shaper.shape({link: shape for link, shape in shapes.items() if CLIENTS not in link})
+    def set_links(self, wanted: Broken) -> list[str]:
+        """The nodes are not told if only the cuts change, because a paused node would hold that up."""
+        former, self._current, shapes = self._current, wanted, wanted.shapes.items()
+        self._cutter.set_links(Broken(wanted.cuts, {link: shape for link, shape in shapes if CLIENTS in link}))
+        if wanted.shapes != former.shapes or wanted.cuts == former.cuts:
+            with suppress(Unreached):
+                self._shape(Broken(shapes={link: shape for link, shape in shapes if CLIENTS not in link}))
+        return []
 
-    async def heal(self) -> None:
-        await asyncio.gather(self.cutter.heal(), self.shaper.heal())
-
-    async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        return await self.cutter.passes(links)
+    def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
+        return self._cutter.passes(links)

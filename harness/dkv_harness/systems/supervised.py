@@ -13,19 +13,24 @@ import random
 import signal
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.control import ANSWER_S, ask
+from dkv_harness.cluster.fault_ports import Unreached
+from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.observe import cpu_share, is_paused
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.roster import Place, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.disk.mounts import LOG, Mount
-from dkv_harness.disk.operations import Faults, Loss
+from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.system import Link, Shape
 from dkv_harness.systems import crashes
 from dkv_harness.systems.crashes import Armed, Exits, Sign
 
@@ -35,6 +40,24 @@ LOG_BYTES_MAX = 256 << 20
 """How much of a node's log is searched for crashes. A run of an hour writes some megabytes."""
 
 
+class OperatedNetwork:
+    """The ``system.Network`` whose changes an operator carries out."""
+
+    def __init__(self, operator: Operator) -> None:
+        self._operator, self.name = operator, operator.links.name
+        self._thread = ThreadPoolExecutor(1, "links")  # One, so that no change overtakes one that was cancelled.
+
+    async def set_links(
+        self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]
+    ) -> None:
+        change = partial(self._operator.set_links, verb, names) if verb else self._operator.links.set_links
+        with suppress(Unreached):  # Other faults have stopped all nodes, which are told again when they start.
+            await asyncio.wrap_future(self._thread.submit(change, Broken(cuts, shapes)))
+
+    async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
+        return await asyncio.to_thread(self._operator.links.passes, links)
+
+
 class Supervised:
     """Controls the processes of a cluster in ``run_dir``, which must be new, and finds their crashes.
 
@@ -42,11 +65,15 @@ class Supervised:
     node's data directory is on the testbed's FUSE file system, which can simulate disk faults (``dkv_harness.disk``).
     """
 
+    disk_exits: Mapping[str, str] = dict.fromkeys(("io_error", "full"), crashes.DISK_ERRORS)
+    """The disk faults that may make a node exit, each with what ``arm`` is told."""
+
     def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
         self.run_dir, self.fuse = run_dir, fuse
         self.operator = Operator(run_dir)
         self.writeback_s = math.inf
         self._mounts: dict[str, Mount] = {}
+        self.operator.disks = self._mounts
         self._sign, self._exits = sign, exits
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
@@ -95,6 +122,13 @@ class Supervised:
         """Let these nodes run for only the fraction ``share`` of the time. A share of 1 ends the throttling."""
         await asyncio.to_thread(self.operator.throttle, names, share)
 
+    async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
+        """Give a node's disk exactly these faults. The node is armed first, so that an exit they cause is no crash."""
+        for key, by in self.disk_exits.items():
+            if faults.get(key):
+                self.arm(name, by)
+        await asyncio.to_thread(self.operator.set_disks, [name], faults, by_hook=by_hook)
+
     async def write_off(self, names: Sequence[str]) -> None:
         """Treat these nodes as lost for good: they no longer count as members, even if they are started again."""
         self._written_off.update(names)
@@ -131,39 +165,20 @@ class Supervised:
 
     # ---- faults.world.Disks
 
-    async def set_disk(self, name: str, faults: Faults) -> None:
-        if faults.io_error or faults.full:
-            self._expect_disk_errors(name, faults)
-        await asyncio.to_thread(self._mounts[name].set_faults, faults)
-
     async def disk_effects(self, name: str) -> int:
         return await asyncio.to_thread(self._mounts[name].effects)
 
     async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
-        """Simulate a power loss of these nodes, and return what each one's disk lost.
-
-        A process that is blocked in a flush cannot die. So the order is: send SIGKILL, cut the disk's power, which
-        fails the flush, and only then wait for the process to end. The killed process never sees that failure.
-        """
-        cuts = [(self._mounts[name].cut_power, tearing.getrandbits(64) if tearing else None) for name in names]
+        seeds = {name: tearing.getrandbits(64) if tearing else None for name in names}
         async with self._on_files:
-            await asyncio.to_thread(self.operator.signal, names, signal.SIGKILL, wait=False)
-            losses = await asyncio.gather(*(asyncio.to_thread(cut, seed, self.writeback_s) for cut, seed in cuts))
-            await self.kill(names)
-            for name in names:
-                await self.set_disk(name, Faults())
-        return dict(zip(names, losses, strict=True))
+            return await asyncio.to_thread(self.operator.cut_power, seeds, self.writeback_s)
 
     async def flush_disks(self) -> None:
         for name in [*self._mounts]:
             await self._flush_disk(name)
 
     async def heal_disks(self) -> None:
-        for name in [*self._mounts]:
-            await self.set_disk(name, Faults())
-
-    def _expect_disk_errors(self, name: str, faults: Faults) -> None:
-        self.arm(name, crashes.DISK_ERRORS)
+        await asyncio.to_thread(self.operator.set_disks, [*self._mounts], {})
 
     def _on_disk(self, number: int, place: Place) -> Place:
         """Return ``place``, plus the command prefix for the node's FUSE disk if ``fuse`` is set. Raises Refused."""
@@ -240,10 +255,11 @@ class Supervised:
         return await asyncio.to_thread(ask, self.run_dir, verb, timeout_s, **arguments)
 
     def _end(self, supervisor: subprocess.Popen[bytes] | None) -> None:
-        mounts, self._mounts = [*self._mounts.values()], {}
+        mounts = [*self._mounts.values()]
+        self._mounts.clear()
         for mount in mounts:
             with suppress(HarnessError):
-                mount.set_faults(Faults())
+                mount.set_faults({})
         if supervisor is not None:
             with suppress(HarnessError):  # The supervisor is gone or stuck; ``give_up`` handles both.
                 ask(self.run_dir, "down", END_GRACE_S + ANSWER_S, grace_s=END_GRACE_S)

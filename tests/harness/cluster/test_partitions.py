@@ -63,9 +63,9 @@ def test_partition_isolate_slow_and_heal(harness: Harness) -> None:
 @pytest.mark.slow
 def test_without_fault_ports_nothing_is_broken(harness: Harness) -> None:
     harness.up("2", "--no-fault-port")
-    done = harness.run("isolate", "n1")
-    assert done.code == 1
-    assert "started without a fault port" in done.err
+    for done in (harness.run("isolate", "n1"), harness.run("heal")):
+        assert done.code == 1
+        assert "started without a fault port" in done.err
     assert harness.status()["links"] == {"cut": [], "shaped": []}
 
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import asdict
 from pathlib import Path
 
 import psutil
@@ -69,7 +70,7 @@ CONTENTS = "print(sorted((name, open(name).read()) for name in os.listdir()))"
 def test_each_way_to_flush_counts_and_nothing_else(mount: Mount, tmp_path: Path) -> None:
     assert run(mount, tmp_path, WAYS) == "oneone\n"
     mount.cut_power()
-    mount.set_faults(Faults())
+    mount.set_faults({})
     left = [("appended", "one"), ("by O_DSYNC", "one"), ("mapped", "one"), ("mapped and flushed", "two")]
     assert run(mount, tmp_path, CONTENTS) == f"{left}\n"
 
@@ -107,7 +108,7 @@ def test_without_a_fault_it_is_like_a_real_folder(mount: Mount, tmp_path: Path) 
 
 @pytest.mark.parametrize(("faults", "told"), [(Faults(full=True), "No space"), (Faults(io_error=True), "Input/output")])
 def test_a_program_meets_the_error(mount: Mount, tmp_path: Path, faults: Faults, told: str) -> None:
-    mount.set_faults(faults)
+    mount.set_faults(asdict(faults))
     assert told in run(mount, tmp_path, "open('x', 'w')")
     assert mount.effects() == 1
 

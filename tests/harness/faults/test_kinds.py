@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-from collections.abc import Mapping
 from functools import partial
 
 import pytest
@@ -16,7 +15,7 @@ from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection
 from dkv_harness.faults.schedules import lone_witness, overtaken, thin_majority
 from dkv_harness.faults.schedules.figure_eight import WRITES
 from dkv_harness.faults.world import View, World, resolve
-from dkv_harness.system import Ability, Link, Shape
+from dkv_harness.system import Ability
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -247,8 +246,8 @@ def test_a_lone_witness_led_before_the_one_that_dies(count: int) -> None:
 
 def test_links_are_slow_while_a_member_is_taken_out_slowly() -> None:
     class Watched(FakeSystem):
-        async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-            await super().shape(shapes)
+        async def set_links(self, verb, names, cuts, shapes) -> None:
+            await super().set_links(verb, names, cuts, shapes)
             delays.append((len(self.nodes), min((shape.delay_s for shape in shapes.values()), default=0.0)))
 
     delays = list[tuple[int, float]]()

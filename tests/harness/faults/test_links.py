@@ -19,14 +19,8 @@ class Heard:
         self.cuts: list[Link] = []
         self.shapes: dict[Link, Shape] = {}
 
-    async def cut(self, links: Sequence[Link]) -> None:
-        self.cuts = list(links)
-
-    async def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        self.shapes = dict(shapes)
-
-    async def heal(self) -> None:
-        self.cuts, self.shapes = [], {}
+    async def set_links(self, verb, names, cuts, shapes) -> None:
+        self.cuts, self.shapes = sorted(cuts), dict(shapes)
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         return {link: link not in self.cuts for link in links}

@@ -20,10 +20,10 @@ class Remembering(FakeSystem):
         super().__init__(count, seed)
         self.shaped: list[dict[Link, Shape]] = []
 
-    async def shape(self, shapes: dict[Link, Shape]) -> None:  # type: ignore[override]
-        if [dict(shapes)] != self.shaped[-1:]:  # else somebody who came back was told again
+    async def set_links(self, verb, names, cuts, shapes) -> None:
+        if shapes != self.shapes:  # else cuts have changed, or somebody who came back was told again
             self.shaped.append(dict(shapes))
-        await super().shape(shapes)
+        await super().set_links(verb, names, cuts, shapes)
 
     def states(self, link: Link, say: MessageKind) -> list[Shape]:
         """What the link did to such messages, one state after the other."""

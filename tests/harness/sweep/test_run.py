@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -35,9 +35,9 @@ class Sleeper(FakeSystem):
 class Hasty(FakeSystem):
     """A node ends by itself, just before it is told of a fault."""
 
-    async def cut(self, links: Collection[tuple[str, str]]) -> None:
-        await super().cut(list(links))
-        if links and not self.wrong:
+    async def set_links(self, verb, names, cuts, shapes) -> None:
+        await super().set_links(verb, names, cuts, shapes)
+        if cuts and not self.wrong:
             self.wrong.append("n1 ended with exit code 70 by itself")
             raise Refused("n1 has no process")
 

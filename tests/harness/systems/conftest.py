@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterator
 
 import pytest
-from dkv_harness.systems.fault_port import FaultPorts
+from dkv_harness.cluster.fault_ports import FaultPorts
 
 from tests.harness.fake_fault_port import FakeFaultPort
 
@@ -29,4 +30,5 @@ def fakes() -> Iterator[dict[str, FakeFaultPort]]:
 @pytest.fixture
 def ports(fakes: dict[str, FakeFaultPort]) -> FaultPorts:
     """Their clients; a node that is not among them has no fault port."""
-    return FaultPorts(lambda name: fakes[name].address if name in fakes else "")
+    facts = [{"name": name, "fault": fake.address, "running": True, "pid": os.getpid()} for name, fake in fakes.items()]
+    return FaultPorts(lambda: facts)

@@ -10,6 +10,7 @@ import time
 from typing import Any
 
 from dkv_harness.cluster import ports
+from dkv_harness.cluster.links import Broken
 from dkv_harness.system import CLIENTS, Shape
 from dkv_harness.systems import network_kernel, relay
 from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside
@@ -52,17 +53,19 @@ async def between_client_and_node(network: KernelNetwork, port: int) -> list[Any
     ):
         client.setblocking(False)
         node.setblocking(False)
-        await network.shape({("n1", CLIENTS): Shape(loss=1.0)})
+        network.set_links(Broken(network.current().cuts, {("n1", CLIENTS): Shape(loss=1.0)}))
         client.send(b"write")
         node.send(b"done")
         heard: list[Any] = [await hears(node, HEALED_S), await hears(client, SILENCE_S)]
-        await network.shape(dict.fromkeys([("n1", CLIENTS), (CLIENTS, "n1")], Shape(delay_s=DELAY_S)))
+        network.set_links(
+            Broken(network.current().cuts, dict.fromkeys([("n1", CLIENTS), (CLIENTS, "n1")], Shape(delay_s=DELAY_S)))
+        )
         heard += [await hears(client, HEALED_S)] if "silence" in heard else []
         for sender, receiver in ((client, node), (node, client)) if "silence" in heard else ():
             sent_s = time.monotonic()
             sender.send(b"late")
             heard += [await hears(receiver, HEALED_S), time.monotonic() - sent_s >= DELAY_S]
-        await network.shape({})
+        network.set_links(Broken(network.current().cuts, {}))
         return heard
 
 
@@ -78,31 +81,31 @@ async def trial() -> dict[str, Any]:
     def silent(passes: Any) -> list[str]:
         return [f"{a}>{b}" for a, b in links if not passes[a, b]]
 
-    seen["before"] = silent(await network.passes(links))
-    await network.cut([("n1", "n2")])
-    seen["one way"] = silent(await network.passes(links))
+    seen["before"] = silent(network.passes(links))
+    network.set_links(Broken(frozenset([("n1", "n2")])))
+    seen["one way"] = silent(network.passes(links))
     before = await network.dropped(links)
     n1.send(b"lost")
     seen["n2 hears"] = await hears(n2, SILENCE_S)
     seen["dropped"] = [f"{a}>{b}" for (a, b), count in (await network.dropped(links)).items() if count > before[a, b]]
     n2.send(b"heard")
     seen["n1 hears"] = await hears(n1, HEALED_S)
-    await network.cut([("n1", "n3"), ("n3", "n1")])
-    seen["other pair"] = silent(await network.passes(links))
+    network.set_links(Broken(frozenset([("n1", "n3"), ("n3", "n1")])))
+    seen["other pair"] = silent(network.passes(links))
     seen["n2 hears at last"] = await hears(n2, HEALED_S)
     if relay.available() is None:
-        await network.shape({("n2", "n3"): Shape(loss=1.0)})
-        seen["lossy"] = silent(await network.passes(links))
-        await network.shape({("n1", "n2"): Shape(delay_s=DELAY_S)})
+        network.set_links(Broken(network.current().cuts, {("n2", "n3"): Shape(loss=1.0)}))
+        seen["lossy"] = silent(network.passes(links))
+        network.set_links(Broken(network.current().cuts, {("n1", "n2"): Shape(delay_s=DELAY_S)}))
         sent_s = time.monotonic()
         n1.send(b"late")
         seen["delayed"] = [await hears(n2, HEALED_S), time.monotonic() - sent_s >= DELAY_S]
         seen["effects"] = [f"{a}>{b}" for a, b in links if network.effects((a, b))]
         seen["client"] = await between_client_and_node(network, ports.LOW.rest + 1)
         seen["fault port"] = await between_client_and_node(network, ports.LOW.fault + 1)
-        await network.shape({("n2", "n3"): Shape(loss=1.0)})
+        network.set_links(Broken(network.current().cuts, {("n2", "n3"): Shape(loss=1.0)}))
     await network.heal()
-    seen["healed"] = silent(await network.passes(links))
+    seen["healed"] = silent(network.passes(links))
     counts = [await network.reset("n1", of_clients=of_clients) for of_clients in (True, False)]
     try:
         await hears(n2, HEALED_S if counts[1] else 0.0)

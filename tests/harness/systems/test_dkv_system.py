@@ -108,11 +108,11 @@ async def _cuts(system: DkvSystem) -> None:
     assert Ability.CUT in system.abilities
     leader = agreed(await until(system, lambda samples: agreed(samples) != ""))
     cut = sorted(links.around([leader], system.nodes))
-    await system.network.cut(cut)
+    await system.network.set_links("cut", (), frozenset(cut), {})
     assert set((await system.network.passes(cut)).values()) == {False}
     others = [name for name in system.nodes if name != leader]
     await until(system, lambda samples: any(samples[name].role == "leader" for name in others))
-    await system.network.heal()
+    await system.network.set_links("heal", (), frozenset(), {})
     assert set((await system.network.passes(cut)).values()) == {True}
     await until(system, lambda samples: len({sample.leader for sample in samples.values()} - {""}) == 1)
 

@@ -2,89 +2,132 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
+
 import pytest
+from dkv_harness.cluster import acts
+from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import Refused
-from dkv_harness.system import Shape
-from dkv_harness.systems.dkv import HookNetwork
-from dkv_harness.systems.fault_port import FaultPorts
+from dkv_harness.faults.links import Links
+from dkv_harness.system import CLIENTS, Shape
+from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.systems.dkv_hooks import DkvHooks
+from dkv_harness.systems.split_network import SplitNetwork
 
-from tests.harness.fake_fault_port import FakeFaultPort, fresh
+from tests.harness.fake_fault_port import fresh
 
-Fakes = dict[str, FakeFaultPort]
 WHOLE = {(a, b): True for a in ("n1", "n2", "n3") for b in ("n1", "n2", "n3") if a != b}
+CUT, SLOW = frozenset({("n1", "n2")}), {("n2", "n3"): Shape(delay_s=0.1)}
+
+
+@pytest.fixture
+def system(tmp_path, ports):
+    made = DkvSystem(RunDir(tmp_path), 3)
+    made.operator.ports = made.operator.links = ports
+    made.ports = DkvHooks(ports, made.arm)
+    return made
 
 
 @pytest.mark.asyncio
-async def test_each_seam_is_told_in_its_own_words(fakes: Fakes, ports: FaultPorts) -> None:
-    await ports.clock("n1", {"wall": {"jump_s": 60}})
-    await ports.disk("n1", {"volatile": True})
-    await ports.points("n1", {"fsync": 3})
-    await ports.links("n1", {"n2": {"send": {"cut": True}}})
+async def test_each_seam_is_told_in_its_own_words(fakes, system):
+    await system.ports.clock("n1", {"wall": {"jump_s": 60}})
+    await system.set_disk("n1", {"volatile": True})
+    await system.ports.points("n1", {"fsync": 3})
+    await Links(system.network).cut(1, CUT)
     assert fakes["n1"].requests == [
         ("/faults/clock", {"wall": {"jump_s": 60}}),
         ("/faults/disk", {"volatile": True}),
         ("/faults/points", {"fsync": {"kill_at": 3}}),
         ("/faults/links", {"n2": {"send": {"cut": True}}}),
     ]
-    assert (await ports.state("n1"))["disk"] == {"volatile": True}
-    await ports.heal("n1")
-    assert fakes["n1"].told == fresh()
+    assert [(act.verb, *act.nodes) for act in acts.read(system.run_dir, 0)] == [
+        ("volatile-disk", "n1"),
+        ("cut", "n1", "n2"),
+    ]
+    assert (await system.ports.state("n1"))["disk"] == {"volatile": True}
+    await system.ports.heal("n1")
+    assert fakes["n1"].told == fresh() != fakes["n2"].told
 
 
 @pytest.mark.asyncio
-async def test_what_may_end_a_node_is_noted_first(fakes: Fakes) -> None:
-    armed: list[tuple[str, str]] = []
-    ports = FaultPorts(lambda name: fakes[name].address, arm=lambda name, by: armed.append((name, by)))
-    await ports.points("n1", {"fsync": 1})
-    await ports.points("n1", {})
-    await ports.disk("n2", {"io_error": True})
-    await ports.disk("n2", {"fsync_delay_s": 0.1})
-    await ports.disk("n3", {})
-    assert armed == [("n1", "points"), ("n2", "disk")]
+async def test_what_may_end_a_node_is_noted_even_if_it_does_not_answer(fakes, system):
+    await system.ports.points("n1", {"fsync": 1})
+    await system.ports.points("n1", {})
+    await system.set_disk("n2", {"io_error": True})
+    await system.set_disk("n2", {"fsync_delay_s": 0.1})
+    fakes["n3"].refusal = "I am exiting"
+    with pytest.raises(Refused):
+        await system.set_disk("n3", {"full": True})
+    assert [(each.node, each.by) for each in system._armed] == [("n1", "points"), ("n2", "disk"), ("n3", "full")]
 
 
-@pytest.mark.asyncio
-async def test_what_can_go_wrong_is_said(fakes: Fakes, ports: FaultPorts) -> None:
-    with pytest.raises(Refused, match="n9 has no fault port"):
-        await ports.state("n9")
+def test_what_can_go_wrong_is_said(fakes, ports):
+    with pytest.raises(Refused, match=r"no node is running .of n9"):
+        ports.state("n9")
     fakes["n2"].refusal = "no such point"
-    with pytest.raises(Refused, match=r"n2 refused PUT /faults/points.*no such point"):
-        await ports.points("n2", {"lunch": 1})
+    with pytest.raises(Refused, match=r"n2 did not accept.*no such point"):
+        ports.put("points", {"n2": {"lunch": 1}})
     fakes["n3"].shutdown()
     fakes["n3"].server_close()
-    with pytest.raises(Refused, match="n3 does not answer at its fault port"):
-        await ports.state("n3")
+    with pytest.raises(Refused, match=r"n3 .* no answer at its fault port"):
+        ports.state("n3")
+    assert [warning.split()[1] for warning in ports.set_links(Broken())] == ["n2", "n3"]
 
 
-@pytest.mark.asyncio
-async def test_a_cut_is_known_at_both_ends_and_taken_back(fakes: Fakes, ports: FaultPorts) -> None:
-    network = HookNetwork(ports, lambda: tuple(fakes))
-    await network.cut([("n1", "n2")])
-    await network.shape({("n2", "n3"): Shape(delay_s=0.1)})
+def test_a_cut_is_known_at_both_ends_and_taken_back(fakes, ports):
+    ports.set_links(Broken(CUT, SLOW))
     assert [fake.told["links"] for fake in fakes.values()] == [
         {"n2": {"send": {"cut": True}}},
         {"n1": {"receive": {"cut": True}}, "n3": {"send": {"delay_s": 0.1}}},
         {},
     ]
-    assert await network.passes(list(WHOLE)) == {**WHOLE, ("n1", "n2"): False}
-    await network.heal()
+    assert ports.passes([*WHOLE, ("n8", "n9")]) == {**WHOLE, ("n1", "n2"): False, ("n8", "n9"): None}
+    ports.set_links(Broken())
     assert [fake.told["links"] for fake in fakes.values()] == [{}, {}, {}]
-    assert await network.passes(list(WHOLE)) == WHOLE
+    assert ports.passes(list(WHOLE)) == WHOLE
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_does_not_run_is_passed_over_and_told_again(fakes: Fakes, ports: FaultPorts) -> None:
-    network = HookNetwork(ports, lambda: tuple(fakes))
-    fakes["n1"].refusal = "I am not up yet"
-    await network.cut([("n1", "n2")])
+async def test_a_node_that_does_not_run_is_passed_over_and_told_again(fakes, system):
+    links = Links(system.network)
+    for fake in fakes.values():
+        fake.refusal = "I am not up yet"
+    await links.cut(1, CUT)
+    fakes["n2"].refusal = ""
+    await links.tell_again()
     assert fakes["n1"].told["links"] == {}
-    assert await network.passes([("n1", "n2")]) == {("n1", "n2"): False}  # the other end knows
+    assert await system.network.passes([*CUT]) == {("n1", "n2"): False}  # the other end knows
     fakes["n1"].refusal = ""
-    await network.cut([("n1", "n2")])
+    await links.tell_again()
     assert fakes["n1"].told["links"] == {"n2": {"send": {"cut": True}}}
 
 
 @pytest.mark.asyncio
-async def test_nobody_knows_of_a_link_between_two_that_are_silent(ports: FaultPorts) -> None:
-    network = HookNetwork(ports, lambda: ("n8", "n9"))
-    assert await network.passes([("n8", "n9")]) == {("n8", "n9"): None}
+async def test_a_heal_waits_for_a_cut_that_was_cancelled(ports, system):
+    links, has_begun, may_go_on = Links(system.network), threading.Event(), threading.Event()
+
+    def held(name, call):
+        if name == "n1" and not has_begun.is_set():
+            has_begun.set()
+            may_go_on.wait(60)
+        return call()
+
+    ports.within = held
+    cutting = asyncio.create_task(links.cut(1, CUT))
+    await asyncio.to_thread(has_begun.wait, 60)
+    cutting.cancel()
+    healing = asyncio.create_task(links.heal())
+    early, _ = await asyncio.wait([healing], timeout=0.2)
+    may_go_on.set()
+    await healing
+    assert (early, ports.current()) == (set(), Broken())
+
+
+def test_a_split_network_tells_the_nodes_their_shapes_unless_only_cuts_change(ports):
+    told, to_clients = [], {("n1", CLIENTS): Shape(loss=0.5)}
+    network = SplitNetwork(ports, told.append)
+    for cuts, count in [(frozenset(), 1), (CUT, 1), (CUT, 2)]:
+        network.set_links(Broken(cuts, SLOW | to_clients))
+        assert (told, ports.current()) == ([Broken(shapes=SLOW)] * count, Broken(cuts, to_clients))

@@ -24,12 +24,12 @@ def carried(home: Path, shape: Shape, gap_s: float) -> tuple[list[int], int]:
     links, carrier, arrived = CarriedLinks(lambda: nodes), Carrier(home / "n1", random.Random(1)), list[bytes]()
 
     async def body() -> None:
-        await links.shape({("n1", "n2"): shape})
+        links.shape({("n1", "n2"): shape})
         for number in range(COUNT):
             carrier.carry(nodes[1].peer_address, b"%d" % number, arrived.append)
             await asyncio.sleep(gap_s)
         await asyncio.sleep(1)
-        await links.heal()
+        links.shape({})
         carrier.carry(nodes[1].peer_address, b"healed", arrived.append)
 
     run(body())

@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from dkv_harness.cluster.fault_ports import FaultPorts
+from dkv_harness.cluster.links import Broken
 from dkv_harness.errors import Refused
 from dkv_harness.systems import network_kernel, relay
-from dkv_harness.systems.dkv import HookNetwork
-from dkv_harness.systems.fault_port import FaultPorts
 from dkv_harness.systems.network_kernel import KernelNetwork
 
 from dkv.runtime import linux
@@ -66,9 +66,8 @@ async def test_cuts_of_real_connections_or_the_substitute(
         return
     with capsys.disabled():
         print(f"\nWARNING: the kernel's network was NOT tested: {reason}. Its substitute, the nodes' own hook, was.")
-    network = HookNetwork(ports, lambda: tuple(fakes))
-    await network.cut([("n1", "n2")])
-    assert await network.passes([("n1", "n2"), ("n2", "n1")]) == {("n1", "n2"): False, ("n2", "n1"): True}
+    ports.set_links(Broken(frozenset([("n1", "n2")])))
+    assert ports.passes([("n1", "n2"), ("n2", "n1")]) == {("n1", "n2"): False, ("n2", "n1"): True}
 
 
 def test_outside_of_a_namespace_nothing_is_touched() -> None:

@@ -12,7 +12,7 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -159,9 +159,9 @@ class EventRounds:
             adapter = lineup.adapter_of(name, self.programs)
             target = adapted_target(AdaptedSystem(name, adapter, run_dir, NODES, **means), kernel)
             return target, {"version": adapter.version(), "durability": adapter.durability}
-        target = dkv_target(DkvSystem(run_dir, NODES, node_command=build.command, **means))
-        configuration = {"version": build.version, "durability": DkvNodes.durability}
-        return replace(target, network=kernel or target.network), configuration
+        system = DkvSystem(run_dir, NODES, node_command=build.command, **means)
+        system.operator.links = kernel or system.operator.ports  # The kernel delays dkv's packets as it does others'.
+        return dkv_target(system), {"version": build.version, "durability": DkvNodes.durability}
 
     def _build(self, name: str) -> Build | None:
         if name in SYSTEM_OF.values():
