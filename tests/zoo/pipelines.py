@@ -12,7 +12,8 @@ from dkv.store.group import GroupStore, LogRead
 from tests.zoo.mutant import Mutant, edit, put, wrap
 
 FAULTS = "none"
-"""The clients' own races show these. A set overtakes another visibly only where a link is slower than the rest."""
+"""The clients' own races show these. A set overtakes another visibly only if its group commits sooner. A slow disk
+under the only replica does that and leaves reads quick. A slow link also delays the read that would show it."""
 
 
 def _from_the_state(self, key, level, ticket, deadline):
@@ -70,10 +71,10 @@ PIPELINES = (
                 ("group, way is not ALONE", "group, True"),
             ),
         ),
-        nodes=5,
         groups=6,
-        replicas=3,
-        faults="delay",
+        replicas=1,
+        faults="slow-disk",
+        time_s_max=20.0,
         workload="pipeline",
     ),
 )
