@@ -17,8 +17,6 @@ SEEDS = {
 }
 """Seed → workload and families of faults. No plan here has a change of members that holds every node: on a slow
 machine it would outlast the other faults, and the verdict would be unknown."""
-SECURED = 138
-"""This one runs with TLS and tokens, which the nodes that it adds need too."""
 
 
 def test_each_increment_counts_once_through_kills_and_moves(tmp_path: Path) -> None:
@@ -32,10 +30,19 @@ def test_each_increment_counts_once_through_kills_and_moves(tmp_path: Path) -> N
 def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: Path) -> None:
     workload, faults = SEEDS[seed]
     options = ("--nodes", "5", "--time", "20", "--rate", "150", "--seed", str(seed))
-    security = ("--tls", "--tokens") if seed == SECURED else ()
-    code, told = chaos(tmp_path / "run", *options, *security, "--workload", workload, "--faults", faults)
+    code, told = chaos(tmp_path / "run", *options, "--workload", workload, "--faults", faults)
     print(f"network: {told['statistics']['network']}, faults: {told['statistics']['faults']}")
     assert (code, told["validity"]) == (0, "valid"), told["sentence"]
     assert sum(told["statistics"]["faults"].values()) >= 3
     assert told["statistics"]["ok"] >= 100
-    assert ("certificates renewed" in [check["name"] for check in told["checks"]]) == bool(security)
+    assert "certificates renewed" not in [check["name"] for check in told["checks"]]
+
+
+def test_tls_and_tokens_hold_through_faults_and_for_a_node_that_joins(tmp_path: Path) -> None:
+    """Each client shakes hands with each node anew after a timeout. With five nodes and ten clients, a starved testbed
+    does nothing else. So there are few of both, and this seed's clients wait 2.4 s."""
+    options = ("--nodes", "3", "--clients", "3", "--time", "20", "--rate", "50", "--seed", "63", "--tls", "--tokens")
+    code, told = chaos(tmp_path / "run", *options, "--faults", "kill-leader,isolate-leader,add")
+    assert (code, told["validity"]) == (0, "valid"), told["sentence"]
+    assert {"add", "isolate-leader"} <= told["statistics"]["faults"].keys()
+    assert "certificates renewed" in [check["name"] for check in told["checks"]]
