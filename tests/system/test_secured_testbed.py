@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import os
+import random
 import shlex
 import signal
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from dkv_harness.cluster import security
+from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.exchange import Credentials, KeptConnections, exchange
 from dkv_harness.cluster.rundir import RunDir
 
@@ -61,6 +64,14 @@ def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
     assert "follower" in harness.run("top", "--once").out
     assert [harness.run(*verb.split()).code for verb in ("leave n1", "down", "clean")] == [0, 0, 0]
     assert not harness.directory.exists()
+
+
+def test_a_wait_does_not_shake_hands_for_each_poll(harness: Harness) -> None:
+    assert harness.run("up", "1", "-d", "--tls").code == 0
+    cluster, left = Cluster(RunDir(harness.directory), random.Random(), lambda _: None), iter(range(10, -1, -1))
+    with mock.patch.object(Credentials, "connection", autospec=True, side_effect=Credentials.connection) as connect:
+        cluster.wait(lambda survey: survey.leader and not next(left), 60, "ten polls")
+    assert 1 <= connect.call_count < 10
 
 
 def test_a_forwarded_write_gets_through_a_frozen_leader_and_counts_once(harness: Harness) -> None:

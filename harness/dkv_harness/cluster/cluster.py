@@ -14,11 +14,12 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 
 from dkv.slots import HOME
 from dkv_harness.cluster import flood, observe, security
 from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.exchange import Credentials, get_all
+from dkv_harness.cluster.exchange import Credentials, KeptConnections, get_all
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
 from dkv_harness.cluster.roster import HERE, Places
 from dkv_harness.cluster.rundir import RunDir
@@ -64,9 +65,9 @@ class Cluster:
         """The CA certificate and the root token with which to call the nodes, if they require them."""
         return security.credentials(self.run_dir)
 
-    def survey(self, *, detailed: bool = False) -> Survey:
+    def survey(self, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
         """Return the present state of all nodes. ``detailed`` adds gossip states, memory and CPU use."""
-        return observe.survey(self.run_dir, detailed=detailed)
+        return observe.survey(self.run_dir, detailed=detailed, kept=kept)
 
     def survey_for(self, *selectors: str) -> Survey:
         """Return a survey by which these selectors can be resolved.
@@ -78,10 +79,11 @@ class Cluster:
         groups = [group for selector in selectors for group in groups_named(selector)]
         if any(asks_who_leads(selector, survey.names) for selector in selectors):
             groups.append(HOME)
-        while any(electing(survey.groups.get(group, survey)) for group in groups) and not deadline.is_over:
-            self.say("there is no leader just now: waiting for the election")
-            time.sleep(POLL_S)
-            survey = self.survey()
+        with closing(KeptConnections()) as kept:
+            while any(electing(survey.groups.get(group, survey)) for group in groups) and not deadline.is_over:
+                self.say("there is no leader just now: waiting for the election")
+                time.sleep(POLL_S)
+                survey = self.survey(kept=kept)
         return survey
 
     def choose(self, selector: str, able: Callable[[Member], bool], survey: Survey) -> list[Member]:
@@ -184,15 +186,16 @@ class Cluster:
         in the timeout's message.
         """
         deadline, names = AwakeDeadline(timeout_s), list(watched)
-        while True:
-            survey = self.survey()
-            if condition(survey):
-                return survey
-            self.raise_if_dead(survey, names)
-            if deadline.is_over:
-                raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. `dkv-harness status` tells more")
-            if self.cancelled.wait(POLL_S):
-                raise Undecided(f"the test ended while it waited for {what}")
+        with closing(KeptConnections()) as kept:
+            while True:
+                survey = self.survey(kept=kept)
+                if condition(survey):
+                    return survey
+                self.raise_if_dead(survey, names)
+                if deadline.is_over:
+                    raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. `dkv-harness status` tells more")
+                if self.cancelled.wait(POLL_S):
+                    raise Undecided(f"the test ended while it waited for {what}")
 
     def raise_if_dead(self, survey: Survey, names: Iterable[str]) -> None:
         """Raise NodeDied, with the end of the node's log, for the first of ``names`` whose process has ended."""

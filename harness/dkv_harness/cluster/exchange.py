@@ -167,10 +167,13 @@ def exchange(
 
 
 def get_all(
-    requests: Iterable[tuple[str, str]], timeout_s: float, credentials: Credentials = ANONYMOUS
+    requests: Iterable[tuple[str, str]],
+    timeout_s: float,
+    credentials: Credentials = ANONYMOUS,
+    kept: KeptConnections | None = None,
 ) -> list[Reply | None]:
     """GET each (address, path) in parallel, so that a paused node holds up no other. None stands for no reply."""
-    return exchange_all(((address, "GET", path, None) for address, path in requests), timeout_s, credentials)
+    return exchange_all(((address, "GET", path, None) for address, path in requests), timeout_s, credentials, kept)
 
 
 def exchange_all(

@@ -12,7 +12,7 @@ from typing import Any
 
 from dkv_harness.cluster import security, shards
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Credentials, body_of, get_all
+from dkv_harness.cluster.exchange import Credentials, KeptConnections, body_of, get_all
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import NodeStatus, status_of
 from dkv_harness.cluster.survey import (
@@ -32,16 +32,18 @@ CPU_SAMPLE_S = 0.1
 """The time over which a node's processor use is measured."""
 
 
-def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
+def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
     """Query the supervisor and every node once, and return the result.
 
-    ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer.
+    ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer. A caller that polls passes
+    ``kept``, which is used with TLS: a handshake with each node for each poll would take most of a core.
     """
     facts = ask(run_dir, "state")["nodes"]
     running = [node for node in facts if state_of(node) is State.RUNNING]
     paths = ("/status", "/nodes") if detailed else ("/status",)
     credentials = security.credentials(run_dir)
-    replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials)
+    kept = kept if credentials.ca else None
+    replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials, kept)
     statuses = {node["name"]: status_of(reply, pid=node["pid"]) for node, reply in zip(running, replies, strict=False)}
     views = zip(running, replies[len(running) :], strict=False)
     bodies = {node["name"]: body_of(reply) for node, reply in views if statuses[node["name"]]}
@@ -52,7 +54,7 @@ def survey(run_dir: RunDir, *, detailed: bool = False) -> Survey:
     )
     found = Survey(tuple(replace(member, scheme=credentials.scheme) for member in members), strangers=seen.strangers)
     autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
-    return replace(found, autopilot=autopilot, table=_table(found, credentials))
+    return replace(found, autopilot=autopilot, table=_table(found, credentials, kept))
 
 
 def processes(run_dir: RunDir) -> Survey:
@@ -61,10 +63,10 @@ def processes(run_dir: RunDir) -> Survey:
     return Survey(tuple(member_of(node, state_of(node), None, Sightings(), None) for node in facts))
 
 
-def _table(found: Survey, credentials: Credentials) -> shards.Table | None:
+def _table(found: Survey, credentials: Credentials, kept: KeptConnections | None) -> shards.Table | None:
     """Return the leader's shard table or, without a leader, the newest one of any node."""
     asked = [found.leader] if found.leader else [member for member in found.members if member.status]
-    replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials)
+    replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials, kept)
     return shards.newest((shards.table_of(reply.body) for reply in replies if reply), None)
 
 

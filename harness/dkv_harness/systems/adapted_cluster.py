@@ -16,6 +16,7 @@ from dkv_harness.cluster import flood, observe, ports, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import READY_S, Cluster, Say
 from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.exchange import KeptConnections
 from dkv_harness.cluster.operator import NETWORK_VERBS
 from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -83,7 +84,7 @@ class AdaptedCluster(Cluster):
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""
         return asyncio.run(self._statuses([name]))[name]
 
-    def survey(self, *, detailed: bool = False) -> Survey:
+    def survey(self, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
         facts = ask(self.run_dir, "state")["nodes"]
         states = {node["name"]: observe.state_of(node) for node in facts}
         statuses = asyncio.run(self._statuses([name for name, state in states.items() if state is State.RUNNING]))

@@ -27,6 +27,7 @@ from dkv_harness.cluster.exchange import (
     body_of,
     exchange,
     exchange_all,
+    get_all,
 )
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.roster import HERE, Place, Roster
@@ -191,8 +192,7 @@ class DkvSystem(Supervised):
         return {name: status_of(reply, id=name) or NodeStatus() for name, reply in zip(names, replies, strict=True)}
 
     async def _get_all(self, wanted: Iterable[tuple[str, str]]) -> list[Reply | None]:
-        requests = [(address, "GET", path, None) for address, path in wanted]
-        return await asyncio.to_thread(exchange_all, requests, observe.STATUS_S, self.cluster.credentials, self._kept)
+        return await asyncio.to_thread(get_all, [*wanted], observe.STATUS_S, self.cluster.credentials, self._kept)
 
     async def transact_at(self, names: Sequence[str], body: Mapping[str, Any]) -> list[Mapping[str, Any]]:
         """Send the same transaction to all these nodes at once, as a client that hedges its requests does.

@@ -27,7 +27,7 @@ class Scripted(Cluster):
         super().__init__(RunDir(Path("nowhere")), random.Random(0), self.told.append, election_s)
         self.surveys = list(surveys)
 
-    def survey(self, *, detailed: bool = False) -> Survey:
+    def survey(self, *, detailed: bool = False, kept: object = None) -> Survey:
         return self.surveys.pop(0) if len(self.surveys) > 1 else self.surveys[0]
 
 
