@@ -1,6 +1,11 @@
 """Tracks how long a node's latest disk commits took, and decides whether the disk counts as slow. Does no I/O.
 
 The ``Host`` commits in a thread while the disk is slow, and ``dkv.raft.slowness`` compares the times between nodes.
+
+A commit in a thread waits for the interpreter's lock after each system call, and then for the event loop. Beside a busy
+loop, one of 1 ms takes 30 or more. The thread is still worth having, since it lets reads pass large commits, but the
+node must not hand over for that time. So for the comparison such a *contended* commit counts as no longer than the last
+uncontended one, and now and then a commit runs on the event loop as a *check*.
 """
 
 from __future__ import annotations
@@ -24,17 +29,35 @@ few.
 KEPT_S: Final = 60.0
 """Durations are forgotten when no commit has followed for this long, since the disk may have recovered meanwhile."""
 
+CONTENDED_SHARE: Final = 0.5
+"""A commit in a thread is contended if the event loop ran for more than this share of its duration."""
+
+CHECK_FACTOR: Final = 10.0
+"""A check follows a contended commit after this many times its duration. So checks of a disk that is really slow hold
+up the event loop for less than a tenth of its time.
+"""
+
 
 class FlushTimes:
     """The durations of the last ``SAMPLES`` commits that wrote something. Times are in seconds on the node's clock."""
 
     def __init__(self) -> None:
         self._durations_s = [0.0] * SAMPLES
+        self._disk_times_s = [0.0] * SAMPLES
         self._next = self._above_limit = 0
         self._recorded_at = self._outlier_until = -NEVER
-        self._outlier_s = 0.0
+        self._outlier_s = self._uncontended_s = 0.0
+        self._check_at = NEVER
 
-    def record(self, duration_s: float, now: float) -> None:
+    def record(self, duration_s: float, now: float, loop_ran_s: float = 0.0) -> None:
+        """Note a commit, during which the event loop has used ``loop_ran_s`` of processor time."""
+        if loop_ran_s > CONTENDED_SHARE * duration_s:
+            self._check_at = min(self._check_at, now + CHECK_FACTOR * duration_s)
+        else:
+            self._uncontended_s = duration_s
+            if self.is_check_due(now):
+                self._check_at = NEVER
+        self._disk_times_s[self._next] = min(duration_s, self._uncontended_s)
         replaced_s, self._durations_s[self._next] = self._durations_s[self._next], duration_s
         self._next, self._recorded_at = (self._next + 1) % SAMPLES, now
         self._above_limit += int(duration_s > TYPICAL_S_MAX) - int(replaced_s > TYPICAL_S_MAX)
@@ -45,14 +68,18 @@ class FlushTimes:
         """Whether the disk counts as slow, so that the next commit should run in a thread."""
         return 2 * self._above_limit > SAMPLES or now < self._outlier_until
 
+    def is_check_due(self, now: float) -> bool:
+        """Whether the next commit should run on the event loop even if the disk counts as slow."""
+        return now >= self._check_at
+
     def outlier_s(self, now: float) -> float:
         """The duration of the last commit above ``COMMIT_S_MAX``, if it was within ``SLOW_FOR_S``; otherwise 0."""
         return self._outlier_s if now < self._outlier_until else 0.0
 
     def recent_s(self, now: float) -> list[float]:
-        """Return the durations, oldest first, or an empty list after ``KEPT_S`` without a commit. Until the process has
-        made ``SAMPLES`` commits, the missing durations are 0.
+        """Return the times for the comparison, oldest first, or an empty list after ``KEPT_S`` without a commit. Until
+        the process has made ``SAMPLES`` commits, the missing times are 0.
         """
         if now - self._recorded_at > KEPT_S:
             return []
-        return self._durations_s[self._next :] + self._durations_s[: self._next]
+        return self._disk_times_s[self._next :] + self._disk_times_s[: self._next]

@@ -37,7 +37,7 @@ from dkv.raft.messages import OF_READS, BadMessage, Message, ReadProbe, ReadProb
 from dkv.raft.pacing import Pacing
 from dkv.raft.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
-from dkv.runtime.clock import NEVER, Clock
+from dkv.runtime.clock import NEVER, Clock, thread_ran_s
 
 if TYPE_CHECKING:
     from dkv.faults.state import Faults
@@ -486,10 +486,10 @@ class Host:
         # This measures the free disk space when that is due. Followers do so too, so that their replicas learn early
         # that the disk is nearly full.
         self.space.room()
-        if self.flush_times.is_slow(started):
+        if self.flush_times.is_slow(started) and not self.flush_times.is_check_due(started):
             self._phase = Phase.WRITING
             future = self._writer.submit(self._storage.commit)
-            future.add_done_callback(partial(self._threadsafe, self._written, started))
+            future.add_done_callback(partial(self._threadsafe, self._written, started, thread_ran_s()))
             if self._is_flushing:
                 self._hit("answer.before")
                 for hosted in self._active:
@@ -513,22 +513,22 @@ class Host:
         except Exception as error:
             self._end_fatally(error)
 
-    def _written(self, started: float, future: Future[object]) -> None:
+    def _written(self, started: float, ran_before_s: float, future: Future[object]) -> None:
         if self._phase is Phase.WRITING:
             try:
-                self._end_commit(started, future.result)
+                self._end_commit(started, future.result, thread_ran_s() - ran_before_s)
             except Exception as error:
                 self._end_fatally(error)
 
-    def _end_commit(self, started: float, commit: Callable[[], object]) -> None:
+    def _end_commit(self, started: float, commit: Callable[[], object], loop_ran_s: float = 0.0) -> None:
         try:
             wrote = commit() is not None
         except DiskFull as error:
             self._stall(error)
         else:
-            self._finish(self._clock.now() - started if wrote else None)
+            self._finish(self._clock.now() - started if wrote else None, loop_ran_s)
 
-    def _finish(self, commit_s: float | None) -> None:
+    def _finish(self, commit_s: float | None, loop_ran_s: float) -> None:
         # The commit has returned. Only from here on may peers and clients learn of what it recorded.
         if self.space.full:
             log.warning("there is room on the disk again: this node goes on")
@@ -540,7 +540,7 @@ class Host:
                 ended.set_result(None)
         if commit_s is not None:
             self.metrics.fsync_duration.observe(commit_s)
-            self.flush_times.record(commit_s, self._clock.now())
+            self.flush_times.record(commit_s, self._clock.now(), loop_ran_s)
         self._send_all(self._active, early=False)
         self._hit("answer.before")
         short_of_room = self.space.room() is not Room.ALL

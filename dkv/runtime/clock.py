@@ -26,3 +26,8 @@ class MonotonicClock:
 
     def until(self, due: float) -> float:
         return max(0.0, due - time.monotonic())
+
+
+def thread_ran_s() -> float:
+    """Return the processor time that the calling thread has used so far."""
+    return time.thread_time()

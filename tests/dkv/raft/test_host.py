@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import AsyncIterator, Callable
 from types import SimpleNamespace
 from typing import Any
@@ -382,6 +383,31 @@ async def test_the_loop_does_not_wait_for_a_disk_that_is_known_to_be_slow(
     await scene.wait(lambda: scene.host.turns == 4)
     first = ["make room", "commit", "send n2.bb 1", "settle"]
     assert scene.diary == ["receive n2.bb", *TURN, *first, "receive n3.cc", *TURN, "send n3.cc 1", "settle"]
+
+
+@pytest.mark.asyncio
+async def test_a_commit_beside_a_busy_loop_is_checked_on_the_loop(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in {"COMMIT_S_MAX": -1.0, "CONTENDED_SHARE": 1e-6, "CHECK_FACTOR": 0.0}.items():
+        monkeypatch.setattr(flush_times, name, value)
+    on_loop = []
+
+    def commit() -> object:
+        on_loop.append(threading.current_thread() is threading.main_thread())
+        return on_loop[-1] or scene.storage.may_end.wait(60)
+
+    monkeypatch.setattr(scene.storage, "commit", commit)
+    scene.storage.may_end.clear()
+    scene.replica.busy_turns = 3
+    scene.host.wake()
+    await scene.wait(lambda: len(on_loop) == 2)
+    until_s = time.thread_time() + 0.02
+    while time.thread_time() < until_s:
+        pass
+    scene.storage.may_end.set()
+    await scene.wait(lambda: len(on_loop) == 4)
+    assert on_loop == [True, False, True, False]
 
 
 @pytest.mark.asyncio

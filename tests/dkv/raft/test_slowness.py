@@ -150,3 +150,35 @@ def test_a_disk_is_slow_by_its_median_or_by_one_long_commit(durations_ms, is_slo
     assert times.is_slow(SLOW_FOR_S / 2) == is_slow
     assert times.recent_s(1.0)[-1] == durations_ms[-1] / 1000
     assert times.recent_s(KEPT_S + 1) == []
+
+
+def commit_for(seconds, times, now, disk_s, loop_share=0.9):
+    """Commit as ``Host`` does, where a thread loses 30 ms to the event loop. Return each commit's time on the loop."""
+    on_loop_s, until = [], now + seconds
+    while now < until:
+        in_thread = times.is_slow(now) and not times.is_check_due(now)
+        duration_s = disk_s + 0.03 * in_thread
+        now += duration_s
+        times.record(duration_s, now, loop_share * duration_s * in_thread)
+        on_loop_s.append(0 if in_thread else duration_s)
+    return on_loop_s
+
+
+@pytest.mark.parametrize("stall_ms", [[20, 20, 20], [120], [900]])
+def test_a_busy_event_loop_is_not_blamed_on_a_disk_that_has_stalled_once(stall_ms):
+    times = FlushTimes()
+    for duration_ms in stall_ms:
+        times.record(duration_ms / 1000, 0.0)
+    for second in range(20):
+        commit_for(1, times, second, disk_s=0.001)
+        assert max(times.recent_s(second + 1)) == 0.001
+
+
+@pytest.mark.parametrize("disk_s", [0.02, 0.2, 2.0])
+@pytest.mark.parametrize(("loop_share", "blocked_share_max"), [(0.9, 0.1), (0.3, 0.0)])
+def test_a_slow_disk_stays_slow_and_its_checks_seldom_block_the_event_loop(disk_s, loop_share, blocked_share_max):
+    times = FlushTimes()
+    for _ in range(3):
+        times.record(disk_s, 0.0)
+    assert sum(commit_for(100, times, 0.0, disk_s, loop_share)) <= 100 * blocked_share_max
+    assert min(times.recent_s(100)) >= disk_s
