@@ -30,7 +30,11 @@ from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
 READ_BYTES = 64 * 1024
 
 IDLE_PER_NODE_MAX = 32
-"""How many idle connections are kept for each node. As many threads can share one client without reconnecting."""
+IDLE_MAX = 256
+"""Idle connections are kept up to ``IDLE_MAX`` in all, a quarter of the usual limit of open files, and beyond that
+``IDLE_PER_NODE_MAX`` for each node. A write on a new connection costs a ping too, so many threads that had to reconnect
+would prolong the stall of a slow node.
+"""
 
 SOCKET_S_MAX = 1e6
 """The longest timeout set on a socket. The system counts a socket's timeout in milliseconds, in 32 bits."""
@@ -293,10 +297,19 @@ class Pool:
             is_ours = connection in self._busy  # After a fork, it is the parent's.
             self._busy.discard(connection)
             idle = self._idle.setdefault(exchange.send.node, [])
-            if is_ours and connection.reusable and not self._closed and len(idle) < IDLE_PER_NODE_MAX:
+            if is_ours and connection.reusable and not self._closed:
                 idle.append(connection)
-                return
-        connection.discard()
+                connection = self._take_surplus() if len(idle) > IDLE_PER_NODE_MAX else None
+        if connection is not None:
+            connection.discard()
+
+    def _take_surplus(self) -> Connection | None:
+        """If too many connections are idle, take the oldest one of the node that has most, such as a former leader."""
+        lists = [*self._idle.values()]
+        if sum(map(len, lists)) > IDLE_MAX:
+            with suppress(LookupError):  # A call made in a signal handler may have taken the connections.
+                return max(lists, key=len).pop(0)
+        return None
 
     def close(self) -> None:
         """Close the idle connections now. Those in use are closed when they are returned."""
@@ -308,7 +321,7 @@ class Pool:
                 connection.discard()
 
     def _take(self, send: Send) -> Connection | None:
-        for _ in range(IDLE_PER_NODE_MAX):
+        for _ in range(IDLE_MAX):
             with self._lock:
                 try:
                     connection = self._idle[send.node].pop()
