@@ -85,7 +85,7 @@ def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
 BROAD_EXCEPT = {
     "dkv/client/locks.py": "thrown into the steps, which give the lock back and raise it again",
     "dkv/api/server.py": "a bug in a handler becomes a 500 with its traceback in the log",
-    "dkv/api/hot.py": "the same, for a request without a task",
+    "dkv/api/lane/hot.py": "the same, for a request without a task",
     "dkv/raft/host.py": "ends the process",
     "dkv/raft/pysyncobj_engine.py": "becomes a FatalError",
     "harness/dkv_harness/cli/check.py": "becomes the verdict unknown: Python would exit with 1, another verdict",

@@ -9,11 +9,11 @@ from typing import Final, cast
 from aiohttp import HttpVersion11, web
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
-from dkv.api import costs
-from dkv.api.bulk import Bulk
+from dkv.api.admission import costs
+from dkv.api.admission.bulk import Bulk
+from dkv.api.admission.fair_queue import Job
+from dkv.api.admission.limits import Admission, Limits
 from dkv.api.connection import Connection
-from dkv.api.fair_queue import Job
-from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
 from dkv.api.stamps import Stamp
 from dkv.errors import BadRequest, SlowRequest
@@ -91,7 +91,7 @@ class Exchange:
     - ``may_wait_s``: the limit for that wait.
     - ``grant``: what the request's access token allows.
     - ``stamp``: the id and mark that this node, or the forwarding one, has given the write.
-    - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.bulk``.
+    - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.admission.bulk``.
     """
 
     __slots__ = (

@@ -23,7 +23,7 @@ from mypy_extensions import mypyc_attr
 
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, MARK, STAMP, Exchange
 from dkv.api.parameters import parse_flag
-from dkv.api.routes import Need
+from dkv.api.routing import Need
 from dkv.api.stamps import ID_BYTES, Stamp, parse_stamp
 from dkv.errors import BadRequest, Forbidden, MarkExpired, NoLeader, TlsRequired, TooLarge, Unauthorized
 from dkv.kv import features

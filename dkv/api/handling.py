@@ -15,11 +15,11 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
-from dkv.api.bulk import Bulk
+from dkv.api.admission.bulk import Bulk
+from dkv.api.admission.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import FORWARDED_BY, Exchange
-from dkv.api.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.response import Response
 from dkv.errors import (
     BadRequest,
@@ -136,7 +136,7 @@ class Handling:
         return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
 
     def may_repeat(self, exchange: Exchange, error: DkvError) -> bool:
-        """Whether ``dkv.api.failover`` should consider another attempt after an error of this node."""
+        """Whether ``dkv.api.forwarding.failover`` should consider another attempt after an error of this node."""
         if exchange.repeats_itself:
             return False
         if exchange.stamp is not None and (isinstance(error, NotLeader | MarkExpired) or "replies" in error.details):

@@ -10,7 +10,7 @@ import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote_to_bytes
 
-from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
+from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX, TTL_MS_MAX
 from dkv.protocol.levels import BY_STRENGTH, Level

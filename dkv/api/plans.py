@@ -21,10 +21,10 @@ from typing import Final, TypeVar
 import msgspec
 
 from dkv.api import conditions
+from dkv.api.admission.limits import BATCH_COMMANDS_MAX
 from dkv.api.bodies import CommandBody, DeleteBody, PlainSet, PutBody
 from dkv.api.conditions import ReadCondition
 from dkv.api.exchange import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, Exchange
-from dkv.api.limits import BATCH_COMMANDS_MAX
 from dkv.api.parameters import LIFETIME, REVISIONS, parse_duration, parse_freshness, parse_key, parse_level, to_ttl_ms
 from dkv.api.replies import BASE64, Form
 from dkv.errors import BadRequest

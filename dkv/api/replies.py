@@ -33,8 +33,8 @@ from typing import Any, Final, cast
 import msgspec
 from mypy_extensions import mypyc_attr
 
+from dkv.api.admission.limits import REPLY_VALUE_BYTES_MAX
 from dkv.api.bodies import CommandReply, DetailedReply, FailedReply
-from dkv.api.limits import REPLY_VALUE_BYTES_MAX
 from dkv.errors import (
     AnswerLost,
     BadRequest,

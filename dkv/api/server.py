@@ -21,11 +21,9 @@ from aiohttp import HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http_exceptions import LineTooLong
 
-from dkv.api.admin import AdminRoutes
-from dkv.api.backups import BackupRoutes
+from dkv.api.admission.limits import URL_BYTES_MAX, Limits
 from dkv.api.connection import Connection, Places, new_request, pass_eof_on
 from dkv.api.cors import Cors, is_preflight
-from dkv.api.docs_page import DocsRoutes
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import (
     HOST,
@@ -38,28 +36,30 @@ from dkv.api.exchange import (
     Exchange,
     StreamedExchange,
 )
-from dkv.api.failover import Failover
-from dkv.api.forwarding import Forwarder
+from dkv.api.forwarding.failover import Failover
+from dkv.api.forwarding.forwarder import Forwarder
+from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.guard import Guard, Policy
 from dkv.api.handling import Handling, OnFollower
-from dkv.api.heads import HOST_BYTES
-from dkv.api.hot import HotRoutes
 from dkv.api.https import Https
-from dkv.api.kv import KeyValueRoutes
-from dkv.api.lane import Lanes
-from dkv.api.limits import URL_BYTES_MAX, Limits
-from dkv.api.locks import LockRoutes
-from dkv.api.operations import Operations
-from dkv.api.peer_calls import Egress
+from dkv.api.lane.heads import HOST_BYTES
+from dkv.api.lane.hot import HotRoutes
+from dkv.api.lane.protocol import Lanes
+from dkv.api.openapi.docs_page import DocsRoutes
 from dkv.api.plans import COMMAND_TARGET
 from dkv.api.response import TEXT, Response, StreamedResponse
-from dkv.api.routes import Need, Resource, Route, Routes
-from dkv.api.scans import ScanRoutes
-from dkv.api.shards import ShardRoutes
-from dkv.api.tokens import TokenRoutes
-from dkv.api.txn import TxnRoutes
-from dkv.api.waits import WaitRoutes
-from dkv.api.watches import WatchRoutes
+from dkv.api.routes.admin import AdminRoutes
+from dkv.api.routes.backups import BackupRoutes
+from dkv.api.routes.kv import KeyValueRoutes
+from dkv.api.routes.locks import LockRoutes
+from dkv.api.routes.operations import Operations
+from dkv.api.routes.scans import ScanRoutes
+from dkv.api.routes.shards import ShardRoutes
+from dkv.api.routes.tokens import TokenRoutes
+from dkv.api.routes.txn import TxnRoutes
+from dkv.api.routes.waits import WaitRoutes
+from dkv.api.routes.watches import WatchRoutes
+from dkv.api.routing import Need, Resource, Route, Routes
 from dkv.errors import (
     BadRequest,
     Busy,

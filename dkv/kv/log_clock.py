@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 MARK_STEP_MS: Final = 100
 """Marks (the times at which clients' calls begin, see ``idempotency``) are rounded down to multiples of this.
-Successive requests then have identical HTTP headers, whose parsed form a node caches (``dkv.api.heads``).
+Successive requests then have identical HTTP headers, whose parsed form a node caches (``dkv.api.lane.heads``).
 """
 
 

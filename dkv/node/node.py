@@ -33,10 +33,10 @@ from typing import Any
 import msgspec
 
 import dkv
+from dkv.api.admission.limits import Limits
 from dkv.api.fault_port import FaultPort
+from dkv.api.forwarding.peer_calls import Egress, PeerCalls
 from dkv.api.handling import OnFollower
-from dkv.api.limits import Limits
-from dkv.api.peer_calls import Egress, PeerCalls
 from dkv.api.server import ApiServer
 from dkv.backup.take import Backups
 from dkv.cluster import damage, set_aside

@@ -94,7 +94,7 @@ class Components:
 
 
 class NodeOperations:
-    """Implements ``dkv.api.operations.Operations`` on a node's components."""
+    """Implements ``dkv.api.routes.operations.Operations`` on a node's components."""
 
     def __init__(self, config: Config, version: str, clock: Clock, stop: Callable[[str], None]) -> None:
         """``stop(reason)`` begins an orderly stop of the node."""

@@ -23,7 +23,8 @@ ASK_S = 1.0
 
 
 class HistorySearch:
-    """Asks the other members how far back their histories go. ``call`` sends a request (``dkv.api.peer_calls``)."""
+    """Asks the other members how far back their histories go. ``call`` sends a request
+    (``dkv.api.forwarding.peer_calls``)."""
 
     def __init__(self, directory: Directory, call: Callable[..., Awaitable[Any]], clock: Clock) -> None:
         self._directory, self._call, self._clock = directory, call, clock

@@ -11,7 +11,7 @@ Invariant: a watcher gets each change under its prefix after its place exactly o
 Otherwise its watch is ended, and it is told the place up to which it got everything.
 
 The work is done in short *slices*, so that neither Raft nor clients' writes wait for watchers. Time is counted in
-*beats*, the ticks of a timer. ``dkv.api.watches`` drives this module, which does no I/O itself.
+*beats*, the ticks of a timer. ``dkv.api.routes.watches`` drives this module, which does no I/O itself.
 """
 
 from __future__ import annotations

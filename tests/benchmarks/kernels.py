@@ -15,9 +15,10 @@ from functools import partial
 import pyperf
 from dkv_harness.checker.checker import Checker
 
-from dkv.api import kv, plans
-from dkv.api.heads import Heads
+from dkv.api import plans
+from dkv.api.lane.heads import Heads
 from dkv.api.response import Response
+from dkv.api.routes import kv
 from dkv.kv.batches import form_payloads, validate_request
 from dkv.kv.commands import Batch, Code, Command, Op, Result, decode_batch, encode_batch
 from dkv.kv.state_machine import KeyValue

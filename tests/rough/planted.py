@@ -13,7 +13,7 @@ PLACES = {
     "aiohttp.web:RequestHandler.start": "rest",
     "aiohttp.web:RequestHandler.data_received": "rest",
     "dkv.api.server:AiohttpResponse.prepare": "rest",
-    "dkv.api.routes:Routes.find": "rest",
+    "dkv.api.routing:Routes.find": "rest",
     "dkv.api.fault_port:FaultPort._answer": "fault_port",
     "dkv.net.handshake:Acceptor.feed": "raft",
     "dkv.gossip.kernel:Kernel.receive_stream": "gossip",
@@ -23,13 +23,13 @@ PLACES = {
 """Function → the port whose callers reach it."""
 if dkv.FORM != "compiled":
     PLACES |= {
-        "dkv.api.heads:Heads.read": "rest",
-        "dkv.api.lane:Lane.ended": "rest",  # Raft's turn calls it.
-        "dkv.api.lane:Lane.send": "rest",
+        "dkv.api.lane.heads:Heads.read": "rest",
+        "dkv.api.lane.protocol:Lane.ended": "rest",  # Raft's turn calls it.
+        "dkv.api.lane.protocol:Lane.send": "rest",
         "dkv.runtime.tls:TlsLayer._handshake": "rest",
         "dkv.runtime.tls:TlsLayer.decrypt": "rest",
     }
-RETRIED = () if dkv.FORM == "compiled" else ("dkv.api.kv:KeyValueRoutes.queue_of",)
+RETRIED = () if dkv.FORM == "compiled" else ("dkv.api.routes.kv:KeyValueRoutes.queue_of",)
 """After any other error here, the lane serves the request alone."""
 OF_THE_STATE = "state"
 """The file's text for an assertion that fails in the state machine, beneath the function."""

@@ -157,7 +157,8 @@ class Worker:
 
 
 class Exchange:
-    """One call, sent again until it is answered or its time is over; the nodes do what ``dkv.api.locks`` does."""
+    """One call, sent again until it is answered or its time is over; the nodes do what ``dkv.api.routes.locks``
+    does."""
 
     def __init__(self, yard: Yard, call: Call[Any], deadline: float, answer: Answer) -> None:
         self.yard, self.deadline, self.answer = yard, deadline, answer

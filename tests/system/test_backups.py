@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dkv.api.backups import BACKUPS_MAX
+from dkv.api.routes.backups import BACKUPS_MAX
 from dkv.client import Client
 from dkv.errors import BadRequest
 from dkv.raft.data_directory import default_reserve_bytes

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dkv.api.failover import Failover
-from dkv.api.kv import KeyValueRoutes
-from dkv.api.lane import Lane
-from dkv.api.locks import LockRoutes
+from dkv.api.forwarding.failover import Failover
+from dkv.api.lane.protocol import Lane
+from dkv.api.routes.kv import KeyValueRoutes
+from dkv.api.routes.locks import LockRoutes
 from tests.zoo.mutant import Mutant, edit
 
 CALLERS = (

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dkv.api.hot import HotRoutes
-from dkv.api.pipeline import ALONE, Pipeline
+from dkv.api.lane.hot import HotRoutes
+from dkv.api.lane.pipeline import ALONE, Pipeline
 from dkv.api.plans import WritePlan
 from dkv.kv.commands import Command, Op
 from dkv.protocol.levels import Level

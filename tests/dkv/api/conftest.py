@@ -14,8 +14,8 @@ import aiohttp
 import pytest
 import uvloop
 
+from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
-from dkv.api.limits import Limits
 from dkv.api.server import ApiServer
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import LeaderHint

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from dkv.api.backups import Download
+from dkv.api.routes.backups import Download
 from dkv.backup.take import Backup
 from dkv.protocol.backup_format import CHUNK_BYTES
 from tests.dkv.protocol.test_backup_format import one_by_one

@@ -11,7 +11,7 @@ from aiohttp import web
 
 import dkv
 from dkv.api.handling import OnFollower
-from dkv.api.openapi_operations import OPERATIONS
+from dkv.api.openapi.operations import OPERATIONS
 from dkv.errors import LeaderHint, NotLeader
 from tests.browser import browser, program
 from tests.dkv.api.conftest import FakeStore

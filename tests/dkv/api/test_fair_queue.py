@@ -10,9 +10,9 @@ from itertools import count
 
 import pytest
 
-from dkv.api import costs
-from dkv.api.fair_queue import SAMPLES, SHARED_S, WINDOW_MIN, FairQueue, Job, Window
-from dkv.api.limits import Limits
+from dkv.api.admission import costs
+from dkv.api.admission.fair_queue import SAMPLES, SHARED_S, WINDOW_MIN, FairQueue, Job, Window
+from dkv.api.admission.limits import Limits
 from tests.dkv.api.test_planned_changes import standing_clock
 from tests.dkv.api.test_watches import eventually
 

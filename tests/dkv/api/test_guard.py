@@ -7,7 +7,7 @@ import pytest
 
 from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
-from dkv.api.openapi_operations import OPERATIONS
+from dkv.api.openapi.operations import OPERATIONS
 from dkv.client import AsyncClient, WrongCluster
 from dkv.client.retry import Retry
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader

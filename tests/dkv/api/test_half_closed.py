@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from dkv.api.lane import BODY_BYTES_MAX
-from dkv.api.limits import Limits
+from dkv.api.admission.limits import Limits
+from dkv.api.lane.protocol import BODY_BYTES_MAX
 from tests.dkv.api.test_lanes import GENEROUS_S, request
 
 pytestmark = pytest.mark.asyncio

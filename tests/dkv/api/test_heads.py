@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dkv.api.heads import KEPT_HEADS_MAX, Heads
+from dkv.api.lane.heads import KEPT_HEADS_MAX, Heads
 
 
 def head(first: str, *lines: str) -> bytes:

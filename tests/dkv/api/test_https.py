@@ -6,9 +6,9 @@ import ssl
 
 import pytest
 
+from dkv.api.admission.limits import Limits
+from dkv.api.forwarding.peer_calls import Egress, PeerCalls
 from dkv.api.guard import Policy
-from dkv.api.limits import Limits
-from dkv.api.peer_calls import Egress, PeerCalls
 from dkv.client import AsyncClient, Client, Retry, TlsRequired, Unreachable
 from dkv.errors import LeaderHint, NotLeader
 from dkv.runtime import tls

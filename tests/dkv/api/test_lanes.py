@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
-from dkv.api.lane import BODY_BYTES_MAX
-from dkv.api.limits import Limits
+from dkv.api.lane.protocol import BODY_BYTES_MAX
 from dkv.client import AsyncClient
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore

@@ -10,9 +10,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from dkv.api.bulk import Bulk
+from dkv.api.admission.bulk import Bulk
+from dkv.api.admission.limits import Admission, Limits
 from dkv.api.connection import Places
-from dkv.api.limits import Admission, Limits
 from dkv.errors import Busy, ShuttingDown
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import QueueMeter

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dkv.api.limits import Limits
+from dkv.api.admission.limits import Limits
 from dkv.errors import Busy, LeaderHint, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op

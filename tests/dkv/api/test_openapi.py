@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 import msgspec
 import pytest
 
-from dkv.api.openapi_operations import OPERATIONS
+from dkv.api.openapi.operations import OPERATIONS
 from tests.browser import browser, program
 
 pytestmark = pytest.mark.asyncio
@@ -121,7 +121,7 @@ async def test_every_route_is_described(start_edge: Any) -> None:
     async with start_edge() as edge:
         paths = (await read(edge))["paths"]
     served = {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
-    assert served - set(OPERATIONS) == set(), "each route has an entry in dkv/api/openapi_operations.py"
+    assert served - set(OPERATIONS) == set(), "each route has an entry in dkv/api/openapi/operations.py"
 
 
 @pytest.mark.parametrize("place", OPERATIONS)

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.api import admin, parameters, plans, tokens, txn
+from dkv.api import parameters, plans
+from dkv.api.routes import admin, tokens, txn
 from dkv.errors import BadRequest, TooLarge
 from dkv.kv.commands import Command, validate
 from dkv.protocol.auth import Rights

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from dkv.api.peer_calls import Egress, PeerCalls
+from dkv.api.forwarding.peer_calls import Egress, PeerCalls
 from dkv.errors import Timeout
 from dkv.runtime.clock import MonotonicClock
 

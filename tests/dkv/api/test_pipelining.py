@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from dkv.api import hot, pipeline
-from dkv.api.limits import Limits
+from dkv.api.admission.limits import Limits
+from dkv.api.lane import hot, pipeline
 from dkv.client.http1 import ReplyStream
 from dkv.errors import Outcome, Timeout
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dkv.api.limits import Limits
+from dkv.api.admission.limits import Limits
 from dkv.errors import LeaderHint, LeadershipLost, MembershipRefused, NoLeader, NotLeader, ShuttingDown
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.test_forwarding import follow

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dkv.api.limits import Limits
+from dkv.api.admission.limits import Limits
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
 

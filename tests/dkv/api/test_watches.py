@@ -14,10 +14,10 @@ import pytest
 import pytest_asyncio
 import requests
 
-from dkv.api import watches as watches_module
+from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
-from dkv.api.limits import Limits
 from dkv.api.response import EVENTS
+from dkv.api.routes import watches as watches_module
 from dkv.client.watching import StreamReader, WatchEvent
 from dkv.errors import LeaderHint
 from dkv.kv import history as history_module

@@ -4,7 +4,7 @@ A hot request needs no asyncio task. Its ``HotExchange`` is passed to the store 
 the result. Transactions, pages of scans, and requests that are forwarded or wait for their turn do get a task, but
 still avoid the cost of aiohttp. Parsing, routes and error handling are the same as on the *full path* through aiohttp.
 
-``dkv.api.pipeline`` decides which requests of a connection may be in flight together. A pipelined request that cannot
+``pipeline`` decides which requests of a connection may be in flight together. A pipelined request that cannot
 be served in its group's queue is *taken back*: it has had no effect, and is served again alone.
 """
 
@@ -14,16 +14,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
+from dkv.api.admission.fair_queue import Job
 from dkv.api.exchange import REQUEST_ID, Exchange
-from dkv.api.fair_queue import Job
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
-from dkv.api.heads import Head
-from dkv.api.kv import KeyValueRoutes, job_of
-from dkv.api.pipeline import ALONE, LOG_READ, ROUND_READ, Pipeline, Pipelined, Way
+from dkv.api.lane.heads import Head
+from dkv.api.lane.pipeline import ALONE, LOG_READ, ROUND_READ, Pipeline, Pipelined, Way
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method, Plan, ReadPlan, WatchPlan, WritePlan
 from dkv.api.response import Response
-from dkv.api.watches import WatchRoutes
+from dkv.api.routes.kv import KeyValueRoutes, job_of
+from dkv.api.routes.watches import WatchRoutes
 from dkv.errors import Busy, Compacted, DkvError, LeadershipLost, Misdirected, NotLeader, Outcome, SlotMoved
 from dkv.protocol.levels import Level
 from dkv.protocol.progress import Progress
@@ -113,7 +113,7 @@ class HotExchange(Pipelined):
 
 
 class HotRoutes:
-    """Serves the requests whose heads ``dkv.api.heads`` accepts."""
+    """Serves the requests whose heads ``dkv.api.lane.heads`` accepts."""
 
     def __init__(
         self,

@@ -12,14 +12,14 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv.api.admission.limits import Admission, Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
-from dkv.api.limits import Admission, Limits
-from dkv.api.operations import Operations
 from dkv.api.parameters import parse_key
 from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.response import Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routes.operations import Operations
+from dkv.api.routing import Need, Resource
 from dkv.directory import JoinRequest
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, NotReady
 from dkv.runtime.metrics import Metrics

@@ -21,7 +21,7 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 WINDOW_MIN: Final = 2700
-"""The cost (see ``dkv.api.costs``) that may run at once: two batches of 1,024 keys, or two values of 1 MiB."""
+"""The cost (see ``costs``) that may run at once: two batches of 1,024 keys, or two values of 1 MiB."""
 
 SHARED_S: Final = 0.5
 """For this long after a cheap request, the window is smaller by one of those two. That costs bulk work about a fifth of

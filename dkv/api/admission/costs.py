@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dkv.api.fair_queue import Job
+from dkv.api.admission.fair_queue import Job
 
 BYTES_PER_UNIT: Final = 800
 """A value of 1 MB takes a cluster about as long as a batch of 1,000 keys of 100 bytes."""

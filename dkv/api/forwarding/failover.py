@@ -13,13 +13,13 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv.api.admission.limits import Limits
 from dkv.api.exchange import FORWARDED_BY, Exchange
-from dkv.api.forwarding import Forwarder
+from dkv.api.forwarding.forwarder import Forwarder
+from dkv.api.forwarding.repeats import PAUSE_S, STORED, Refusal, Repeats, refusal_of
 from dkv.api.handling import Handling
-from dkv.api.limits import Limits
-from dkv.api.repeats import PAUSE_S, STORED, Refusal, Repeats, refusal_of
 from dkv.api.response import Response
-from dkv.api.routes import Handler
+from dkv.api.routing import Handler
 from dkv.cluster.leader_changes import LeaderChanges
 from dkv.errors import AnswerLost, DkvError, LeadershipLost, NotLeader, Outcome
 from dkv.protocol.progress import Progress, without_denial

@@ -1,6 +1,6 @@
 """Builds ``/openapi.json``, the API's description in OpenAPI 3.1, from the routes themselves. Pure.
 
-The paths and methods are those that the server serves. ``dkv.api.openapi_operations`` has an entry with the parameters
+The paths and methods are those that the server serves. ``dkv.api.openapi.operations`` has an entry with the parameters
 and replies of each. A route without an entry is still listed, but fails a test. msgspec derives the schemas from the
 types that the handlers read and write.
 """
@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
-from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
+from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.api.response import BYTES, JSON
-from dkv.api.routes import Need, Resource
+from dkv.api.routing import Need, Resource
 from dkv.errors import DkvError, Forbidden, LeaderHint, Outcome, TlsRequired, Unauthorized, WrongCluster
 from dkv.kv.commands import ID_LENGTH_MAX, REVISION_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX

@@ -24,14 +24,14 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv.api.admission.limits import TIMEOUT_S_MAX, Admission, Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
 from dkv.api.guard import Guard
-from dkv.api.limits import TIMEOUT_S_MAX, Admission, Limits
 from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_level, to_ttl_ms
 from dkv.api.replies import check_id, encode, shown
 from dkv.api.response import Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost, ShuttingDown
 from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result

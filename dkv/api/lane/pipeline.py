@@ -19,7 +19,7 @@ from enum import Enum, auto
 from typing import Final
 
 from dkv.api.exchange import Exchange
-from dkv.api.heads import Head
+from dkv.api.lane.heads import Head
 from dkv.api.response import Response
 from dkv.errors import DkvError
 from dkv.protocol.pipelining import REQUESTS_MAX

@@ -1,4 +1,4 @@
-"""Lets bulk requests wait for their turns, as ``dkv.api.fair_queue`` decides, and tells the operator of overload.
+"""Lets bulk requests wait for their turns, as ``fair_queue`` decides, and tells the operator of overload.
 
 A request with a large body passes two queues. It waits for memory with its body unread, which slows its sender at no
 cost. Then it waits for a share of the work. So a slow upload holds memory, but no other request's turn.
@@ -10,8 +10,8 @@ import asyncio
 import logging
 from typing import Final
 
-from dkv.api.costs import BYTES_PER_UNIT
-from dkv.api.fair_queue import WINDOW_MIN, FairQueue, Job, Window
+from dkv.api.admission.costs import BYTES_PER_UNIT
+from dkv.api.admission.fair_queue import WINDOW_MIN, FairQueue, Job, Window
 from dkv.errors import Busy
 from dkv.runtime.clock import NEVER, Clock
 from dkv.runtime.counters import QueueMeter

@@ -13,7 +13,7 @@ from typing import Final
 import aiohttp
 
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, Exchange
-from dkv.api.peer_calls import Egress
+from dkv.api.forwarding.peer_calls import Egress
 from dkv.errors import LeaderHint, NotReady
 
 RELAYS_MAX: Final = 128

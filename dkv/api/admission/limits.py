@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from dkv.api.bulk import Bulk
+from dkv.api.admission.bulk import Bulk
 from dkv.errors import Busy, ShuttingDown
 
 BATCH_COMMANDS_MAX: Final = 1024
@@ -41,7 +41,7 @@ class Limits:
     body_bytes_max: int = 12 * 1024 * 1024
     """The size limit of a body. A log entry holds 2 MiB, which can grow sixfold as JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
-    """Requests in flight at once, besides large ones that wait (``dkv.api.bulk``). Further ones get a 429."""
+    """Requests in flight at once, besides large ones that wait (``dkv.api.admission.bulk``). Further ones get a 429."""
     pipelined_max: int = 2048
     """How many pipelined requests, on top of ``in_flight_max``, may be served while an earlier request of their
     connection is in flight. Further ones wait unread. The sum of both limits is below what a Raft group's store

@@ -10,16 +10,16 @@ from typing import Final
 
 import msgspec
 
-from dkv.api import costs
-from dkv.api.bulk import Bulk
+from dkv.api.admission import costs
+from dkv.api.admission.bulk import Bulk
+from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
-from dkv.api.limits import Limits
 from dkv.api.parameters import parse_freshness, parse_level
 from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, Busy
 from dkv.kv.commands import Code, Command, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX

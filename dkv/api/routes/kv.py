@@ -10,14 +10,14 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from dkv.api import costs
-from dkv.api.bulk import Bulk
+from dkv.api.admission import costs
+from dkv.api.admission.bulk import Bulk
+from dkv.api.admission.fair_queue import Job
+from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
-from dkv.api.fair_queue import Job
 from dkv.api.guard import Guard, check_commands
-from dkv.api.limits import Limits
-from dkv.api.pipeline import LOG_READ, LOGGED_VALUE_BYTES_MAX, Way
+from dkv.api.lane.pipeline import LOG_READ, LOGGED_VALUE_BYTES_MAX, Way
 from dkv.api.plans import BY_KEY, COMMAND, KEY_PREFIX, Method, Plan, ReadPlan, WatchPlan, WritePlan
 from dkv.api.replies import (
     PLAIN,
@@ -33,7 +33,7 @@ from dkv.api.replies import (
     row_reply,
 )
 from dkv.api.response import BYTES, TEXT, Response
-from dkv.api.routes import Handler, Need, Resource
+from dkv.api.routing import Handler, Need, Resource
 from dkv.kv import batch_reads, features
 from dkv.kv.commands import Command, Op, Result
 from dkv.kv.properties import SETS
@@ -57,7 +57,7 @@ def job_of(exchange: Exchange, body: bytes) -> Job | None:
 
 
 class KeyValueRoutes:
-    """The handlers of these routes, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.hot``)."""
+    """The handlers of these routes, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.lane.hot``)."""
 
     def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
         self._bulk = bulk

@@ -18,7 +18,7 @@ import dkv
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.response import HTML, Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routing import Need, Resource
 
 _INLINE: Final = re.compile(r"<(style|script)>(.*?)</\1>", re.DOTALL)
 
@@ -40,15 +40,15 @@ class DocsRoutes:
 
     async def _get_document(self, exchange: Exchange) -> Response:
         if not self._document:
-            from dkv.api.openapi import document
-            from dkv.api.openapi_operations import OPERATIONS
+            from dkv.api.openapi.document import document
+            from dkv.api.openapi.operations import OPERATIONS
 
             self._document = msgspec.json.encode(document(self._all, OPERATIONS, dkv.__version__))
         return self._envelope.reply(exchange, self._document)
 
     async def _get_page(self, exchange: Exchange) -> Response:
         if not self._page:
-            page = resources.files("dkv.api").joinpath("docs_page.html").read_text("utf-8")
+            page = resources.files("dkv.api.openapi").joinpath("docs_page.html").read_text("utf-8")
             logo = resources.files("dkv").joinpath("docs", "logo.svg").read_text("utf-8")
             self._page, self._policy = page.replace("%%logo%%", logo).encode(), policy(page)
         extra = f"Content-Security-Policy: {self._policy}\r\n"

@@ -8,15 +8,15 @@ from typing import Annotated, Final, TypeVar
 
 import msgspec
 
+from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, token_rows
-from dkv.api.limits import Limits
 from dkv.api.parameters import parse_key
 from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.replies import check_id
 from dkv.api.response import Response
-from dkv.api.routes import Resource
+from dkv.api.routing import Resource
 from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
 from dkv.kv.commands import Code, Command, Op, Result, Row, validate, validate_key
 from dkv.protocol.auth import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name

@@ -6,12 +6,12 @@ import asyncio
 import logging
 from typing import Final
 
+from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
-from dkv.api.limits import Limits
-from dkv.api.operations import Operations
 from dkv.api.response import BYTES, Response, StreamedResponse
-from dkv.api.routes import Resource
+from dkv.api.routes.operations import Operations
+from dkv.api.routing import Resource
 from dkv.backup.take import Backup
 from dkv.errors import Busy, DkvError
 

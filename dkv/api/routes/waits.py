@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from dkv.api.admission.limits import Admission, Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.guard import Guard
-from dkv.api.limits import Admission, Limits
 from dkv.api.parameters import parse_duration, parse_key
 from dkv.api.plans import get_command
 from dkv.api.replies import MARKED, encode, present, row_reply, shown
 from dkv.api.response import Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, WaitTimeout
 from dkv.kv.commands import Row
 from dkv.runtime.clock import Clock

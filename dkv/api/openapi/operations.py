@@ -7,12 +7,12 @@ from typing import Final
 
 import msgspec
 
-from dkv.api import locks, scans, shards, tokens, txn, waits
-from dkv.api.admin import TransferRequest
 from dkv.api.bodies import CommandBody, DeleteBody, DetailedReply, PutBody
-from dkv.api.openapi import OperationDoc
+from dkv.api.openapi.document import OperationDoc
 from dkv.api.plans import BY_KEY, COMMAND, WATCH
 from dkv.api.response import BYTES, EVENTS, HTML, JSON, TEXT
+from dkv.api.routes import locks, scans, shards, tokens, txn, waits
+from dkv.api.routes.admin import TransferRequest
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import (
     AnswerLost,

@@ -19,6 +19,7 @@ from collections.abc import Coroutine
 from http import HTTPStatus
 from typing import Any, Final
 
+from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.api.exchange import (
     CLUSTER,
     END_TO_END,
@@ -29,8 +30,7 @@ from dkv.api.exchange import (
     TIMEOUT,
     Exchange,
 )
-from dkv.api.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
-from dkv.api.peer_calls import Egress
+from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX
 from dkv.api.response import JSON, Response
 from dkv.client.pool_aio import Pool

@@ -13,17 +13,17 @@ from typing import Any, Final
 
 import msgspec
 
-from dkv.api import costs
+from dkv.api.admission import costs
+from dkv.api.admission.bulk import Bulk
+from dkv.api.admission.limits import Limits
 from dkv.api.bodies import CommandBody, CommandReply, DetailedReply
-from dkv.api.bulk import Bulk
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
-from dkv.api.limits import Limits
 from dkv.api.plans import one_id, parse_form, parse_value, refuse_repeated_fields, strings_in, to_command, why_no_json
 from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of, shown
 from dkv.api.response import Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result

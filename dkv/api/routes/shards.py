@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from dkv.api.admin import decoded
+from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
-from dkv.api.limits import Limits
-from dkv.api.operations import Operations
 from dkv.api.response import Response
-from dkv.api.routes import Need, Resource
+from dkv.api.routes.admin import decoded
+from dkv.api.routes.operations import Operations
+from dkv.api.routing import Need, Resource
 from dkv.placement.orders import MoveOrder, SettingsOrder
 
 PATH: Final = "/v1/shards"

@@ -17,18 +17,18 @@ from functools import partial
 from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
+from dkv.api.admission.limits import Limits
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
 from dkv.api.events import EventStream, end_event, is_event_source
 from dkv.api.exchange import AUTHORIZATION, FORWARDED_BY, ORIGIN, Exchange
+from dkv.api.forwarding.peer_calls import Egress
+from dkv.api.forwarding.relays import RELAYS_MAX, Relay, last_id
 from dkv.api.guard import Guard
-from dkv.api.limits import Limits
-from dkv.api.operations import Operations
-from dkv.api.peer_calls import Egress
 from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
-from dkv.api.relays import RELAYS_MAX, Relay, last_id
 from dkv.api.response import EVENTS, Response, StreamedResponse
-from dkv.api.routes import Need, Resource
+from dkv.api.routes.operations import Operations
+from dkv.api.routing import Need, Resource
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
 from dkv.kv.history import last_whole_entry
 from dkv.raft.contracts import Ticket
@@ -306,7 +306,7 @@ def _stopping() -> ShuttingDown:
 
 
 class WatchRoutes:
-    """The handler of ``GET /v1/watch``, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.hot``).
+    """The handler of ``GET /v1/watch``, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.lane.hot``).
 
     If only another node has the changes that a watch asks for, the client is redirected there. With ``forwards``, this
     node relays them instead.

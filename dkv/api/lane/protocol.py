@@ -1,6 +1,6 @@
 """The *lane*: dkv's own fast HTTP handler, which serves a connection without aiohttp while its requests are *hot*.
 
-Hot requests are the frequent, simple ones that ``dkv.api.heads`` accepts. They are begun as far as the connection's
+Hot requests are the frequent, simple ones that ``heads`` accepts. They are begun as far as the connection's
 ``Pipeline`` allows, and the rest waits in the buffer. At the first request that is not hot, the connection is handed to
 aiohttp (the *full path*) with all bytes that are not answered yet.
 
@@ -16,12 +16,12 @@ from typing import Final, cast
 
 from aiohttp import web
 
+from dkv.api.admission.limits import Limits
 from dkv.api.connection import Places, pass_eof_on
 from dkv.api.exchange import scheme_of
-from dkv.api.heads import HEAD_BYTES_MAX, Head, Heads
-from dkv.api.hot import HotExchange, HotRoutes
-from dkv.api.limits import Limits
-from dkv.api.pipeline import Pipeline, Pipelined
+from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
+from dkv.api.lane.hot import HotExchange, HotRoutes
+from dkv.api.lane.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
 from dkv.protocol import pipelining
 from dkv.runtime.connection_errors import contained, end_connection

@@ -1,0 +1,1 @@
+"""Requests that this node sends on to another node, and sees through a change of leader."""
