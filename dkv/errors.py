@@ -1,9 +1,9 @@
 """The errors that a user of dkv can meet, and the exit codes of its commands.
 
 An error's ``outcome`` says whether the operation may have happened: ``not_applied`` means that it certainly had no
-effect; ``unknown`` means that it may take effect, now or later (Jepsen's ``fail`` and ``info``). Each class carries its
-HTTP status and its stable ``code``; only ``dkv.api`` turns it into an HTTP response. The first paragraph of the
-docstring of an error that nodes answer with is also its description in the OpenAPI document.
+effect; ``unknown`` means that it may take effect, now or later (Jepsen's ``fail`` and ``info``). Each class is the
+one definition of its error, which nodes, clients and the OpenAPI document read. The first paragraph of its docstring is
+its description in that document. ``dkv.protocol.error_body`` has the form in JSON.
 """
 
 from __future__ import annotations
@@ -44,6 +44,16 @@ class DkvError(Exception):
     status: int = 500
     retryable: bool = False
     default_outcome: ClassVar[Outcome] = Outcome.NOT_APPLIED
+    fields: ClassVar[Mapping[str, Any]] = {}
+    """The names and types of the ``details`` that this error may have."""
+    is_final: ClassVar[bool] = False
+    """Whether this is the result of applying a command. The cluster keeps such a result under the command's
+    idempotency id and gives it to every attempt, so it ends the doubt about earlier attempts.
+    """
+    is_of_change: ClassVar[bool] = False
+    """Whether an election, a handover or a restart causes this, so that another node soon does better."""
+    floor: int | None = None
+    """Set by nodes only, if a mark has expired: the reply is to have a ``mark`` above this one."""
 
     def __init__(
         self,
@@ -78,6 +88,7 @@ class BadRequest(DkvError):
     """The request cannot be understood; sending it again as it is will fail again."""
 
     code, status = "BAD_REQUEST", 400
+    fields: ClassVar = {"encoding": str}
 
 
 class BadArgument(BadRequest, TypeError, ValueError):
@@ -130,6 +141,7 @@ class KeyNotFound(DkvError):
     """The key has no value. Not a failure of the store."""
 
     code, status = "KEY_NOT_FOUND", 404
+    is_final = True
 
 
 class MethodNotAllowed(DkvError):
@@ -148,42 +160,54 @@ class CasMismatch(DkvError):
     """The key's revision differs from the one that the caller named."""
 
     code, status = "CAS_MISMATCH", 409
+    is_final = True
+    fields: ClassVar = {"revision": int}
 
 
 class TxnFailed(DkvError):
     """A comparison of a transaction without an ``else`` does not hold."""
 
     code, status = "TXN_FAILED", 409
+    is_final = True
+    fields: ClassVar = {"failed": int, "key": str, "revision": int}
 
 
 class NotAnInteger(DkvError):
     """The key to increment has a value that is no signed 64-bit integer in decimal text."""
 
     code, status = "NOT_AN_INTEGER", 409
+    is_final = True
+    fields: ClassVar = {"revision": int}
 
 
 class OutOfRange(DkvError):
     """The sum of an increment would be beyond its ``min`` or ``max``, or beyond 64 bits."""
 
     code, status = "OUT_OF_RANGE", 409
+    is_final = True
+    fields: ClassVar = {"revision": int}
 
 
 class WaitTimeout(DkvError):
     """The key did not come to the awaited state in time. Not a failure of the store."""
 
     code, status = "WAIT_TIMEOUT", 409
+    fields: ClassVar = {"revision": int}
 
 
 class Locked(DkvError):
     """The lock is held by another owner, so the caller did not get it."""
 
     code, status = "LOCKED", 409
+    is_final = True
+    fields: ClassVar = {"holder": dict[str, Any], "waiting": int, "place": int}
 
 
 class LockLost(DkvError):
     """The caller no longer holds the lock: it expired before it could be renewed, or it was released."""
 
     code, status = "LOCK_LOST", 409
+    is_final = True
 
 
 class MembershipRefused(DkvError):
@@ -196,6 +220,7 @@ class Compacted(DkvError):
     """What a watch or scan token refers to is no longer kept: the changes since then, or the scan's snapshot."""
 
     code, status = "COMPACTED", 410
+    fields: ClassVar = {"oldest": str}
 
 
 class MarkExpired(DkvError):
@@ -203,6 +228,7 @@ class MarkExpired(DkvError):
     earlier one was is unknown. The Python clients raise ``UnknownOutcome`` for it."""
 
     code, status = "MARK_EXPIRED", 410
+    fields: ClassVar = {"mark": int, "reach_s": float}
     default_outcome = Outcome.UNKNOWN
 
 
@@ -211,12 +237,16 @@ class AnswerLost(DkvError):
     batch's writes took effect once."""
 
     code, status = "ANSWER_LOST", 410
+    is_final = True
+    fields: ClassVar = {"revision": int}
 
 
 class PreconditionFailed(DkvError):
     """The key is not as an ``If-Match`` or ``If-None-Match`` header asks."""
 
     code, status = "PRECONDITION_FAILED", 412
+    is_final = True
+    fields: ClassVar = {"revision": int}
 
 
 class TooLarge(DkvError):
@@ -235,12 +265,14 @@ class Busy(DkvError):
     """This node's queue is full; another node, or this one a little later, may serve."""
 
     code, status, retryable = "BUSY", 429, True
+    fields: ClassVar = {"waiting": int}
 
 
 class NotLeader(DkvError):
     """Writes go to the leader; ``leader`` says where it is."""
 
     code, status, retryable = "NOT_LEADER", 307, True
+    is_of_change = True
     group = 1
     """Set by nodes only: the Raft group whose leader is meant."""
 
@@ -249,6 +281,7 @@ class HistoryElsewhere(DkvError):
     """This node no longer has the changes from which a watch is to resume, but the node ``node`` has them."""
 
     code, status, retryable = "HISTORY_ELSEWHERE", 307, True
+    fields: ClassVar = {"node": dict[str, str]}
 
 
 class Unimplemented(DkvError):
@@ -267,6 +300,7 @@ class NoLeader(DkvError):
     """This node knows of no leader at the moment: an election is running, or there is no quorum."""
 
     code, status, retryable = "NO_LEADER", 503, True
+    is_of_change = True
 
 
 class SlotMoved(DkvError):
@@ -285,18 +319,22 @@ class ShuttingDown(DkvError):
     """This node is about to stop; another one serves."""
 
     code, status, retryable = "SHUTTING_DOWN", 503, True
+    is_of_change = True
 
 
 class NotReady(DkvError):
     """``/readyz`` only: this node is alive but does not serve."""
 
     code, status, retryable = "NOT_READY", 503, True
+    is_of_change = True
+    fields: ClassVar = {"checks": dict[str, str]}
 
 
 class LeadershipLost(DkvError):
     """The leader that had accepted the operation was deposed before it knew the outcome."""
 
     code, status, retryable = "LEADERSHIP_LOST", 503, True
+    is_of_change = True
     default_outcome = Outcome.UNKNOWN
 
 

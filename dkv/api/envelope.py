@@ -24,6 +24,7 @@ from dkv.api.response import EVENTS, JSON, Response
 from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Unauthorized, WrongCluster
 from dkv.kv.log_clock import MARK_STEP_MS
 from dkv.protocol import marks
+from dkv.protocol.error_body import document_of
 from dkv.protocol.levels import Level
 from dkv.store.contract import View
 from dkv.store.store import Store
@@ -99,28 +100,17 @@ class Envelope:
             error = NoLeader("This node is not the leader, and does not know yet which one is. Nothing was done.")
         if error.retryable and is_event_source(exchange) and not isinstance(error, WrongCluster):
             return self.reply(exchange, put_off(error), content_type=EVENTS, close=True)
-        document: dict[str, Any] = {
-            "error": error.message,
-            "code": error.code,
-            "outcome": exchange.progress.outcome_of(error),
-            "retryable": error.retryable,
-            "request_id": exchange.request_id,
-        }
-        if error.leader is not None:
-            document["leader"] = {"id": error.leader.id, "rest": error.leader.rest}
         if isinstance(error, NotLeader):
             assert error.leader is not None
             extra += f"Location: {exchange.scheme}://{error.leader.rest}{exchange.target}\r\n"
         if isinstance(error, Unauthorized):
             extra += 'WWW-Authenticate: Bearer realm="dkv"\r\n'
-        if error.retry_after_s is not None or error.status in _LATER:
-            wait_s = RETRY_AFTER_S if error.retry_after_s is None else error.retry_after_s
-            # The header has only whole seconds (RFC 9110 §10.2.3), and an election is usually over much sooner.
-            document["retry_after_s"] = wait_s
+        wait_s = RETRY_AFTER_S if error.retry_after_s is None and error.status in _LATER else error.retry_after_s
+        if wait_s is not None:  # The header has only whole seconds (RFC 9110 §10.2.3), so the body has the exact time.
             extra += f"Retry-After: {max(1, math.ceil(wait_s))}\r\n"
-        document.update(error.details)
-        if "floor" in document:  # The call's ``X-DKV-Mark`` has expired. Send a mark that is new enough for a new call.
-            document["mark"] = self._store.keys.mark(document.pop("floor"))
+        document = document_of(error, exchange.progress.outcome_of(error), exchange.request_id, wait_s)
+        if error.floor is not None:
+            document["mark"] = self._store.keys.mark(error.floor)
             self._seen, self._marked = None, 0.0
         # The unread rest of a refused body must not be taken for the next request.
         close = error.code in _CLOSING or not exchange.is_read

@@ -270,7 +270,7 @@ class Guard:
                 f"The mark {mark} is more than a year ahead of this cluster's log, so the node cannot judge it. This "
                 "attempt was not applied, and an earlier one may have been. Take marks from this cluster's replies."
             )
-            refusal.details["floor"] = 0
+            refusal.floor = 0
             raise refusal
         self._last_mark = (header, mark)
         return mark

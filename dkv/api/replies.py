@@ -160,7 +160,7 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
         f"The cluster does not know {unknown}, and {reason}. This attempt was not applied, and an earlier one may "
         "have been."
     )
-    expired.details.update(floor=result.revision, reach_s=result.value / 1000)
+    expired.floor, expired.details["reach_s"] = result.revision, result.value / 1000
     return expired
 
 
@@ -227,7 +227,7 @@ class BatchFailure(DkvError):
         )
         self.code, self.status, self.retryable = first.code, first.status, first.retryable
         self.details.update(first.details)
-        self.details.update(failed=failed, replies=replies)
+        self.details.update(failed=failed, replies=msgspec.to_builtins(replies))
 
 
 def batch_replies(
@@ -327,10 +327,10 @@ def _failure(replies: Sequence[CommandReply | DkvError], revisions: Sequence[int
         for each, revision in zip(replies, revisions, strict=True)
     ]
     failure = BatchFailure(first, failed, shown, applied)
-    expired = [each.details for each in replies if isinstance(each, MarkExpired)]
+    expired = [each for each in replies if isinstance(each, MarkExpired)]
     if expired:  # The commands may be in different Raft groups, so combine their details.
-        failure.details["floor"] = max([each["floor"] for each in expired])
-        failure.details["reach_s"] = min([each["reach_s"] for each in expired])
+        failure.floor = max([each.floor or 0 for each in expired])
+        failure.details["reach_s"] = min([each.details["reach_s"] for each in expired])
     return failure
 
 

@@ -33,11 +33,6 @@ IDS_KEPT_S: Final = 300.0
 and a request may reach them late.
 """
 
-_VERDICTS: Final = frozenset({"CAS_MISMATCH", "TXN_FAILED", "LOCKED", "LOCK_LOST", "NOT_AN_INTEGER", "OUT_OF_RANGE"})
-"""Error codes that come from applying a command. With an idempotency id they are the final result of *all* attempts,
-because the cluster stores the result under the id, and gives each attempt the same answer.
-"""
-
 
 class Attempt:
     """One request of a call.
@@ -130,7 +125,7 @@ class Attempts:
     def error(self) -> DkvError:
         """Return the error with which the call ends if it gives up now."""
         last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
-        is_verdict = self._call.resendable and last.code in _VERDICTS and last.outcome is Outcome.NOT_APPLIED
+        is_verdict = self._call.resendable and last.is_final and last.outcome is Outcome.NOT_APPLIED
         if self.is_in_doubt() and not is_verdict:
             return unknown(last)
         error = self._reason or last  # A refusal's reason is more useful than a later failure to connect.

@@ -17,15 +17,12 @@ HOPS_MAX: Final = 3
 """The most redirects followed without a pause. One is normal, two happen in an election, and more is a loop."""
 
 CHANGE_EXCLUSION_S_MIN: Final = 0.02
-"""The minimum time for which a node is avoided after an error in ``OF_A_CHANGE``: about one leadership transfer."""
+"""The minimum time for which a node is avoided after an error that ``is_of_change``: about one leadership transfer.
+The node cannot know how long a change takes, so its ``Retry-After`` is only a guess, and the call retries sooner.
+"""
 
 _OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
 """Error codes that concern only one Raft group. The node is still used for the keys of its other groups."""
-
-OF_A_CHANGE: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
-"""Error codes of an election, a leadership transfer or a restart. The node cannot know how long these take, so its
-``Retry-After`` (a second or less) is only a guess, and the call retries sooner.
-"""
 
 
 class NodeChoice:
@@ -108,7 +105,7 @@ class NodeChoice:
         """Avoid a node that has refused, and return how long the call should pause if no other node is left."""
         wait_s = error.retry_after_s
         exclusion_s = EXCLUSION_S if wait_s is None else wait_s
-        if error.code in OF_A_CHANGE and exclusion_s <= EXCLUSION_S:  # An election or a transfer is soon over.
+        if error.is_of_change and exclusion_s <= EXCLUSION_S:  # An election or a transfer is soon over.
             wait_s = min(exclusion_s, call_age_s / 2)
             exclusion_s = max(wait_s, CHANGE_EXCLUSION_S_MIN)
         self._nodes.exclude(node, now, exclusion_s, self.slot if error.code in _OF_ONE_GROUP else None)
@@ -117,7 +114,7 @@ class NodeChoice:
     def take_hint(self, node: str, error: DkvError) -> None:
         """Learn the leader that a refusal names. An unknown address may be unreachable, behind a forwarding node."""
         hint = error.leader
-        if error.code in OF_A_CHANGE and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
+        if error.is_of_change and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
             self._nodes.learn(hint, self.slot)
 
     # Latencies

@@ -22,7 +22,7 @@ from dkv import slots
 from dkv.client import hedging, marks, routes, strangers
 from dkv.client.attempts import IDS_KEPT_S, LARGE_ATTEMPT_S, Attempt, Attempts
 from dkv.client.calls import ID_HEADER, Call, part_of
-from dkv.client.choice import OF_A_CHANGE, NodeChoice
+from dkv.client.choice import NodeChoice
 from dkv.client.marks import CallMark
 from dkv.client.nodes import EXCLUSION_S, Nodes
 from dkv.client.probes import LAST_ON_CONNECTION, Probes
@@ -493,7 +493,7 @@ class Operation(Generic[T]):
             return self._begin_pause(now, wait_s)
         choice.blame(node, now)
         choice.take_hint(node, error)
-        return self._elsewhere(now, wait_s, awaits_leader=error.code in OF_A_CHANGE)
+        return self._elsewhere(now, wait_s, awaits_leader=error.is_of_change)
 
     def _elsewhere(self, now: float, retry_after_s: float | None, *, awaits_leader: bool) -> Step[T]:
         """Try another node at once, or pause first if that node has recently failed too."""

@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, NotLeader, Outcome
+from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, NotLeader
+from dkv.protocol.error_body import parse_error
 
 T = TypeVar("T")
 
@@ -116,35 +117,12 @@ class _WireTxn(msgspec.Struct, frozen=True):
     replies: list[_WireAnswer]
 
 
-class _Leader(msgspec.Struct, frozen=True):
-    id: str
-    rest: str
-
-
-class _ErrorBody(msgspec.Struct, frozen=True):
-    """An error's JSON; everything but ``error`` and ``code`` may be missing."""
-
-    error: str
-    code: str
-    outcome: str = ""
-    retryable: bool | None = None
-    leader: _Leader | None = None
-    revision: int | None = None
-    retry_after_s: float | None = None
-    encoding: str | None = None
-    failed: int | None = None
-    key: str | None = None
-    reach_s: float | None = None
-    mark: int | None = None
-
-
 class _FailedBatch(msgspec.Struct, frozen=True):
     code: str
     replies: list[dict[str, Any]]
 
 
 _failed_batches = msgspec.json.Decoder(_FailedBatch)
-_errors = msgspec.json.Decoder(_ErrorBody)
 _answers = msgspec.json.Decoder(_WireAnswer)
 _txns = msgspec.json.Decoder(_WireTxn)
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, ValueError)
@@ -221,10 +199,8 @@ def _of_size(rows: list[Any], size: int) -> list[Any]:
 def _parse_result(row: dict[str, Any]) -> Answer | DkvError:
     if "code" not in row:
         return msgspec.convert(row, _WireAnswer).answer()
-    body = msgspec.convert(row, _ErrorBody)
-    if body.code == "KEY_NOT_FOUND":
-        return ABSENT
-    return _typed(body)
+    error = parse_error(row, ERRORS)
+    return ABSENT if error.code == "KEY_NOT_FOUND" else error
 
 
 def parse_absence(reply: Reply) -> Answer | None:
@@ -262,16 +238,16 @@ def parse_document(reply: Reply) -> Any:
 def parse_refusal(reply: Reply) -> Refusal:
     """Parse a reply that is not 2xx into its error. A proxy's reply has an unknown outcome, unless it redirects."""
     try:
-        body = _errors.decode(reply.body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+        error = parse_error(reply.body, ERRORS)
+    except _UNREADABLE:
         if reply.status in REDIRECTS:
             return Refusal(NotLeader("The node sent this request on.", leader=_located(reply)), True)
         return garbled(reply, "not in dkv's error format")
-    error, delay_s = _typed(body), body.retry_after_s
+    delay_s = error.retry_after_s
     if error.leader is None and reply.status in REDIRECTS:
         error.leader = _located(reply)
     error.retry_after_s = _retry_after_s(reply.headers.get("retry-after", "") if delay_s is None else delay_s)
-    return Refusal(error, error.retryable if body.retryable is None else body.retryable)
+    return Refusal(error, error.retryable)
 
 
 def garbled(reply: Reply, why: str) -> Refusal:
@@ -284,22 +260,6 @@ def last_index(reply: Reply) -> int:
     """Return the index that the node had applied (``X-DKV-Index``), or 0 if the reply does not say."""
     text = reply.headers.get("x-dkv-index", "")
     return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
-
-
-def _typed(body: _ErrorBody) -> DkvError:
-    known = ERRORS.get(body.code)
-    leader = LeaderHint(body.leader.id, body.leader.rest) if body.leader else None
-    try:
-        outcome = Outcome(body.outcome)
-    except ValueError:
-        outcome = known.default_outcome if known else Outcome.UNKNOWN
-    if known is None:
-        return InternalError(f"{body.code}: {body.error}", outcome=outcome, leader=leader)
-    error = known(body.error, outcome=outcome, leader=leader, retryable=body.retryable)
-    for name in ("revision", "encoding", "failed", "key", "reach_s", "mark"):
-        if (detail := getattr(body, name)) is not None:
-            error.details[name] = detail
-    return error
 
 
 def _located(reply: Reply) -> LeaderHint | None:

@@ -10,20 +10,8 @@ from collections.abc import Sequence
 
 from dkv.client.calls import Command
 from dkv.client.protocol import Answer
-from dkv.errors import (
-    AnswerLost,
-    CasMismatch,
-    DkvError,
-    IdReused,
-    MarkExpired,
-    NotAnInteger,
-    Outcome,
-    OutOfRange,
-    Timeout,
-    UnknownOutcome,
-)
+from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, UnknownOutcome
 
-_FINAL = Answer | AnswerLost | CasMismatch | IdReused | NotAnInteger | OutOfRange
 _NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one was answered in time."
 
 
@@ -45,7 +33,8 @@ class SplitOutcomes:
     def add(self, answers: Sequence[Answer | DkvError]) -> None:
         """Record the reply to one attempt."""
         for place, each in zip(self._sent, answers, strict=True):
-            if not isinstance(self._answers.get(place), _FINAL | MarkExpired):
+            before = self._answers.get(place)
+            if before is None or not (_is_final(before) or isinstance(before, MarkExpired)):
                 self._answers[place] = each
             if isinstance(each, DkvError) and each.outcome is Outcome.UNKNOWN and not isinstance(each, MarkExpired):
                 self._unknown.add(place)
@@ -53,7 +42,7 @@ class SplitOutcomes:
     @property
     def open_places(self) -> list[int]:
         """The places of the commands that have no final result yet."""
-        return [place for place, each in self._answers.items() if not isinstance(each, _FINAL)]
+        return [place for place, each in self._answers.items() if not _is_final(each)]
 
     @property
     def is_in_doubt(self) -> bool:
@@ -84,12 +73,16 @@ class SplitOutcomes:
         return [self._judged(place, each) for place, each in self._answers.items()]
 
     def _judged(self, place: int, answer: Answer | DkvError) -> Answer | DkvError:
-        if isinstance(answer, _FINAL):
+        if isinstance(answer, Answer) or answer.is_final:
             return answer
         if isinstance(answer, MarkExpired) or (place in self._unknown and place in self._changes):
             return unknown(answer)
         answer.outcome = Outcome.NOT_APPLIED
         return answer
+
+
+def _is_final(answer: Answer | DkvError) -> bool:
+    return isinstance(answer, Answer) or answer.is_final
 
 
 def unknown(last: DkvError) -> UnknownOutcome:

@@ -11,7 +11,7 @@ from base64 import b64decode
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
@@ -108,10 +108,6 @@ class _Body(msgspec.Struct):
 
 class _End(msgspec.Struct):
     error: str
-
-
-class _Oldest(msgspec.Struct):
-    oldest: str
 
 
 _bodies = msgspec.json.Decoder(_Body)
@@ -314,7 +310,7 @@ class Watching:
         is_old = error.code == "ROUTE_NOT_FOUND" and len(self._nodes) > 1  # That node's version has no watches.
         if not refusal.retryable and not is_old and is_ours is not False:
             if error.code == "COMPACTED":
-                error.details["oldest"] = _oldest_in(reply)
+                error.details.setdefault("oldest", None)
             return error
         self._nodes.exclude(self._asked, now)
         self._retry_after_s = min(error.retry_after_s or 0.0, 1.0) if len(self._nodes) == 1 else 0.0
@@ -366,14 +362,6 @@ def _address_in(location: str) -> str | None:
     try:
         return parse_address(urlsplit(location).netloc)
     except ValueError:
-        return None
-
-
-def _oldest_in(reply: Reply) -> Any:
-    """Return the oldest token that is still valid, or None if the reply does not say."""
-    try:
-        return msgspec.json.decode(reply.body, type=_Oldest).oldest
-    except (msgspec.DecodeError, UnicodeDecodeError):
         return None
 
 

@@ -16,12 +16,13 @@ import msgspec
 from dkv.api.admission.limits import Limits
 from dkv.api.exchange import FORWARDED_BY, Exchange
 from dkv.api.forwarding.forwarder import Forwarder
-from dkv.api.forwarding.repeats import PAUSE_S, STORED, Refusal, Repeats, refusal_of
+from dkv.api.forwarding.repeats import PAUSE_S, Refusal, Repeats, refusal_of
 from dkv.api.handling import Handling
 from dkv.api.response import Response
 from dkv.api.routing import Handler
 from dkv.cluster.leader_changes import LeaderChanges
 from dkv.errors import AnswerLost, DkvError, LeadershipLost, NotLeader, Outcome
+from dkv.protocol.error_body import kind_of
 from dkv.protocol.progress import Progress, without_denial
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere
@@ -120,7 +121,7 @@ class Failover:
             if not self._handling.may_repeat(exchange, end):
                 return None
             refusal = refusal_of(end, exchange.progress.outcome_of(end))
-            refusal.mark = self._store.keys.mark(end.details.get("floor", 0)) or 0
+            refusal.mark = self._store.keys.mark(end.floor or 0) or 0
             return refusal
         if end.status <= HTTPStatus.NOT_MODIFIED or exchange.repeats_itself:
             return None
@@ -145,7 +146,7 @@ class Failover:
         if response.status == HTTPStatus.TEMPORARY_REDIRECT or "code" not in error:
             return self._handling.explain(exchange, LeadershipLost(f"The leader has changed again. {_DOUBT}"))
         parts = [error, *error.get("replies", ())]
-        if open_parts := [each for each in parts if "code" in each and each["code"] not in STORED]:
+        if open_parts := [each for each in parts if (kind := kind_of(each)) and not kind.is_final]:
             for each in (error, *open_parts):
                 if each["outcome"] == Outcome.NOT_APPLIED:
                     each.update(outcome=Outcome.UNKNOWN, error=f"{without_denial(each['error'])} {_DOUBT}")

@@ -21,7 +21,8 @@ import msgspec
 from yarl import URL
 
 from dkv.api.exchange import AUTHORIZATION, KEEPS_TOKEN, TIMEOUT
-from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome, Timeout, UnknownOutcome, Unreachable
+from dkv.errors import InternalError, Timeout, UnknownOutcome, Unreachable
+from dkv.protocol.error_body import parse_error
 from dkv.runtime.certificates import Certificates, explain
 from dkv.runtime.clock import Clock
 
@@ -92,15 +93,6 @@ CALL_S_MIN = 0.05
 """The minimum timeout of a call. With less time, opening a connection would be pointless."""
 
 
-class _Refusal(msgspec.Struct):
-    """The body of an error reply."""
-
-    error: str
-    code: str
-    outcome: Outcome
-    leader: LeaderHint | None = None
-
-
 class PeerCalls:
     """Calls other nodes over one pool of connections, which is made on first use. The owner must call ``close``."""
 
@@ -147,8 +139,7 @@ def _decode_reply(rest: str, status: int, content: bytes) -> Any:
     try:
         if status < 300:
             return msgspec.json.decode(content)
-        refusal = msgspec.json.decode(content, type=_Refusal)
+        refusal = parse_error(content)
     except (msgspec.DecodeError, UnicodeDecodeError):
         raise InternalError(f"{rest} answered {status} with something that is not a reply of dkv.") from None
-    kind: type[DkvError] = BY_CODE.get(refusal.code, InternalError)
-    raise kind(refusal.error, outcome=refusal.outcome, leader=refusal.leader)
+    raise refusal

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from dkv.errors import DkvError, MarkExpired, Outcome
+from dkv.errors import BY_CODE, DkvError, MarkExpired, Outcome
 
 HANDOVER_S: Final = 0.25
 """Until this age any write is served again. A handover takes a few commits. The store waits longer than this for a
@@ -27,14 +27,6 @@ longest timeout. A write in doubt is sent until its deadline, since only an answ
 
 PAUSE_S: Final = 0.02
 """The pause between two attempts, about one handover."""
-
-OF_A_CHANGE: Final = frozenset({"NOT_LEADER", "NO_LEADER", "LEADERSHIP_LOST", "SHUTTING_DOWN", "NOT_READY"})
-
-STORED: Final = frozenset(
-    {"CAS_MISMATCH", "PRECONDITION_FAILED", "TXN_FAILED", "KEY_NOT_FOUND", "NOT_AN_INTEGER", "OUT_OF_RANGE"}
-    | {"LOCKED", "LOCK_LOST"}
-)
-"""The refusals that come from applying a command, whose result is kept under its id."""
 
 
 class Refusal(msgspec.Struct):
@@ -52,11 +44,11 @@ class Refusal(msgspec.Struct):
     @property
     def is_of_change(self) -> bool:
         """Whether another leader may do better."""
-        return not OF_A_CHANGE.isdisjoint(self.codes)
+        return any(BY_CODE.get(code, DkvError).is_of_change for code in self.codes)
 
 
 def refusal_of(error: DkvError, outcome: Outcome) -> Refusal:
-    replies = [Refusal(getattr(each, "code", "")) for each in error.details.get("replies", ())]
+    replies = [Refusal(each.get("code", "")) for each in error.details.get("replies", ())]
     return Refusal(error.code, outcome, replies)
 
 

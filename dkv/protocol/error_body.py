@@ -1,0 +1,85 @@
+"""An error as JSON: nodes write it here, and clients and other nodes read it here. Does no I/O.
+
+The fields are those that the classes of ``dkv.errors`` declare, so a reader cannot drop one that a node sends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome
+
+BATCH_FIELDS: Final[Mapping[str, Any]] = {"failed": int, "replies": list[dict[str, Any]]}
+"""A batch has the code of its first failed command, that command's position, and a reply or an error for each."""
+
+FIELDS: Final[Mapping[str, Any]] = {
+    **{name: kind for error in BY_CODE.values() for name, kind in error.fields.items()},
+    **BATCH_FIELDS,
+}
+"""The type of each field that only some errors have."""
+
+
+class _Common(msgspec.Struct):
+    """The fields of every error. Older nodes, and the commands of a batch, send only some."""
+
+    error: str
+    code: str
+    outcome: str = ""
+    retryable: bool | None = None
+    leader: LeaderHint | None = None
+    retry_after_s: float | None = None
+
+
+_Body: Final[Any] = msgspec.defstruct(
+    "_Body", [(name, kind | None, None) for name, kind in FIELDS.items()], bases=(_Common,)
+)
+_decode: Final = msgspec.json.Decoder(_Body).decode
+
+
+def document_of(error: DkvError, outcome: Outcome, request_id: str, retry_after_s: float | None) -> dict[str, Any]:
+    """Return the body of the reply to a request that has ended with ``error``."""
+    document: dict[str, Any] = {
+        "error": error.message,
+        "code": error.code,
+        "outcome": outcome,
+        "retryable": error.retryable,
+        "request_id": request_id,
+    }
+    if error.leader is not None:
+        document["leader"] = error.leader
+    if retry_after_s is not None:
+        document["retry_after_s"] = retry_after_s
+    declared = FIELDS if "replies" in error.details else error.fields
+    assert error.details.keys() <= declared.keys(), f"{error.code} does not declare all of {sorted(error.details)}"
+    return document | error.details
+
+
+def parse_error(body: bytes | dict[str, Any], kinds: Mapping[str, type[DkvError]] = BY_CODE) -> DkvError:
+    """Return the error in a reply's body, or in one of a batch's replies. Raises ``ValueError`` for other content."""
+    sent = _decode(body) if isinstance(body, bytes) else msgspec.convert(body, _Body)
+    try:
+        outcome = Outcome(sent.outcome)
+    except ValueError:
+        outcome = None
+    error = kinds.get(sent.code, InternalError)(
+        sent.error if sent.code in kinds else f"{sent.code}: {sent.error}",
+        outcome=outcome,
+        leader=sent.leader,
+        retry_after_s=sent.retry_after_s,
+        retryable=sent.retryable,
+    )
+    error.details = {name: value for name in FIELDS if (value := getattr(sent, name)) is not None}
+    return error
+
+
+def kind_of(reply: Mapping[str, Any]) -> type[DkvError] | None:
+    """Return the class of the error in one of a batch's replies, or None if that command has succeeded."""
+    return BY_CODE.get(reply["code"], InternalError) if "code" in reply else None
+
+
+def kinds_in(error: DkvError) -> list[type[DkvError] | None]:
+    """Return how each command of a failed request has ended, as ``kind_of`` does."""
+    return [kind_of(each) for each in error.details.get("replies") or [{"code": error.code}]]
