@@ -29,7 +29,7 @@ from dkv_harness.history.times import Ordered
 
 WORDS = r"(?P<process>-?\d+|:[\w.-]+)\s+:(?P<type>invoke|ok|fail|info)\s+(?P<rest>:[^\s,].*)$"
 PLAIN = re.compile(rf"\s*+(?P<bracket>\[?)\s*+{WORDS}")
-PREAMBLE = re.compile(r"(?:\s++|;[^\n]*+)*+")
+PREAMBLE = re.compile(r"(?>\s++|;[^\n]*+)*+")
 BEGINNING_CHARACTERS = 4096
 """How many characters of the first line are used to recognise the format. Its process, type and function need only a
 few dozen.

@@ -31,14 +31,18 @@ level.
 TOO_DEEP = f"a value is nested more than {LEVELS_MAX} levels deep, which is the limit. Record a hash or a text of it"
 
 WHOLE_TOKENS = re.compile(
-    r"""(?: [\s,\[\](){}]++
-          | "(?:[^"\\]++|\\.)*+"            # a string
+    r"""(?> [\s,\[\](){}]++
+          | "(?>[^"\\]++|\\.)*+"            # a string
           | [^\s,"\[\](){};\\]++(?=.)       # a number or a word, if its end is in sight
           | ;[^\n]*+\n | \\.                # EDN's comments and characters
         )*+""",
     re.VERBOSE | re.DOTALL,
 )
-"""Matches a run of complete EDN or JSON tokens, and stops before one that does not end in the searched range."""
+"""Matches a run of complete EDN or JSON tokens, and stops before one that does not end in the searched range.
+
+A group with a possessive quantifier is atomic in all readers: before Python 3.11.5, ``(?:...)*+`` may keep the text of
+a repetition that failed halfway. A plain ``*`` would take memory for each repetition.
+"""
 
 
 def refuse_long_tokens(text: str) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import re
 from pathlib import Path
 
 import pytest
 from dkv_harness.cli import checking
-from dkv_harness.history import files, limits
+from dkv_harness.history import edn, files, jepsen, limits
 from dkv_harness.history.operations import HistoryError
 
 from dkv.kv.commands import VALUE_BYTES_MOST
@@ -76,6 +78,20 @@ def test_a_read_without_its_nil_is_the_same_read(steps: str) -> None:
     rows = "{:process 0 :type :invoke :f :txn :value [%s]} {:process 0 :type :ok :f :txn :value [%s]}"
     short, long = (files.parse((rows % (steps % nil, steps % " [20]")).encode()) for nil in ("", " nil"))
     assert short.events == long.events
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [limits.WHOLE_TOKENS, edn.TOKEN, files.EDN_START, jepsen.PREAMBLE],
+    ids=["limits", "edn", "files", "jepsen"],
+)
+def test_a_possessive_group_keeps_nothing_of_a_failed_repetition(pattern: re.Pattern[str]) -> None:
+    """Python before 3.11.5 may, unless the group is atomic. It gets greedy groups right, so they are the reference."""
+    greedy = re.compile(pattern.pattern.replace(")*+", ")*"), pattern.flags)
+    assert greedy != pattern
+    for text in map("".join, itertools.product('a "\\;\n[', repeat=5)):
+        found, expected = pattern.match(text), greedy.match(text)
+        assert (found and found.regs) == (expected and expected.regs), text
 
 
 def test_an_endless_number_is_refused() -> None:
