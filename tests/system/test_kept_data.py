@@ -1,13 +1,12 @@
 """What earlier versions wrote opens, whole: see ``kept_data``."""
 
 import json
-import tarfile
 
 import pytest
 
 from dkv.client import Client
 from dkv.kv.features import LATEST
-from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, node, post
+from tests.system.kept_data import KEPT, NEWEST, NEWEST_SHARDED, found, node, post, unpack
 from tests.system.processes import eventually
 
 pytestmark = pytest.mark.slow
@@ -16,8 +15,7 @@ ARCHIVES = sorted(KEPT.glob("*.tar.xz"))
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)
 def test_all_that_was_written_is_there(archive, tmp_path):
-    with tarfile.open(archive) as kept:
-        kept.extractall(tmp_path, filter="data")
+    unpack(archive, tmp_path)
     want = json.loads((tmp_path / "want.json").read_text())
     assert len(want["keys"]) >= 8
     for _ in ("as it was kept", "as it was migrated"):

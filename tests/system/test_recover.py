@@ -3,7 +3,6 @@
 import json
 import shutil
 import signal
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 from dkv.client import Client
 from tests.pki import Pki
 from tests.system.commands import answer, dkv
-from tests.system.kept_data import KEPT, found, take
+from tests.system.kept_data import KEPT, found, take, unpack
 from tests.system.processes import PATIENCE_S, Process, eventually
 
 pytestmark = pytest.mark.slow
@@ -124,8 +123,7 @@ def test_where_both_have_moved_gossip_brings_them_together(run, tmp_path):
 
 @pytest.mark.parametrize("archive", sorted(KEPT.glob("*.tar.xz")), ids=lambda path: path.name)
 def test_a_directory_of_each_format_is_recovered(archive, start, tmp_path):
-    with tarfile.open(archive) as kept:
-        kept.extractall(tmp_path, filter="data")
+    unpack(archive, tmp_path)
     told = answer("recover", "--data-dir", tmp_path / "n1", "--yes", "--force")
     with Client(start("n1").ready["rest"], timeout=PATIENCE_S) as client:
         assert found(client) == json.loads((tmp_path / "want.json").read_text())["keys"]

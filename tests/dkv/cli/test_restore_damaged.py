@@ -3,7 +3,6 @@
 import errno
 import os
 import shutil
-import tarfile
 import time
 from contextlib import closing
 from pathlib import Path
@@ -31,7 +30,7 @@ from tests.dkv.cli.test_restore import after_kills, contents
 from tests.sim.corruption import with_bit_flipped, with_block
 from tests.sim.sweep import _without_flushes
 from tests.system.commands import answer, dkv
-from tests.system.kept_data import KEPT
+from tests.system.kept_data import KEPT, unpack
 
 CLUSTER, OTHER = "a" * 20, "b" * 20
 VOTERS = ("n1.00000001", "n2.00000002", "n3.00000003")
@@ -314,8 +313,7 @@ def test_a_killed_recovery_of_a_damaged_directory_can_be_repeated(file_format, t
 @pytest.mark.parametrize("name", ["level-3", "level-5-sharded"])
 @pytest.mark.parametrize("group", [1, 2])
 def test_a_sharded_cluster_keeps_the_groups_that_are_whole(name, group, tmp_path):
-    with tarfile.open(KEPT / f"{name}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(KEPT / f"{name}.tar.xz", tmp_path)
     whole = answer("restore", tmp_path / "n1", "--data-dir", tmp_path / "whole")
     (checkpoint,) = (tmp_path / "n1").glob(f"checkpoint-{group}-*")
     change(checkpoint, with_block, BLOCK_BYTES, b"")
