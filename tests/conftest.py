@@ -6,9 +6,10 @@ import compileall
 import gc
 import os
 import re
+import shlex
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
@@ -29,12 +30,25 @@ settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
 @pytest.hookimpl(optionalhook=True)
+def pytest_xdist_setupnodes(specs: Sequence[Any]) -> None:
+    if loopback.way() == "launch":
+        for spec in specs:
+            spec.python = shlex.join([*loopback.LAUNCHER, sys.executable])
+
+
+@pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:
-    node.workerinput["own_loopback"] = loopback.can_be_had()
+    node.workerinput["own_loopback"] = loopback.way()
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    if config.getoption("numprocesses", None) and loopback.way() is None:
+        return [f"slow tests share one worker: to run side by side they need {loopback.NEEDS}"]
+    return []
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if getattr(config, "workerinput", {}).get("own_loopback"):
+    if getattr(config, "workerinput", {}).get("own_loopback") == "enter":
         loopback.enter()
     # What a process ignores its children ignore: under a shell's background job none of them would heed Ctrl-C.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -10,11 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from tests import loopback
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parent.parent
 VARIABLES = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-CONFTEST = "from tests.conftest import *\nloopback.can_be_had = lambda: False\n"
+CONFTEST = "from tests.conftest import *\nloopback.way = lambda: None\n"
 TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick(): pass\n"
 
 
@@ -28,6 +30,30 @@ def test_slow_tests_of_all_files_go_to_one_worker(tmp_path: Path) -> None:
     assert len(passed) == 8, output
     assert len({worker for worker, _ in passed}) == 2, output
     assert len({worker for worker, kind in passed if kind == "slow"}) == 1, output
+
+
+SURROUNDINGS = """
+import os, pathlib, pytest, socket
+@pytest.mark.slow
+def test_slow(worker_id):
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        pathlib.Path(worker_id).write_text(os.readlink("/proc/self/ns/net"))
+    assert os.geteuid() == 1000
+    assert "CapEff:\\t0000000000000000" in pathlib.Path("/proc/self/status").read_text()
+"""
+
+
+def test_without_root_each_worker_has_its_own_loopback_and_no_more_rights(tmp_path: Path) -> None:
+    as_user = ["unshare", "--map-user=1000", "--map-group=1000"]
+    if not loopback.succeeds(*as_user, *loopback.LAUNCHER, sys.executable, "-c", "import dkv"):
+        pytest.skip(f"needs {loopback.NEEDS}")
+    (tmp_path / "conftest.py").write_text("from tests.conftest import *\n")
+    for number in range(2):
+        (tmp_path / f"test_{number}.py").write_text(SURROUNDINGS)
+    command = [*as_user, sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-o", "markers=slow"]
+    subprocess.run([*command, "--basetemp", "data"], cwd=tmp_path, env=os.environ | VARIABLES, check=True)
+    networks = {(tmp_path / worker).read_text() for worker in ("gw0", "gw1")}
+    assert len(networks - {os.readlink("/proc/self/ns/net")}) == 2
 
 
 def test_a_socket_left_open_fails_its_own_file(tmp_path: Path) -> None:

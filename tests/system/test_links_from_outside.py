@@ -33,7 +33,7 @@ def _with_relay() -> None:
 
 @pytest.mark.usefixtures("_with_relay")
 def test_a_test_cuts_and_slows_the_links_of_any_system(dkv_cluster: MakeCluster) -> None:
-    if not loopback.can_be_had():
+    if loopback.way() != "enter":
         with pytest.raises(Refused, match="unshare -r pytest"):
             dkv_cluster(network="kernel", **OPTIONS)
         return
