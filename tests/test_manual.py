@@ -151,6 +151,13 @@ def test_rule_and_page_link_to_the_same_runbook(alert: str) -> None:
     assert f"[{alert}]({link})" in prose(DOCS / "monitoring.md")
 
 
+def test_the_jobs_to_copy_are_those_of_the_workflow() -> None:
+    page, workflow = (ROOT / "harness/docs/ci.md").read_text(), (ROOT / ".github/workflows/ci.yml").read_text()
+    chaos, load, *_ = re.findall(r"^```\w+\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
+    assert chaos in workflow
+    assert " ".join(load.split()) in " ".join(workflow.split())
+
+
 def test_each_trouble_is_explained() -> None:
     table = prose(DOCS / "operations.md").partition("# Troubles")[2]
     assert [code for code in CODES if f"`{code}`" not in table] == []

@@ -1,9 +1,10 @@
-# Every push: what .ci/run does, chaos in short seeds included, and on macOS what is promised there.
+# Every push to main or to a pull request: chaos, a load test, what .ci/run does, and on macOS what is promised there.
 # Every night: chaos for long, with everything on.
 name: ci
 
 on:
   push:
+    branches: [main]
   pull_request:
   schedule:
     - cron: "17 2 * * *"
@@ -12,7 +13,65 @@ on:
 permissions:
   contents: read
 
+# A newer push cancels the run of its pull request. Any other run is a group of its own.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event.pull_request.number || github.run_id }}
+  cancel-in-progress: true
+
 jobs:
+  chaos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+          cache: pip
+          cache-dependency-path: pyproject.toml
+      - name: Install the testbed, and allow the namespaces that partitions need
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux
+          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+          pip install -e .
+      - name: Random faults under load
+        run: |
+          dkv-harness chaos --nodes 5 --network kernel --time 30 --rate 150 --seeds 1-3 --out runs/chaos
+      - if: always() && hashFiles('runs/chaos/summary.md') != ''
+        run: cat runs/chaos/summary.md >> "$GITHUB_STEP_SUMMARY"
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: chaos
+          path: |
+            runs/chaos/*.*
+            runs/chaos/seed-*/*.*
+            runs/chaos/**/*.log
+
+  load:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+          cache: pip
+          cache-dependency-path: pyproject.toml
+      - run: pip install -e '.[load]'
+      - name: A kill, a restart, a join and a leave fail no request
+        run: |
+          locust -f "$(dkv-harness loadtests)" --headless --dkv-nodes 3 --dkv-rate 200 --dkv-out runs/load \
+            --dkv-events 'kill leader; start all; add; leave follower' --dkv-require 'events.failures=0'
+      - if: always() && hashFiles('runs/load/summary.md') != ''
+        run: grep -v '^!\[' runs/load/summary.md >> "$GITHUB_STEP_SUMMARY"  # The plots are in the artifact.
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: load
+          path: runs/load
+
   test:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
@@ -28,11 +87,18 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
+          cache: pip
+          # The second file gives these jobs another key than chaos, which ends sooner and has fewer packages.
+          cache-dependency-path: |
+            pyproject.toml
+            .ci/run
       - name: Peers, and the packet filter that cuts links in the kernel
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux etcd-server serf prometheus \
-            redis-server libzookeeper-java nginx-light libfaketime || true
+          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux haproxy nginx-light
+          for package in etcd-server serf prometheus redis-server libzookeeper-java libfaketime; do
+            sudo apt-get install -y -qq --no-install-recommends "$package" || echo "::warning::tests that need $package are skipped"
+          done
           # Ubuntu forbids what the chaos tests' network needs unless asked (unprivileged user namespaces).
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
@@ -62,6 +128,8 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
+          cache: pip
+          cache-dependency-path: pyproject.toml
       - run: python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
       - name: Node, client, up and its verbs, Locust, the fixture and chaos
         run: >-
@@ -83,6 +151,8 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
+          cache: pip
+          cache-dependency-path: pyproject.toml
       - run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux
