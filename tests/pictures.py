@@ -11,6 +11,7 @@ import asyncio
 import io
 import json
 import os
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -172,7 +173,7 @@ async def report(command: str, folder: Path, port_offset: int) -> bytes:
         options = {"nodes": mutant.nodes, "time": CHAOS_S, "rate": RATE, "seed": seed, "faults": mutant.faults}
         words = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         words += ["--port-offset", str(port_offset)]
-        node = f"{sys.executable} -m tests.zoo.node --mutant {MUTANT} serve"
+        node = f"{shlex.quote(sys.executable)} -m tests.zoo.node --mutant {MUTANT} serve"
         done = harness(folder, "chaos", "--node-command", node, "--out", str(run), *words)
         broken = [line for line in done.stdout.splitlines() if "did not hold" in line]
         if done.returncode == VerdictExit.INVALID and not broken:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests import loopback
 from tests.hosts import examples
 from tests.hosts.network import NotAllowed
 from tests.hosts.site import IPV4, IPV6, Site, site_of
@@ -27,7 +28,7 @@ def deploy(tmp_path: Path) -> Iterator[Deploy]:
         try:
             return stack.enter_context(site_of(example, tmp_path, prefixes))
         except NotAllowed as error:
-            pytest.skip(f"hosts cannot be made of network namespaces here: {error}")
+            pytest.skip(f"hosts cannot be made of network namespaces here ({error}). They need {loopback.NEEDS}")
 
     with ExitStack() as stack:
         yield begin

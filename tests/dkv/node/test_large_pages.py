@@ -62,7 +62,10 @@ def collapses_on_demand() -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not Path("/proc/self/maps").exists() or not collapses_on_demand(), reason="not to be had here")
+@pytest.mark.skipif(
+    not Path("/proc/self/maps").exists() or not collapses_on_demand(),
+    reason="needs Linux 6.1 with transparent huge pages on",
+)
 def test_linux_does_it() -> None:
     rows = [bytes(100) + number.to_bytes(4) for number in range(100_000)]
     before = large_bytes()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -37,6 +38,7 @@ def test_an_unpacked_wheel_and_two_of_one_version(tmp_path: Path) -> None:
     assert list((folders[0] / "dkv" / "__pycache__").iterdir()), "its bytecode is kept"
 
 
+@pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 def test_a_checkout_tells_its_commit(tmp_path: Path) -> None:
     folder = unpacked(tmp_path, "__version__ = '0.0.7'")
     who = ("-c", "user.name=a", "-c", "user.email=a@b")

@@ -152,6 +152,6 @@ def test_without_the_right_to_mount() -> None:
     """A user namespace stands in for a user who is not root: the program that it starts has no capabilities."""
     as_user = ["unshare", "--map-user=1000", "--map-group=1000"]
     if subprocess.run([*as_user, "true"], capture_output=True).returncode != 0:
-        pytest.skip("no user namespace can be made here")
+        pytest.skip("needs util-linux 2.35 and the right to make user namespaces")
     program = "from dkv_harness.disk.mounts import available; print(available())"
     assert subprocess.check_output([*as_user, sys.executable, "-c", program], text=True) == "None\n"

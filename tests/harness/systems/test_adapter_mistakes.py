@@ -138,7 +138,10 @@ def test_a_run_in_which_nothing_succeeds_names_the_commonest_error() -> None:
 @pytest.mark.parametrize(
     ("work", "told"),
     [
-        (lambda: asyncio.run(client().write("k", "v")), f"the adapter broke, .*: Careless.write \\({__file__}, line"),
+        (
+            lambda: asyncio.run(client().write("k", "v")),
+            f"the adapter broke, .*: Careless.write \\({re.escape(__file__)}, line",
+        ),
         (lambda: asyncio.run(client().read("k")), "the adapter broke, .*: its read returned 'a bare text'"),
         (lambda: Mine().command(NODES[0], NODES), "the adapter broke, .*: Mine.command .* raised FileNotFoundError"),
         (lambda: registry.find("unfinished:Store"), "the adapter broke, .* raised NameError.* while it was imported"),
