@@ -88,16 +88,18 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
     return Page(found, None, clock_ms)
 
 
-def count_keys(prefix: str, after: str, rows: Rows, clock_ms: int, visible: bytes) -> tuple[int, str | None]:
+def count_keys(
+    prefix: str, after: str, rows: Rows, clock_ms: int, view: ReadView | None, visible: bytes
+) -> tuple[int, str | None]:
     """Count the keys with ``prefix`` after the key ``after``. Returns a number, and None or where to go on counting.
 
     The index gives the whole number at once. Only while slots move, or a great many keys have just expired, does each
-    key have to be examined, a page at a time.
+    key have to be examined, a page at a time. Later pages need a ``view`` of the first one's state.
     """
-    count = None if visible else rows.count_between(_first(prefix, after), end_of(prefix), clock_ms)
+    count = None if visible or view is not None else rows.count_between(_first(prefix, after), end_of(prefix), clock_ms)
     if count is not None:
         return count, None
-    page = read_page(Query(prefix, after, PAGE_NAMES_MAX, True), rows, clock_ms, None, visible)
+    page = read_page(Query(prefix, after, PAGE_NAMES_MAX, True), rows, clock_ms, view, visible)
     return len(page.rows), page.last
 
 

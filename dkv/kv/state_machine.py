@@ -398,15 +398,19 @@ class KeyValue:
 
     def page(self, query: Query, view: ReadView | None = None) -> Page:
         """Read a page of the current state or, if ``view`` is given, of that view. The view must not be lost."""
-        return read_page(query, self._rows, self.clock_ms, view, b"" if self.shard is None else self.shard.visible)
+        return read_page(query, self._rows, self.clock_ms, view, self._visible)
 
-    def count_from(self, prefix: str, after: str) -> tuple[int, str | None]:
+    def count_from(self, prefix: str, after: str, view: ReadView | None = None) -> tuple[int, str | None]:
         """See ``pages.count_keys``."""
-        return count_keys(prefix, after, self._rows, self.clock_ms, b"" if self.shard is None else self.shard.visible)
+        return count_keys(prefix, after, self._rows, self.clock_ms, view, self._visible)
+
+    @property
+    def _visible(self) -> bytes:
+        return b"" if self.shard is None else self.shard.visible
 
     def open_view(self) -> ReadView:
         """Open a read view of the current state (``read_views``). The caller must close it with ``close_view``."""
-        view = ReadView(self.clock_ms, tuple(self._rows.deletions), b"" if self.shard is None else self.shard.visible)
+        view = ReadView(self.clock_ms, tuple(self._rows.deletions), self._visible)
         self._rows.views.append(view)
         return view
 

@@ -46,6 +46,11 @@ class GroupRequest(Request, frozen=True):
         """Whether to give up on a leader that was replaced, because the request's sender can find out the outcome."""
         return False
 
+    @property
+    def attempt_s(self) -> float:
+        """The timeout of one attempt, if the request may be repeated."""
+        return ATTEMPT_S
+
 
 class HasFrozen(GroupRequest, frozen=True):
     """Asks the source group of the move numbered ``epoch`` whether it has given up the slots."""
@@ -188,7 +193,7 @@ class Routing:
                 hosts = self.table.groups[group].hosts
                 node = hosts[attempt % len(hosts)]
             try:
-                until = min(deadline, self.clock.now() + ATTEMPT_S) if repeats else deadline
+                until = min(deadline, self.clock.now() + request.attempt_s) if repeats else deadline
                 asked = self.rpc.ask(node, request, answer, until)
                 if node != self.me and node == self.leader(group) and (repeats or request.may_be_abandoned):
                     return await self._leader_changes.while_leading(group, name_in(node), asked)

@@ -6,6 +6,7 @@ Each group returns a page, and the pages are merged up to the smallest key at wh
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from operator import itemgetter
 from typing import Final
 
@@ -17,9 +18,11 @@ from dkv.kv import features
 from dkv.kv.pages import FOLDER, PAGE_BYTES_MAX
 from dkv.kv.sharded.key_sets import KeySet
 from dkv.kv.sharded.migration import with_time_left
+from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
+from dkv.runtime.clock import NEVER
 from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.sharding.snapshot_reads import Freshness, SnapshotReads, Span, StateVersion, slots_under
 from dkv.sharding.tasks import Tasks, outcomes, successes, values
@@ -61,11 +64,19 @@ class Paged(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CountKeys(GroupRequest, frozen=True):
-    """Asks a group for the number of its keys with ``prefix``, after the key ``after``."""
+    """Asks a group for the number of its keys with ``prefix``, after the key ``after``.
+
+    The group examines one page of keys at most, or with ``is_long`` all of them.
+    """
 
     prefix: str
     after: str
     freshness: Freshness
+    is_long: bool = False
+
+    @property
+    def attempt_s(self) -> float:
+        return NEVER if self.is_long else ATTEMPT_S
 
 
 class Counted(msgspec.Struct, frozen=True, array_like=True):
@@ -109,7 +120,7 @@ def merged(pages: Collection[Page], limit: int) -> Page:
 class ShardedScans:
     """Implements ``Keys.scan`` for a sharded cluster.
 
-    ``unsharded`` continues the scans whose state was kept before the cluster was sharded.
+    ``unsharded`` continues the scans whose state was kept before the cluster was sharded, and runs the long counts.
     """
 
     def __init__(
@@ -165,10 +176,12 @@ class ShardedScans:
         return InspectReply(total, self._routing.home.replica.applied_index, level)
 
     async def _count_in(self, request: CountKeys, deadline: float) -> Counted:
-        total = await self._routing.ask(request, Counted, deadline, repeats=True, nearby=True)
-        while total.last is not None:
-            rest = replace(request, after=total.last, freshness=Freshness())
-            more = await self._routing.ask(rest, Counted, deadline, repeats=True, nearby=True)
+        ask = partial(self._routing.ask, answer=Counted, deadline=deadline, repeats=True, nearby=True)
+        total = await ask(request)
+        if total.last is not None:
+            total = await ask(replace(request, is_long=True))
+        while total.last is not None:  # A node that does not know ``is_long`` counts each page in its newest state.
+            more = await ask(replace(request, after=total.last))
             if more.mark.owned != total.mark.owned:
                 raise elsewhere()
             total = replace(more, count=total.count + more.count)
@@ -244,9 +257,17 @@ class ShardedScans:
         return Paged(_with_time_left(page, page.clock_ms if number else local.store.time_ms()), mark, number)
 
     async def _count_keys(self, request: CountKeys, deadline: float) -> Counted:
-        local = await self._snapshot_reads.readable(request.group, KeySet(), request.freshness, deadline)
-        count, last = local.replica.machine.count_from(request.prefix, request.after)
-        return Counted(count, last, self._snapshot_reads.mark(local))
+        async def readable() -> tuple[KeyValue, StateVersion]:
+            key_set = KeySet(prefix=request.prefix)
+            local = await self._snapshot_reads.readable(request.group, key_set, request.freshness, deadline)
+            return local.replica.machine, self._snapshot_reads.mark(local)
+
+        if request.is_long:
+            timeout_s = deadline - self._routing.clock.now()
+            count, mark = await self._unsharded.long_counts.count(request.prefix, readable, timeout_s)
+            return Counted(count, None, mark)
+        machine, mark = await readable()
+        return Counted(*machine.count_from(request.prefix, request.after), mark)
 
     async def _read_held(self, request: ReadHeld, deadline: float) -> Page:
         local = self._routing.hosted(request.group)

@@ -22,6 +22,7 @@ from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere, Inspector, InspectReply, Scan, ScanReply, elsewhere
 from dkv.store.cursors import Cursor, FolderCursor, Held, Position, decode_cursor, encode_cursor, fingerprint
+from dkv.store.long_counts import LongCounts
 
 HOLDS_MAX = 8
 """The most states that one ``HeldStates`` keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
@@ -124,6 +125,9 @@ class Group(Protocol):
     @property
     def machine(self) -> KeyValue: ...
 
+    @property
+    def applied_index(self) -> int: ...
+
     def time_ms(self) -> int: ...
 
     def member(self, name: str) -> LeaderHint | None: ...
@@ -140,7 +144,7 @@ class Group(Protocol):
 
 
 class Scans:
-    """Implements ``Keys.scan`` for one group."""
+    """Implements ``Keys.scan`` and ``Keys.count`` for one group."""
 
     def __init__(
         self, store: Group, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
@@ -152,6 +156,7 @@ class Scans:
         self._group = group
         self._node = node
         self._held = HeldStates(first_number)
+        self.long_counts = LongCounts()
 
     def follow(self) -> None:
         """Release unused states. Called after each turn."""
@@ -185,23 +190,21 @@ class Scans:
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """See ``Keys.count``."""
-        total, after = 0, ""
+        prefix = scan.prefix or ""
 
-        def inspector(machine: KeyValue) -> tuple[int, str | None]:
-            if machine.shard is not None:
-                raise elsewhere()
-            return machine.count_from(scan.prefix or "", after)
-
-        level, freshness_s = scan.level, scan.freshness_s
-        while True:
-            read = await self._store.inspect(
-                inspector, level, deadline=deadline, min_index=scan.min_index, freshness_s=freshness_s
+        async def readable() -> tuple[KeyValue, int]:
+            await self._store.inspect(
+                lambda _: None, scan.level, deadline=deadline, min_index=scan.min_index, freshness_s=scan.freshness_s
             )
-            count, after = read.value
-            total += count
-            if after is None:
-                return InspectReply(total, read.index, scan.level)
-            level, freshness_s = Level.LINEARIZABLE, None  # Such a read takes a turn, so that other requests go on.
+            if self._store.machine.shard is not None:
+                raise elsewhere()
+            return self._store.machine, self._store.applied_index
+
+        machine, index = await readable()
+        count, last = machine.count_from(prefix, "")
+        if last is not None:
+            count, index = await self.long_counts.count(prefix, readable, deadline - self._clock.now())
+        return InspectReply(count, index, scan.level)
 
     def _next_held_page(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
         """Read a later page of a held scan. Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps its

@@ -47,10 +47,10 @@ def read_all(machine: KeyValue, query: Query, hold: ReadView | None = None) -> d
     return dict(found)
 
 
-def count(machine: KeyValue, prefix: str) -> int:
+def count(machine: KeyValue, prefix: str, hold: ReadView | None = None) -> int:
     total, after = 0, ""
     while after is not None:
-        part, after = machine.count_from(prefix, after)
+        part, after = machine.count_from(prefix, after, hold)
         total += part
     return total
 
@@ -124,6 +124,7 @@ def run_script(steps: list[Batch | Query | str]) -> None:
             assert count(machine, step.prefix) == sum(key.startswith(step.prefix) for key in live(machine))
             for hold, state in held:
                 assert read_all(machine, step, hold) == expected(state, step)
+                assert count(machine, step.prefix, hold) == sum(key.startswith(step.prefix) for key in state)
         elif step == "hold":
             held.append((machine.open_view(), live(machine)))
         elif step == "let go" and held:

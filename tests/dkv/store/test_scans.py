@@ -6,14 +6,17 @@ import asyncio
 from typing import Any
 
 import pytest
+import pytest_asyncio
 
 from dkv.errors import BadRequest, Busy, Compacted, DkvError, NotLeader, Timeout, UpgradePending
-from dkv.kv import features, read_views
-from dkv.kv.commands import Command, Op
+from dkv.kv import features, pages, read_views, state_machine
+from dkv.kv.commands import Batch, Command, Op, encode_batch
+from dkv.kv.deletions import EXPIRED_KEYS_MAX
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
+from dkv.store import long_counts
 from dkv.store import scans as module
-from dkv.store.contract import Scan, ScanReply
+from dkv.store.contract import InspectReply, Scan, ScanReply
 from dkv.store.cursors import decode_cursor
 from dkv.store.scans import Scans
 from tests.dkv.membership_stage import member
@@ -163,3 +166,72 @@ async def test_a_deleted_prefix_is_cleared_away_though_nobody_writes(
         await asyncio.sleep(0.001)
     assert machine.next_expiry_ms() is None
     assert machine.size_bytes < 100
+
+
+JOBS = 2 * pages.PAGE_NAMES_MAX + 1
+
+
+@pytest_asyncio.fixture
+async def expiring(inside: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Three pages of keys in jobs/, beside so many expired keys that a count must examine each key."""
+    monkeypatch.setattr(state_machine, "SWEEP_ROWS_MAX", 0)
+    commands = [Command(Op.SET, f"jobs/m{number}", "") for number in range(JOBS - 1)]
+    commands += [Command(Op.SET, f"cache/{number}", "", ttl_ms=1) for number in range(EXPIRED_KEYS_MAX + 1)]
+    for first in range(0, len(commands), 1000):
+        await inside.store.write(commands[first : first + 1000], deadline=inside.soon())
+    inside.pass_time(0.2)
+    await fill(inside, "jobs/a")
+    assert inside.replica.machine.count_from("jobs/", "")[1] is not None
+    yield inside
+    assert inside.replica.machine._rows.views == []
+
+
+async def begin_count(inside: Any, level: Level = Level.NONE) -> asyncio.Task[Any]:
+    """Returns between the count's first two pages."""
+    views = len(inside.replica.machine._rows.views)
+    task = asyncio.create_task(inside.store.count(count_of_jobs(level), deadline=inside.soon(60)))
+    while len(inside.replica.machine._rows.views) == views and not task.done():  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    assert not task.done()
+    return task
+
+
+def count_of_jobs(level: Level = Level.NONE) -> Scan:
+    return Scan("jobs/", "", 1, True, False, None, level)
+
+
+def apply_at_once(inside: Any, *commands: Command) -> None:
+    inside.replica.last_index += 1
+    inside.replica.machine.apply(inside.replica.last_index, encode_batch(Batch(0, [*commands])))
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("level", Level)
+async def test_a_count_of_several_pages_is_of_one_state_at_its_level(expiring: Any, level: Level) -> None:
+    counting, index = await begin_count(expiring, level), expiring.store.applied_index
+    apply_at_once(expiring, Command(Op.DELETE, "jobs/a"), Command(Op.SET, "jobs/z", ""))
+    assert await counting == InspectReply(JOBS, index, level)
+    assert bool(expiring.replica.rounds) == (level is Level.LINEARIZABLE)
+
+
+@pytest.mark.plain
+async def test_a_count_whose_state_is_lost_begins_again(expiring: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 0)
+    counting = await begin_count(expiring)
+    apply_at_once(expiring, Command(Op.DELETE, "jobs/a"), Command(Op.DELETE, "jobs/m9999"))
+    assert (await counting).value == JOBS - 2
+
+
+@pytest.mark.plain
+async def test_long_counts_wait_for_a_place_and_leave_no_view(expiring: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_counts, "PAUSE_S", 60.0)
+    cancelled = [await begin_count(expiring) for _ in range(long_counts.AT_ONCE_MAX)]
+    last = asyncio.create_task(expiring.store.count(count_of_jobs(), deadline=expiring.soon(60)))
+    with pytest.raises(Timeout, match="examines each key"):
+        await expiring.store.count(count_of_jobs(), deadline=expiring.soon(0.05))
+    assert len(expiring.replica.machine._rows.views) == long_counts.AT_ONCE_MAX
+    monkeypatch.setattr(long_counts, "PAUSE_S", 0.0)
+    for task in cancelled:
+        task.cancel()
+    await asyncio.wait(cancelled)
+    assert (await last).value == JOBS

@@ -11,16 +11,19 @@ from typing import Any
 import pytest
 
 from dkv.errors import DkvError, SlotMoved
-from dkv.kv import transactions
+from dkv.kv import features, pages, transactions
 from dkv.kv.commands import Command, Op
 from dkv.kv.expiries import SLOT_MS
+from dkv.kv.rows import Rows
 from dkv.kv.sharded.entries import Part
 from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
 from dkv.placement.orders import MoveOrder
 from dkv.protocol.levels import Level
 from dkv.sharding import reconciler
+from dkv.sharding.routing import ATTEMPT_S
 from dkv.sharding.snapshot_reads import Freshness, ReadKeys, Span, StateVersion
 from dkv.slots import slot_of
+from dkv.store import long_counts
 from dkv.store.contract import Scan
 from tests.sim.shards import peace
 from tests.sim.shards.process import Process
@@ -36,6 +39,7 @@ def story(plot: Callable[[World, str], Awaitable[None]]) -> Callable[[], None]:
 
     def test() -> None:
         world = World(0, nodes=5, delay_s=0.01, orphaned_s=1.0, copy_rows=400, failed_after_s=30.0)
+        world.feature_level = features.COUNTS_AND_FOLDERS
 
         async def staged() -> None:
             await world.operator.configure(groups=3, replicas=1)
@@ -195,3 +199,43 @@ async def test_requests_for_the_same_keys_never_wait_for_each_other_in_a_circle(
             await asyncio.sleep(0.05)
 
     await asyncio.gather(*map(keep_at, (*kinds, move)))
+
+
+async def count_at(world: World, node: str, prefix: str, level: Level = Level.LINEARIZABLE) -> int:
+    scan = Scan(prefix, "", 1, True, False, None, level)
+    return (await world.call(node, lambda at, deadline: at.keys.count(scan, deadline=deadline), 20)).value
+
+
+def deletion(world: World, node: str, *keys: str) -> Awaitable[Any]:
+    request = world.clients.request([world.clients.command(Op.DELETE, key) for key in keys], has_id=False)
+    request.attempts += 1
+    return world.call(node, lambda at, deadline: at.keys.write(request.commands, deadline=deadline), 5)
+
+
+@story
+async def test_counts_and_folders_wait_for_a_prepared_transaction(world: World, node: str) -> None:
+    """All votes are in, so the transaction has happened, and any group may show it."""
+    deleting = world.spawn(deletion(world, node, FIRST, SECOND))
+    await world.until(lambda: world.truth.groups[2].held and world.truth.groups[3].held, 0.0001)
+    world.processes[node].loop.is_paused = True
+    other, folders = world.leader(3).me, Scan("k/b", "", 9, True, False, None, Level.LINEARIZABLE, delimiter="0")
+    assert await count_at(world, other, SECOND, Level.NONE) == 1
+    listing = world.call(other, lambda at, deadline: at.keys.scan(folders, deadline=deadline), 20)
+    count, listed = await asyncio.gather(count_at(world, other, SECOND), listing)
+    assert (count, listed.page.rows) == (0, [])
+    world.processes[node].loop.resume()
+    await deleting
+
+
+@story
+async def test_a_long_count_at_another_node_is_of_one_state_and_outlasts_an_attempt(world: World, node: str) -> None:
+    keys = ("k/{t}a0", "k/{t}b0")
+    await world.operator.move(MoveOrder(2, [slot_of(keys[0])]))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Rows, "count_between", lambda *_: None)
+        patch.setattr(pages, "PAGE_NAMES_MAX", 1)
+        patch.setattr(long_counts, "PAUSE_S", 2 * ATTEMPT_S)
+        counting = world.spawn(count_at(world, world.leader(3).me, "k/{t}"))
+        await asyncio.sleep(ATTEMPT_S)
+        await deletion(world, world.leader(2).me, *keys)
+        assert await counting == 2

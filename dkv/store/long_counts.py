@@ -1,0 +1,67 @@
+"""Counts that must examine more than a page of keys, because slots move or many keys have just expired.
+
+All pages of a count are read through one read view. So the count is of one state, while writes go on between its pages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from dkv.errors import Outcome, Timeout
+from dkv.kv.state_machine import KeyValue
+
+AT_ONCE_MAX: Final = 2
+"""Further counts wait, since each view may take ``read_views.HELD_BYTES_MAX``. With two, a short count passes a long
+one. The node's limit on requests in flight bounds those that wait.
+"""
+
+PAUSE_S: Final = 0.002
+"""The pause after a page. A write needs several passes of the event loop, and must not wait for a page in each."""
+
+T = TypeVar("T")
+
+
+class LongCounts:
+    """Runs the long counts of one node."""
+
+    def __init__(self) -> None:
+        self._places = asyncio.Semaphore(AT_ONCE_MAX)
+
+    async def count(
+        self, prefix: str, readable: Callable[[], Awaitable[tuple[KeyValue, T]]], timeout_s: float
+    ) -> tuple[int, T]:
+        """Return the number of keys with ``prefix``, and the version of the state that has them. Raises ``Timeout``.
+
+        ``readable`` waits until the state may be read, and returns it with its version.
+        """
+        try:
+            async with asyncio.timeout(timeout_s), self._places:
+                while True:
+                    machine, version = await readable()
+                    if (count := await _count_state(machine, prefix)) is not None:
+                        return count, version
+        except TimeoutError:
+            raise Timeout(
+                "The count did not end in time: it examines each key while slots move or many keys have just expired. "
+                "Nothing was changed; try again, or allow more time.",
+                outcome=Outcome.NOT_APPLIED,
+            ) from None
+
+
+async def _count_state(machine: KeyValue, prefix: str) -> int | None:
+    """Count in the current state. Returns None if that state could not be kept until the last page."""
+    total, after = machine.count_from(prefix, "")
+    view = machine.open_view()
+    try:
+        while after is not None:
+            await asyncio.sleep(PAUSE_S)
+            if view.is_lost:
+                return None
+            count, after = machine.count_from(prefix, after, view)
+            total += count
+        return total
+    finally:
+        for _ in machine.close_view(view):
+            await asyncio.sleep(0)
