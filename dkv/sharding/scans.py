@@ -159,6 +159,9 @@ class ShardedScans:
         more, index = next_token(start, query, page, holds or None), self._routing.home.replica.applied_index
         return ScanReply(page, more, encode_cursor(start), 0, index, level, query.prefix, query.delimiter)
 
+    def page_bytes(self, scan: Scan) -> int:
+        return self._unsharded.page_bytes(scan, [local.replica.machine for local in self._routing.local.values()])
+
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """Add up the groups' counts. Each slot is counted at exactly one group, but not all at one moment."""
         self._require_counts_and_folders()

@@ -154,6 +154,9 @@ class ShardedStore:
         local = self._routing.local.get(self._routing.owners[slot_of(key)])
         return 0 if local is None else local.store.stored_bytes(key)
 
+    def page_bytes(self, scan: Scan) -> int:
+        return self._scans.page_bytes(scan)
+
     def leader_of(self, group: GroupId) -> str | None:
         return self._routing.leader_name(group)
 

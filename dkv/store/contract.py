@@ -226,6 +226,10 @@ class Keys(Protocol):
         """About how large the key's value is, or 0 if this node does not have it."""
         ...
 
+    def page_bytes(self, scan: Scan) -> int:
+        """About how large the page's first values are, as far as this node has them. Raises ``BadRequest``."""
+        ...
+
     def leader_of(self, group: GroupId) -> str | None:
         """The name of the group's leader, as far as this node knows."""
         ...

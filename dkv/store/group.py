@@ -252,6 +252,9 @@ class GroupStore:
     def stored_bytes(self, key: str) -> int:
         return self._replica.machine.stored_bytes(key)
 
+    def page_bytes(self, scan: Scan) -> int:
+        return self.scans.page_bytes(scan, [self.machine])
+
     def leader_of(self, group: GroupId) -> str | None:
         leader = self.view().leader
         return None if leader is None else leader.id

@@ -10,10 +10,13 @@ large.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from dkv.errors import BadRequest, Busy, Compacted, LeaderHint
+from dkv.kv.pages import PAGE_BYTES_MAX
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
@@ -34,6 +37,9 @@ LINGERING_S = 5.0
 """How long a state is kept after its last page, in case that page is requested again. It equals a request's default
 timeout.
 """
+
+SAMPLED_KEYS_MAX = 36
+"""How many keys tell a page's size. A page of this many keys waits for its turn whatever its values are."""
 
 AGAIN = "Nothing was changed; begin the scan again."
 
@@ -187,6 +193,15 @@ class Scans:
         positions = token.positions if token else (Position(self._group, inspected.index),)
         held = Held(self._node, begun[0]) if begun else None
         return self._reply(inspected.value, query, positions, held, inspected.index, inspected.level)
+
+    def page_bytes(self, scan: Scan, machines: Iterable[KeyValue]) -> int:
+        """See ``Keys.page_bytes``. ``machines`` are the states of this node's replicas."""
+        if scan.keys_only:
+            return 0
+        query = query_of(scan, None if scan.token is None else decode_cursor(scan.token, self._cluster))
+        sample = replace(query, limit=min(query.limit, SAMPLED_KEYS_MAX), keys_only=True)
+        sizes = [machine.stored_bytes(key) for machine in machines for key, _ in machine.page(sample).rows]
+        return min(sum(sizes), PAGE_BYTES_MAX)
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """See ``Keys.count``."""

@@ -73,6 +73,9 @@ class NotReadyStore:
     def stored_bytes(self, key: str) -> int:
         return 0
 
+    def page_bytes(self, scan: Scan) -> int:
+        return 0
+
     def leader_of(self, group: GroupId) -> None:
         return None
 

@@ -91,6 +91,7 @@ def main():
     parser.add_argument("--groups", default="1")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--ephemeral", type=int, default=5000)
+    parser.add_argument("--only", action="append", choices=("increments", "counts", "ephemeral"))
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
 
@@ -100,9 +101,13 @@ def main():
 
         nodes = cluster(start, 3, "--groups", options.groups)
         addresses = [node.ready["rest"] for node in nodes]
-        uvloop.run(increments(addresses))
-        counts(addresses, options.keys)
-        uvloop.run(ephemeral_keys(addresses, nodes, options.ephemeral))
+        parts = {
+            "increments": lambda: uvloop.run(increments(addresses)),
+            "counts": lambda: counts(addresses, options.keys),
+            "ephemeral": lambda: uvloop.run(ephemeral_keys(addresses, nodes, options.ephemeral)),
+        }
+        for name in options.only or parts:
+            parts[name]()
 
 
 if __name__ == "__main__":

@@ -60,6 +60,10 @@ class FakeStore:
     def system(self) -> Mapping[str, Any]:
         return self.machine.system
 
+    @property
+    def applied_index(self) -> int:
+        return self.index
+
     def view(self) -> View:
         return View(self.name, self.leader, 7, self.index)
 
@@ -128,6 +132,9 @@ class FakeStore:
 
     def stored_bytes(self, key: str) -> int:
         return self.machine.stored_bytes(key)
+
+    def page_bytes(self, scan: Scan) -> int:
+        return self._scans().page_bytes(scan, [self.machine])
 
     def leader_of(self, group: int) -> str | None:
         return self.leader and self.leader.id

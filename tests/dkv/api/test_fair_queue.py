@@ -112,8 +112,9 @@ def test_cheap_requests_narrow_the_window_for_a_while():
         ("PUT", "/v1/kv/k", "v" * 1_000_000),
         ("GET", "/v1/kv/large"),
         ("GET", "/v1/kv?prefix=none"),
+        ("GET", "/v1/kv?prefix=large&limit=1"),
     ],
-    ids=["batch", "txn", "value", "get", "page"],
+    ids=["batch", "txn", "value", "get", "page", "short page"],
 )
 async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(start_edge, request_, caplog):
     clock = standing_clock()
@@ -126,6 +127,8 @@ async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(st
         edge.store.gate, waiting = None, bulk.waiting
         assert waiting >= 6
         assert (await edge.ask("PUT", "/v1/kv/cheap", "v")).status == 200
+        for page in ("prefix=cheap&limit=9", "prefix=large&limit=9&keys"):
+            assert (await edge.ask("GET", f"/v1/kv?{page}")).status == 200
         assert (await edge.ask("POST", "/", batch(1000, "renew", ttl=10))).status == 200
         clock.now = lambda: 1004.9
         await eventually(lambda: not bulk.waiting)
