@@ -52,6 +52,8 @@ class DkvError(Exception):
     """
     is_of_change: ClassVar[bool] = False
     """Whether an election, a handover or a restart causes this, so that another node soon does better."""
+    request_id: str | None = None
+    """Set by clients only: finds the request in the log of the node that has answered."""
     floor: int | None = None
     """Set by nodes only, if a mark has expired: the reply is to have a ``mark`` above this one."""
 

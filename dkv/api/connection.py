@@ -104,7 +104,7 @@ class Connection(ContainedHandler):
     connection (``has_ended``) still gets its replies, whereas aiohttp would close at once.
     """
 
-    __slots__ = ("_answered", "_on_malformed", "_places", "has_ended")
+    __slots__ = ("_answered", "_on_malformed", "_places", "has_ended", "on_hang_up")
 
     def __init__(self, server: web.Server, *, places: Places, on_malformed: MalformedHandler, **options: Any) -> None:
         super().__init__(server, **options)
@@ -112,10 +112,13 @@ class Connection(ContainedHandler):
         self._on_malformed = on_malformed
         self._answered = 0
         self.has_ended = False
+        self.on_hang_up: Callable[[], None] | None = None
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether to keep the connection open for outstanding replies. Reading an incomplete body now fails."""
         self.has_ended = True
+        if self.on_hang_up is not None:
+            self.on_hang_up()
         if not (self._reading_paused or self._buffer_paused):  # If paused, the body's rest may be in a buffer.
             request = self._current_request
             body = self._messages[-1][1] if self._messages else None if request is None else request.content
@@ -144,6 +147,8 @@ class Connection(ContainedHandler):
         """Stop counting the connection in ``Places``, where the lane counted it when it was accepted."""
         self._places.free()
         super().connection_lost(exc)
+        if self.on_hang_up is not None:
+            self.on_hang_up()
 
     def handle_error(
         self,

@@ -73,21 +73,22 @@ class Envelope:
         ``index`` is sent as ``X-DKV-Index``, the index of the state that the reply describes. It defaults to this
         node's applied index.
         """
+        content = f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n"
+        return Response(status, self.head(exchange, content, index, level, extra), body, closes=close)
+
+    def head(
+        self, exchange: Exchange, content: str, index: int | None = None, level: Level | None = None, extra: str = ""
+    ) -> str:
+        """Return the header lines of a reply. ``content`` has those that describe its body, such as a stream."""
         view, now = self._store.keys.view(), time.time()
         if view is not self._seen or not 0.0 <= now - self._composed < self._kept_s:
             self._compose(view, now)
         shown = self._index_text if index is None or index == self._index else str(index)
-        head = (
-            f"Content-Type: {content_type}\r\nContent-Length: {len(body)}{self._shared}{shown}"
-            f"\r\nX-Request-Id: {exchange.request_id}\r\n{_EFFECTIVE[level]}{extra}"
-        )
-        return Response(status, head, body, closes=close)
+        return f"{content}{self._shared}{shown}\r\nX-Request-Id: {exchange.request_id}\r\n{_EFFECTIVE[level]}{extra}"
 
     def not_modified(self, exchange: Exchange, *, index: int, level: Level, extra: str) -> Response:
         """Make a 304, which has no content, and so no content type or length (RFC 9110 §8.6)."""
-        response = self.reply(exchange, b"", status=304, index=index, level=level, extra=extra)
-        response.head = response.head.split("\r\n", 2)[2]
-        return response
+        return Response(304, self.head(exchange, "", index, level, extra), b"")
 
     def json(self, exchange: Exchange, document: Any, status: int = 200) -> Response:
         """Make a response with any JSON document, for the routes that need not be fast."""
@@ -95,20 +96,20 @@ class Envelope:
 
     def error(self, exchange: Exchange, error: DkvError, extra: str = "") -> Response:
         """Make the response for an error, with the ``extra`` header lines."""
-        error = exchange.progress.judge(error)
+        error = exchange.attempt.judge(error)
         if isinstance(error, NotLeader) and not self._leads_elsewhere(error.leader):
             error = NoLeader("This node is not the leader, and does not know yet which one is. Nothing was done.")
         if error.retryable and is_event_source(exchange) and not isinstance(error, WrongCluster):
             return self.reply(exchange, put_off(error), content_type=EVENTS, close=True)
         if isinstance(error, NotLeader):
             assert error.leader is not None
-            extra += f"Location: {exchange.scheme}://{error.leader.rest}{exchange.target}\r\n"
+            extra += f"Location: {exchange.scheme}://{error.leader.rest}{exchange.onward_target}\r\n"
         if isinstance(error, Unauthorized):
             extra += 'WWW-Authenticate: Bearer realm="dkv"\r\n'
         wait_s = RETRY_AFTER_S if error.retry_after_s is None and error.status in _LATER else error.retry_after_s
         if wait_s is not None:  # The header has only whole seconds (RFC 9110 §10.2.3), so the body has the exact time.
             extra += f"Retry-After: {max(1, math.ceil(wait_s))}\r\n"
-        document = document_of(error, exchange.progress.outcome_of(error), exchange.request_id, wait_s)
+        document = document_of(error, exchange.attempt.outcome_of(error), exchange.request_id, wait_s)
         if error.floor is not None:
             document["mark"] = self._store.keys.mark(error.floor)
             self._seen, self._marked = None, 0.0
@@ -137,7 +138,7 @@ class Envelope:
             self._mark = "" if mark is None else f"{marks.HEADER}: {mark}\r\n"
             self._marked = now if mark else 0.0  # Do not cache mark 0, so the first real mark is sent at once.
         self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
-        self._shared = f"\r\nDate: {self._date}\r\n{self._node_headers}{self._mark}X-DKV-Index: "
+        self._shared = f"Date: {self._date}\r\n{self._node_headers}{self._mark}X-DKV-Index: "
 
     def _compose_node_headers(self, view: View) -> None:
         self._leader, self._term, self._shards = view.leader, view.term, view.shards

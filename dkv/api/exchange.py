@@ -12,13 +12,24 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 from dkv.api.admission import costs
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.fair_queue import Job
-from dkv.api.admission.limits import Admission, Limits
+from dkv.api.admission.limits import AFTER_WAIT_S, Admission, Limits
 from dkv.api.connection import Connection
-from dkv.api.parameters import Parameters, parse_flag, parse_integer, parse_query, parse_timeout
+from dkv.api.parameters import (
+    FORWARD,
+    Parameters,
+    flag_in,
+    parse_flag,
+    parse_freshness,
+    parse_integer,
+    parse_level,
+    parse_query,
+    parse_timeout,
+)
 from dkv.api.stamps import Stamp
 from dkv.errors import BadRequest, SlowRequest
 from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, marks, pipelining
+from dkv.protocol.levels import Level
 from dkv.protocol.progress import Progress
 from dkv.runtime.counters import RouteMeter
 
@@ -77,6 +88,22 @@ only, and would then be misread as UTF-8.
 _NO_PARAMETERS: Final[Parameters] = {}
 
 
+class Attempt(Progress):
+    """One run of a request's handler, and its forwarding if another node is to serve it.
+
+    Invariant: all that an attempt learns is here, and the next attempt gets only the ``stamp``: the id and mark that
+    this node, or the forwarding one, has given the write. ``has_lost_value`` says that a transaction got its stored
+    answer, which lacks a value that it had read.
+    """
+
+    __slots__ = ("has_lost_value", "stamp")
+
+    def __init__(self, stamp: Stamp | None) -> None:
+        super().__init__()
+        self.stamp = stamp
+        self.has_lost_value = False
+
+
 class Exchange:
     """One request, whether it was parsed by dkv's own fast handler (``dkv.api.lane``) or by aiohttp.
 
@@ -85,31 +112,33 @@ class Exchange:
     - ``argument``: the rest of the path after a route's prefix, still percent-encoded.
     - ``meter``: the metrics of the request's route, once that is known.
     - ``content``: the body, once it has arrived.
-    - ``progress``: how far the request has got, which decides the outcome of a failure.
+    - ``attempt``: the current attempt. How far it has got decides the outcome of a failure.
+    - ``forward``: that parameter, or None.
+    - ``implied_cas``: the ``cas`` that ``If-Match`` or ``If-None-Match`` stands for, if the request names none.
     - ``scheme``: "http" or "https", as the client connected. A redirect uses the same scheme.
-    - ``waited_s``: the time spent waiting for another client's lock, which does not count as this node's latency.
-    - ``may_wait_s``: the limit for that wait.
+    - ``may_wait_s``: how long the request asks to wait for a key or a lock.
+    - ``waited_s``: only for metrics and the log, where that wait does not count as this node's latency.
     - ``grant``: what the request's access token allows.
-    - ``stamp``: the id and mark that this node, or the forwarding one, has given the write.
     - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.admission.bulk``.
     """
 
     __slots__ = (
         "argument",
+        "attempt",
         "content",
+        "forward",
         "grant",
         "headers",
+        "implied_cas",
         "may_wait_s",
         "memory",
         "meter",
         "method",
         "parameters",
-        "progress",
         "query",
         "request_id",
         "reserved_bytes",
         "scheme",
-        "stamp",
         "started",
         "target",
         "waited_s",
@@ -125,17 +154,18 @@ class Exchange:
         self.request_id = request_id
         self.started = started
         self.meter = meter
-        self.query = ""
+        self.query = target.partition("?")[2] if "?" in target else ""
+        self.forward = flag_in(self.query, FORWARD) if self.query else None
         self.argument = ""
         self.parameters = _NO_PARAMETERS
-        self.progress = Progress()
+        self.attempt = Attempt(None)
         self.content: bytes | None = None
         self.reserved_bytes = 0
         self.waited_s = 0.0
         self.may_wait_s = 0.0
         self.scheme = "http"
         self.grant = auth.NOBODY
-        self.stamp: Stamp | None = None
+        self.implied_cas: int | None = None
         self.memory: Job | None = None
         self.work: Job | None = None
 
@@ -145,17 +175,15 @@ class Exchange:
 
     def parse_parameters(self, allowed: frozenset[str]) -> None:
         """Fill ``parameters`` from the query. Raises ``BadRequest`` for a parameter that is not in ``allowed``."""
-        if self.query:
+        if self.query and not self.parameters:
             self.parameters = parse_query(self.query, allowed)
 
-    def name_cas(self, revision: int) -> None:
-        """Add ``cas=revision`` to the request's query, as the equivalent of its ``If-Match`` or ``If-None-Match``.
-
-        The request may be redirected or forwarded to a node of an older version, which knows only ``cas`` and would
-        ignore the header.
-        """
-        self.parameters = {**self.parameters, "cas": str(revision)}
-        self.target += f"{'&' if '?' in self.target else '?'}cas={revision}"
+    @property
+    def onward_target(self) -> str:
+        """The target for another node. One of an older version knows only ``cas``, and would ignore ``If-Match``."""
+        if self.implied_cas is None:
+            return self.target
+        return f"{self.target}{'&' if '?' in self.target else '?'}cas={self.implied_cas}"
 
     def flag(self, name: str) -> bool:
         """The boolean parameter ``?name``, which is false if absent. Raises ``BadRequest``."""
@@ -167,10 +195,24 @@ class Exchange:
         text = self.parameters.get(name)
         return None if text is None else parse_integer(name, text)
 
+    def level(self, in_body: str | None = None) -> Level:
+        """The read level from the body, or else from the query, or else linearizable. Raises ``BadRequest``."""
+        text = self.parameters.get("level") if in_body is None else in_body
+        return Level.LINEARIZABLE if text is None else parse_level(text)
+
+    def freshness_s(self, level: Level) -> float | None:
+        """The parameter ``freshness`` of a read at ``level``, or None. Raises ``BadRequest``."""
+        text = self.parameters.get("freshness")
+        if text is not None and level is not Level.NONE:
+            raise BadRequest(f"freshness goes with level=none only; {level.value} reads are not bounded by age.")
+        return None if text is None else parse_freshness(text)
+
     def deadline(self, default_s: float) -> float:
         """The monotonic time by which the request must be answered. Raises ``BadRequest``."""
         text = self.headers.get(TIMEOUT)
-        return self.started + (default_s if text is None else parse_timeout(text))
+        if text is not None:
+            return self.started + parse_timeout(text)
+        return self.started + (self.may_wait_s + AFTER_WAIT_S if self.may_wait_s else default_s)
 
     def min_index(self) -> int:
         """The value of ``X-DKV-Min-Index``, or 0. Raises ``BadRequest``."""
@@ -230,7 +272,7 @@ class Exchange:
         """Whether the caller follows a new leader by itself: a forwarding node, or a client like dkv's own, whose
         writes have marks and whose reads name the cluster.
         """
-        return FORWARDED_BY in self.headers or (MARK if self.progress.is_submitted else CLUSTER) in self.headers
+        return FORWARDED_BY in self.headers or (MARK if self.attempt.is_submitted else CLUSTER) in self.headers
 
     @property
     def is_read(self) -> bool:
@@ -249,6 +291,9 @@ class Exchange:
         It may also have only half-closed the connection; the two cannot be told apart until a reply is sent.
         """
         return False
+
+    def on_hang_up(self, callback: Callable[[], None] | None) -> None:
+        """Call ``callback`` once the request ``is_abandoned``. The lane serves no request that waits for that."""
 
 
 class StreamedExchange(Exchange):
@@ -290,6 +335,11 @@ class StreamedExchange(Exchange):
     @property
     def is_abandoned(self) -> bool:
         return self.is_disconnected or cast(Connection, self.request.protocol).has_ended
+
+    def on_hang_up(self, callback: Callable[[], None] | None) -> None:
+        cast(Connection, self.request.protocol).on_hang_up = callback
+        if callback is not None and self.is_abandoned:
+            callback()
 
     def client(self) -> str:
         return self.request.remote or ""

@@ -107,7 +107,7 @@ class Handling:
             admission.bulk.window.cheap_count += 1
         if exchange.memory is not None:
             admission.bulk.leave(admission.bulk.memory, exchange.memory)
-        if admission.draining and not admission.in_flight:
+        if admission.draining and admission.is_idle:
             self.drained.set()
 
     def end_turn(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
@@ -120,10 +120,10 @@ class Handling:
         """Whether to forward the request after ``error`` instead of redirecting the client. ``node`` is this node."""
         if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
             return False
-        return exchange.progress.outcome_of(error) is Outcome.NOT_APPLIED and self.is_forwardable(exchange)
+        return exchange.attempt.outcome_of(error) is Outcome.NOT_APPLIED and self.is_forwardable(exchange)
 
     def is_forwardable(self, exchange: Exchange) -> bool:
-        """Whether the request is forwarded if another node leads. Raises ``BadRequest``.
+        """Whether the request is forwarded if another node leads.
 
         A request goes over one hop at most, so one that another node has forwarded gets a redirect. A web page's
         request is forwarded by default, because a browser follows a redirect with ``Origin: null``, which the leader
@@ -131,15 +131,17 @@ class Handling:
         """
         if FORWARDED_BY in exchange.headers:
             return False
-        if "forward" in exchange.parameters:
-            return exchange.flag("forward")
+        if exchange.forward is not None:
+            return exchange.forward
         return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
 
     def may_repeat(self, exchange: Exchange, error: DkvError) -> bool:
         """Whether ``dkv.api.forwarding.failover`` should consider another attempt after an error of this node."""
         if exchange.repeats_itself:
             return False
-        if exchange.stamp is not None and (isinstance(error, NotLeader | MarkExpired) or "replies" in error.details):
+        if exchange.attempt.stamp is not None and (
+            isinstance(error, NotLeader | MarkExpired) or "replies" in error.details
+        ):
             return True
         return isinstance(error, NoLeader | LeadershipLost)
 

@@ -1,14 +1,15 @@
 """Parses query strings and header values. A ``BadRequest`` says what is wrong with them. Pure.
 
 An unknown, repeated or malformed parameter is an error, and never falls back to a default: a misspelt ``level`` must
-not silently change the read's guarantee.
+not silently change the read's guarantee. Only ``forward`` takes any value, since it changes a request's way, and not
+its meaning.
 """
 
 from __future__ import annotations
 
 import re
 from typing import Final
-from urllib.parse import parse_qsl, unquote_to_bytes
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.errors import BadRequest
@@ -16,6 +17,9 @@ from dkv.kv.commands import REVISION_MAX, TTL_MS_MAX
 from dkv.protocol.levels import BY_STRENGTH, Level
 
 Parameters = dict[str, str]
+
+FORWARD: Final = "forward"
+"""The parameter that every route accepts, so that a program can add it to all its requests."""
 
 PARAMETERS_MAX: Final = 16
 """The maximum number of query parameters. It is more than any route accepts."""
@@ -43,8 +47,8 @@ def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
         raise BadRequest(f"The query string is not UTF-8, or has more than {PARAMETERS_MAX} parameters.") from None
     found: Parameters = {}
     for name, value in pairs:
-        if name not in allowed:
-            known = ", ".join(sorted(allowed)) or "none"
+        if name not in allowed and name != FORWARD:
+            known = ", ".join(sorted({*allowed, FORWARD}))
             raise BadRequest(
                 f"Unknown query parameter {name[:100]!r}; this resource knows: {known}. "
                 "A key goes into the path, as /v1/kv/KEY, where a ? of its own is written %3F."
@@ -81,10 +85,29 @@ def parse_level(text: str) -> Level:
 
 def parse_flag(name: str, text: str) -> bool:
     """Parse a boolean: ``?raw``, ``raw=1`` and ``raw=true``, or ``raw=0`` and ``raw=false``. Raises ``BadRequest``."""
-    flag = _FLAGS.get(text)
+    flag = _FLAGS.get(text.lower())
     if flag is None:
         raise BadRequest(f"{name} is {text[:100]!r}; use 1 or 0.")
     return flag
+
+
+def parameter_in(query: str, name: str) -> str | None:
+    """Return one parameter of a query that may have any other content, or None."""
+    for pair in query.split("&"):
+        given, _, text = pair.partition("=")
+        if _unquoted(given) == name:
+            return _unquoted(text)
+    return None
+
+
+def flag_in(query: str, name: str) -> bool | None:
+    """Like ``parameter_in``, for a flag that only ``0`` and ``false`` unset."""
+    text = parameter_in(query, name)
+    return None if text is None else _FLAGS.get(text.lower(), True)
+
+
+def _unquoted(text: str) -> str:
+    return unquote(text) if "%" in text else text
 
 
 def parse_integer(name: str, text: str) -> int:
@@ -103,6 +126,15 @@ def parse_duration(name: str, text: str, wanted: str = "a time") -> float:
     if match is None:
         raise BadRequest(f"{name} is {text[:100]!r}; it must be {wanted}, written as 500ms, 2s, 1.5m or 2.5.")
     return float(match[1]) * _UNIT_S[match[2]]
+
+
+def parse_wait(name: str, text: str, wait_s_max: float) -> float:
+    """Parse how long a request may wait for a key or a lock. Raises ``BadRequest``."""
+    wanted = f"from 0 to {wait_s_max:g} seconds; to wait longer, ask again"
+    wait_s = parse_duration(name, text, wanted)
+    if wait_s > wait_s_max:
+        raise BadRequest(f"{name} is {text!r}; it must be {wanted}.")
+    return wait_s
 
 
 def parse_timeout(text: str) -> float:

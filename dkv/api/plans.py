@@ -5,8 +5,7 @@ turns JSON bodies into commands, and the second turns whole requests into plans.
 
 Invariant: every field of a plan is validated, so carrying it out can fail only in the store. The state machine never
 sees an empty key, an oversized value or a number that its log cannot hold. Anything invalid raises ``BadRequest`` or
-``TooLarge``, with a message that names the field. The only side effect is ``Exchange.name_cas``, which adds the ``cas``
-equivalent of a conditional header to the request's query.
+``TooLarge``, with a message that names the field. The only side effect is on ``Exchange.implied_cas``.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from dkv.api.admission.limits import BATCH_COMMANDS_MAX
 from dkv.api.bodies import CommandBody, DeleteBody, PlainSet, PutBody
 from dkv.api.conditions import ReadCondition
 from dkv.api.exchange import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, LAST_EVENT_ID, Exchange
-from dkv.api.parameters import LIFETIME, REVISIONS, parse_duration, parse_freshness, parse_key, parse_level, to_ttl_ms
+from dkv.api.parameters import LIFETIME, REVISIONS, parse_duration, parse_key, to_ttl_ms
 from dkv.api.replies import BASE64, Form
 from dkv.errors import BadRequest
 from dkv.kv import counters
@@ -365,6 +364,7 @@ T = TypeVar("T", int, float, str)
 
 COMMAND_TARGET: Final = "/"
 KEY_PREFIX: Final = "/v1/kv/"
+TXN_TARGET: Final = "/v1/txn"
 WATCH_TARGET: Final = "/v1/watch"
 
 
@@ -457,14 +457,14 @@ def _command(exchange: Exchange, body: bytes) -> Plan:
         return ReadPlan((), Level.NONE, 0, None, True, False)
     is_atomic = "atomic" not in exchange.parameters or exchange.flag("atomic")
     if body.startswith(b"[") and (sets := plain_sets(body, exchange.header(IDEMPOTENCY_KEY))) is not None:
-        _level(exchange, None)  # This refuses an unknown level, as for any other batch.
+        exchange.level()  # This refuses an unknown level, as for any other batch.
         return WritePlan(sets, True, is_atomic=is_atomic)
     commands = parse_commands(body)
     if isinstance(commands, list):
         return _batch(exchange, commands, len(body), is_atomic)
     if (plain := _plain_command(exchange, commands)) is not None:
         return plain
-    level = _level(exchange, commands.level)
+    level = exchange.level(commands.level)
     command = to_command(commands, exchange.header(IDEMPOTENCY_KEY) or "")
     forms = None
     if commands.encoding is not None or commands.meta:
@@ -479,7 +479,7 @@ def _plain_command(exchange: Exchange, body: CommandBody) -> Plan | None:
     fields = _fields(body)
     if fields[7:] != _NO_RARE_FIELDS:
         return None
-    op, key, level, cas, ttl_s = OPS.get(fields[0]), fields[1], _level(exchange, fields[3]), fields[4], fields[5]
+    op, key, level, cas, ttl_s = OPS.get(fields[0]), fields[1], exchange.level(fields[3]), fields[4], fields[5]
     if op is _SET:
         command_id = one_id(fields[6], exchange.header(IDEMPOTENCY_KEY) or "")
         return WritePlan((set_command(key, fields[2], cas, ttl_s, command_id),), False)
@@ -498,7 +498,7 @@ def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_at
     """Plan a batch. With any write in it, all commands go through the log in order. Gets alone are one read."""
     key = exchange.header(IDEMPOTENCY_KEY)
     commands = [to_command(body, f"{key}/{place}" if key else "") for place, body in enumerate(bodies)]
-    level = strongest([_level(exchange, named) for named in dict.fromkeys([body.level for body in bodies])])
+    level = strongest([exchange.level(named) for named in dict.fromkeys([body.level for body in bodies])])
     forms = _forms(bodies)
     if all(command.op is _GET for command in commands):
         return _read(exchange, [command.key for command in commands], level, is_batch=True, forms=forms)
@@ -515,7 +515,7 @@ def _get(exchange: Exchange, body: bytes) -> Plan:
     headers, condition = exchange.headers, None
     if IF_NONE_MATCH in headers or IF_MATCH in headers:
         condition = conditions.of_read(headers.get(IF_MATCH), headers.get(IF_NONE_MATCH))
-    raw, level, forms = exchange.flag("raw"), _level(exchange, None), None
+    raw, level, forms = exchange.flag("raw"), exchange.level(), None
     if exchange.parameters and ("encoding" in exchange.parameters or exchange.flag("meta")):
         if raw:
             raise BadRequest("raw gives the value alone, as it is; encoding and meta go with JSON.")
@@ -576,7 +576,7 @@ def _conditional(exchange: Exchange, cas: int | None, *, deletes: bool) -> tuple
     condition = "If-None-Match: *" if if_match is None else f"If-Match: {if_match[:100]}"
     in_header = conditions.of_write(if_match, if_none_match, deletes=deletes)
     if cas is None and in_header is not None:
-        exchange.name_cas(in_header)
+        exchange.implied_cas = in_header
     elif cas is not None and in_header not in (None, cas):
         raise BadRequest(f"cas is {cas}, and {condition} means another revision; send one of them.")
     return (cas if in_header is None else in_header), condition
@@ -599,12 +599,12 @@ def plan_watch(exchange: Exchange, body: bytes = b"") -> WatchPlan:
 
 
 WATCH: Final = Method(frozenset({"prefix", "key", "from"}), False, plan_watch)
-COMMAND: Final = Method(frozenset({"level", "freshness", "atomic", "forward", "ping"}), True, _command)
+COMMAND: Final = Method(frozenset({"level", "freshness", "atomic", "ping"}), True, _command)
 BY_KEY: Final = {
-    "GET": Method(frozenset({"level", "freshness", "raw", "encoding", "meta", "forward"}), False, _get),
-    "PUT": Method(frozenset({"raw", "encoding", "cas", "ttl", "keep_ttl", "forward"}), True, _put, b'""'),
-    "PATCH": Method(frozenset({"cas", "ttl", "forward"}), True, _patch, b""),
-    "DELETE": Method(frozenset({"cas", "forward"}), True, _delete, b""),
+    "GET": Method(frozenset({"level", "freshness", "raw", "encoding", "meta"}), False, _get),
+    "PUT": Method(frozenset({"raw", "encoding", "cas", "ttl", "keep_ttl"}), True, _put, b'""'),
+    "PATCH": Method(frozenset({"cas", "ttl"}), True, _patch, b""),
+    "DELETE": Method(frozenset({"cas"}), True, _delete, b""),
 }
 
 
@@ -618,17 +618,7 @@ def _read(
     condition: ReadCondition | None = None,
     forms: Sequence[Form] | None = None,
 ) -> ReadPlan:
-    freshness = exchange.parameters.get("freshness")
-    if freshness is not None and level is not Level.NONE:
-        raise BadRequest(f"freshness goes with level=none only; {level.value} reads are not bounded by age.")
-    freshness_s = None if freshness is None else parse_freshness(freshness)
-    return ReadPlan(keys, level, exchange.min_index(), freshness_s, is_batch, is_raw, condition, forms)
-
-
-def _level(exchange: Exchange, in_body: str | None) -> Level:
-    """The read level from the body, or else from the query, or else linearizable."""
-    text = exchange.parameters.get("level") if in_body is None else in_body
-    return Level.LINEARIZABLE if text is None else parse_level(text)
+    return ReadPlan(keys, level, exchange.min_index(), exchange.freshness_s(level), is_batch, is_raw, condition, forms)
 
 
 def _one_of(name: str, in_query: T | None, in_body: T | None) -> T | None:

@@ -85,12 +85,11 @@ class Routes:
                 self._exact[template] = route
 
     def find(self, exchange: Exchange) -> Route:
-        """Find the route of ``exchange.target``, and set its ``argument`` and ``query``. Raises ``RouteNotFound``."""
+        """Find the route of ``exchange.target``, and set its ``argument``. Raises ``RouteNotFound``."""
         route = self._exact.get(exchange.target)
         if route is not None:
             return route
-        path, _, query = exchange.target.partition("?")
-        exchange.query = query
+        path = exchange.target.partition("?")[0]
         route = self._exact.get(path)
         if route is not None:
             return route

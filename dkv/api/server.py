@@ -22,6 +22,7 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http_exceptions import LineTooLong
 
 from dkv.api.admission.limits import URL_BYTES_MAX, Limits
+from dkv.api.admission.long_requests import LongRequests
 from dkv.api.connection import Connection, Places, new_request, pass_eof_on
 from dkv.api.cors import Cors, is_preflight
 from dkv.api.envelope import Envelope
@@ -60,6 +61,7 @@ from dkv.api.routes.txn import TxnRoutes
 from dkv.api.routes.waits import WaitRoutes
 from dkv.api.routes.watches import WatchRoutes
 from dkv.api.routing import Need, Resource, Route, Routes
+from dkv.api.write_ids import WriteIds
 from dkv.errors import (
     BadRequest,
     Busy,
@@ -196,15 +198,15 @@ class ApiServer:
             value_bytes_max=lambda: value_bytes_max(store.keys.system()),
         )
         self._admission = self._handling.admission
-        self._forwarder = Forwarder(self._clock, egress or Egress())
+        long = self._long_requests = LongRequests(self._admission, self._clock)
+        egress, forwards = egress or Egress(), on_follower is OnFollower.FORWARD
+        self._forwarder = Forwarder(self._clock, egress, long)
         self._failover = Failover(store, self._handling, self._forwarder, self._limits, self._clock)
-        has_tls, is_forwardable = certificates is not None, self._handling.is_forwardable
-        guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=has_tls, is_forwardable=is_forwardable)
-        self._kv = KeyValueRoutes(store, guard, self._envelope, self._limits, self._admission.bulk)
-        self._locks = LockRoutes(store, guard, self._envelope, self._limits, self._admission, self._clock)
-        forwards = on_follower is OnFollower.FORWARD
+        guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
+        self._ids = WriteIds(store, self._handling.is_forwardable)
+        self._kv = KeyValueRoutes(store, guard, self._ids, self._envelope, self._limits, self._admission.bulk)
         self._watches = WatchRoutes(
-            store, guard, operations, self._envelope, self._limits, self._clock, egress or Egress(), forwards=forwards
+            store, guard, operations, self._envelope, self._limits, self._clock, egress, long, forwards=forwards
         )
         self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
@@ -222,16 +224,18 @@ class ApiServer:
         metrics.watch_watchers(lambda: len(self._watches.streams))
 
     def _resources(self, metrics: Metrics) -> list[Resource]:
-        admin = AdminRoutes(self._operations, self._envelope, self._admission, self._limits, metrics)
+        admin = AdminRoutes(self._operations, self._envelope, self._admission, self._limits, metrics, self._clock)
         root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
-        scans = ScanRoutes(self._store, self._guard, self._envelope, self._limits, self._admission.bulk)
-        txn = TxnRoutes(self._store, self._guard, self._envelope, self._limits, self._admission.bulk)
-        waits = WaitRoutes(self._waits, self._guard, self._envelope, self._limits, self._admission, self._clock)
+        writing = self._store, self._guard, self._ids, self._envelope, self._limits
+        locks = LockRoutes(*writing, self._long_requests, self._clock)
+        scans = ScanRoutes(*writing, self._admission.bulk)
+        txn = TxnRoutes(*writing, self._admission.bulk)
+        waits = WaitRoutes(self._waits, self._guard, self._envelope, self._limits, self._long_requests)
         keys = [*scans.resources(), self._kv.resource(), txn.resource(), waits.resource()]
         keys.append(BackupRoutes(self._operations, self._envelope, self._limits).resource())
-        served = [root, *keys, self._watches.resource(), *self._locks.resources(), *admin.resources()]
+        served = [root, *keys, self._watches.resource(), *locks.resources(), *admin.resources()]
         served += ShardRoutes(self._operations, self._envelope, self._limits).resources()
-        served += TokenRoutes(self._store, self._guard, self._envelope, self._limits).resources()
+        served += TokenRoutes(*writing).resources()
         return [*served, *DocsRoutes(self._envelope, served).resources()]
 
     # Start and stop
@@ -239,7 +243,8 @@ class ApiServer:
     async def start(self, host: str, port: int) -> int:
         """Listen on ``port``, or on a free one for 0, and return the port. Raises ``StartupError``."""
         loop = asyncio.get_running_loop()
-        places = self._watches.streams.places = Places(self._limits.connections_max, self._limits.watchers_max)
+        places = Places(self._limits.connections_max, self._limits.watchers_max)
+        self._watches.streams.listen(places)
         if places.limit < min(self._limits.connections_max, self._limits.in_flight_max):
             text = (
                 "only %d clients can be connected at once: allow this process more open files (ulimit -n, LimitNOFILE)"
@@ -292,15 +297,14 @@ class ApiServer:
 
     def drain(self) -> None:
         """Refuse new requests with 503 from now on, also ``/readyz``. Requests in flight go on."""
-        self._admission.draining = True
-        self._locks.drain()
-        self._waits.drain()
-        self._watches.streams.drain()
+        if not self._admission.draining:
+            self._admission.draining = True
+            self._long_requests.drain()
 
     async def stop(self) -> None:
         """Wait for the requests in flight, up to ``drain_timeout_s``, and then close everything."""
         self.drain()
-        if self._admission.in_flight:
+        if not self._admission.is_idle:
             with suppress(TimeoutError):  # Remaining requests are cut off, with an unknown outcome.
                 async with asyncio.timeout(self._limits.drain_timeout_s):
                     await self._handling.drained.wait()

@@ -29,6 +29,7 @@ class _Common(msgspec.Struct):
     code: str
     outcome: str = ""
     retryable: bool | None = None
+    request_id: str | None = None
     leader: LeaderHint | None = None
     retry_after_s: float | None = None
 
@@ -71,6 +72,7 @@ def parse_error(body: bytes | dict[str, Any], kinds: Mapping[str, type[DkvError]
         retry_after_s=sent.retry_after_s,
         retryable=sent.retryable,
     )
+    error.request_id = sent.request_id
     error.details = {name: value for name in FIELDS if (value := getattr(sent, name)) is not None}
     return error
 

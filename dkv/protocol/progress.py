@@ -6,7 +6,7 @@ own ``outcome`` speaks only of the step that failed, so every error passes throu
     the request                                    the outcome
     was only received                              ``not_applied``, whatever failed
     was submitted to a store or to another node    that of the error, since the submitter knows how far it got
-    has a step that took effect                    ``unknown``, unless the state machine refused the request
+    has a step that took effect                    ``unknown``, unless the error ``is_final``
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
-from dkv.errors import DkvError, LeadershipLost, Locked, LockLost, NotLeader, Outcome
+from dkv.errors import BY_CODE, DkvError, LeadershipLost, NotLeader, Outcome
+from dkv.protocol.error_body import kind_of, kinds_in
 
 _NO_EFFECT: Final = re.compile(r"(?: Nothing was |; nothing was |; it was not applied).*", re.DOTALL)
 """The end of a message, from where it says that its step had no effect."""
@@ -43,22 +44,37 @@ class Progress:
     def outcome_of(self, error: DkvError) -> Outcome:
         if not self.is_submitted:
             return Outcome.NOT_APPLIED
-        if self._effect and not isinstance(error, Locked | LockLost):
-            return Outcome.UNKNOWN
-        return error.outcome
+        return Outcome.UNKNOWN if self.doubts(error) else error.outcome
+
+    def doubts(self, error: DkvError) -> bool:
+        """Whether an earlier step may have done what ``error`` says was not done."""
+        return bool(self._effect) and not all(kind is None or kind.is_final for kind in kinds_in(error))
 
     def judge(self, error: DkvError) -> DkvError:
         """Return the error of the whole request, given that of the step that failed."""
-        if error.outcome is Outcome.UNKNOWN or self.outcome_of(error) is Outcome.NOT_APPLIED:
+        if not self.doubts(error):
             return error
-        kind = LeadershipLost if isinstance(error, NotLeader) else type(error)  # A redirect says that nothing was done.
-        return kind(
-            f"{without_denial(error.message)} {self._effect}",
+        kind = LeadershipLost if error.code == NotLeader.code else BY_CODE[error.code]  # A redirect denies any effect.
+        judged = kind(
+            self._doubted(error.message, error.outcome),
             outcome=Outcome.UNKNOWN,
             leader=error.leader,
             retry_after_s=error.retry_after_s,
             retryable=error.retryable,
         )
+        judged.floor, judged.details = error.floor, dict(error.details)
+        if "replies" in error.details:
+            judged.details["replies"] = [self._judge_command(each) for each in error.details["replies"]]
+        return judged
+
+    def _judge_command(self, reply: dict[str, Any]) -> dict[str, Any]:
+        kind = kind_of(reply)
+        if kind is None or kind.is_final:
+            return reply
+        return {**reply, "error": self._doubted(reply["error"], Outcome(reply["outcome"])), "outcome": Outcome.UNKNOWN}
+
+    def _doubted(self, message: str, outcome: Outcome) -> str:
+        return message if outcome is Outcome.UNKNOWN else f"{without_denial(message)} {self._effect}"
 
 
 @contextmanager

@@ -105,7 +105,7 @@ class GroupStore:
         self.scans = Scans(
             self, clock, cluster=cluster, group=replica.group, node=directory.me.name, first_number=wall_ms()
         )
-        self._locks = LockWaiters(lambda: replica.machine, lambda: replica.is_leader, host.waiters)
+        self._locks = LockWaiters(lambda: replica.machine, lambda: replica.is_leader)
         self._host = host
         self._replica = replica
         self._directory = directory

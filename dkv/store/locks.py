@@ -9,28 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from dkv.errors import Busy, DkvError, LeadershipLost
+from dkv.errors import DkvError, LeadershipLost
 from dkv.kv.locks import Lock
 from dkv.kv.state_machine import KeyValue
-from dkv.raft.contracts import Ticket
-from dkv.raft.waiters import Waiter, Waiters
-
-WAITERS_MAX: Final = 4096
-"""How many requests may wait at once. Each keeps a connection open, and their deadlines cost 1 % of a core."""
 
 PLACE_S: Final = 5.0
 """A waiter's place in the queue is kept this much longer than its request waits, which leaves time for an election and
 for reaching the next leader.
 """
 
+MAY_BE_YOURS: Final = "The lock, or a place in its queue, may be yours; ask again under the same id."
 
-class _Waiter(Waiter):
-    """A waiter that completes normally at its deadline, instead of failing."""
-
-    __slots__ = ()
-
-    def expire(self) -> None:
-        self.complete(None)
+Wake = Callable[[DkvError | None], None]
+"""Is called with None for a grant, and with an error if this node leads no more."""
 
 
 class LockWaiters:
@@ -39,28 +30,19 @@ class LockWaiters:
     ``machine`` returns the current state, and ``leads`` returns whether this node is the leader.
     """
 
-    def __init__(self, machine: Callable[[], KeyValue], leads: Callable[[], bool], waiters: Waiters) -> None:
-        self._machine, self._leads, self._waiters = machine, leads, waiters
-        self._waiting: dict[tuple[str, str], list[Waiter]] = {}
-        self._count = 0
+    def __init__(self, machine: Callable[[], KeyValue], leads: Callable[[], bool]) -> None:
+        self._machine, self._leads = machine, leads
+        self._waiting: dict[tuple[str, str], list[Wake]] = {}
         self._seen = 0
         """The fencing token of the newest grant that ``follow`` has seen."""
 
     def __len__(self) -> int:
-        return self._count
+        return sum(len(each) for each in self._waiting.values())
 
     def get(self, name: str) -> Lock | None:
         """The lock in the local state, or None if it is free."""
         machine = self._machine()
         return machine.locks.get(name, machine.clock_ms)
-
-    def check_room(self) -> None:
-        """Raise ``Busy`` if no further request may wait."""
-        if self._count >= WAITERS_MAX:
-            raise Busy(
-                f"{self._count} requests wait for locks at this node already. Nothing was done; ask again in a moment.",
-                retry_after_s=1.0,
-            )
 
     def left_ms(self, lock: Lock) -> int:
         """The time that the lock has left on the state's clock."""
@@ -71,34 +53,13 @@ class LockWaiters:
         if not self._leads():
             raise _deposed()
 
-    async def wait(self, name: str, id: str, until: float) -> None:
-        """Wait until the lock is granted to ``id``, which does not hold it yet, or until the monotonic time ``until``.
+    def add(self, name: str, id: str, wake: Wake) -> None:
+        """Call ``wake`` when the lock is granted to ``id``. ``remove`` must follow."""
+        self._waiting.setdefault((name, id), []).append(wake)
 
-        Raises ``LeadershipLost``, or the error given to ``send_away``.
-        """
-        begun: list[Waiter] = []
-
-        def begin(ticket: Ticket) -> Waiter:
-            waiter = _Waiter("wait for a lock", until, ticket)
-            begun.append(waiter)
-            self._waiting.setdefault((name, id), []).append(waiter)
-            self._waiters.add(waiter)
-            return waiter
-
-        self._count += 1
-        try:
-            await self._waiters.outcome(begin)
-        finally:
-            self._count -= 1
-            others = [waiter for waiter in self._waiting.pop((name, id), ()) if waiter is not begun[0]]
-            if others:
-                self._waiting[name, id] = others
-
-    def send_away(self, why: Callable[[], DkvError]) -> None:
-        """Fail all waiting requests, each with a new error from ``why``."""
-        for waiters in list(self._waiting.values()):
-            for waiter in waiters:
-                waiter.fail(why())
+    def remove(self, name: str, id: str, wake: Wake) -> None:
+        if others := [each for each in self._waiting.pop((name, id), []) if each != wake]:
+            self._waiting[name, id] = others
 
     def follow(self) -> None:
         """Wake the requests whose lock was granted, or fail all of them if this node no longer leads. Called after each
@@ -109,7 +70,10 @@ class LockWaiters:
         if not self._waiting:
             return
         if not self._leads():
-            self.send_away(_deposed)
+            for wakes in self._waiting.values():
+                for wake in wakes:
+                    wake(_deposed())
+            self._waiting.clear()
             return
         grants = locks.grants_since(seen)
         if grants is None:
@@ -117,8 +81,8 @@ class LockWaiters:
         else:
             keys = [(grant.name, grant.id) for grant in grants]
         for key in keys:
-            for waiter in self._waiting.get(key, ()):
-                waiter.complete(None)
+            for wake in self._waiting.get(key, []):
+                wake(None)
 
 
 def _deposed() -> LeadershipLost:

@@ -9,12 +9,11 @@ Invariant: a wait ends with a state that the key had after the wait began. It ti
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final, NamedTuple, Protocol
 
-from dkv.errors import Busy, DkvError, ShuttingDown
+from dkv.errors import DkvError
 from dkv.kv.commands import Row
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, History, Place, row_of
 from dkv.raft.contracts import GroupId
@@ -22,11 +21,8 @@ from dkv.runtime.clock import Clock
 from dkv.watch.contact import CUT_OFF_S
 from dkv.watch.merge import Track
 
-WAITS_MAX: Final = 4096
-"""How many requests may wait for keys at one node. Each keeps a connection and a task."""
-
 CHECK_S: Final = 3.0
-"""How often a wait reads its key although nothing changed, to notice that its node is cut off or its client gone."""
+"""How often a wait reads its key although nothing changed, to notice that its node is cut off or its token revoked."""
 
 RETRY_S: Final = 0.05
 CHANGES_PER_READ: Final = 64
@@ -52,6 +48,16 @@ class Source(Protocol):
         ...
 
 
+class Sleeper(Protocol):
+    """The request of a wait (``dkv.api.admission.long_requests``). ``sleep`` raises the error that has ended it."""
+
+    def wake(self) -> None: ...
+
+    async def sleep(self, until: float) -> None: ...
+
+    async def take_turn(self) -> None: ...
+
+
 def states_between(history: History, key: str, after: int, until: int) -> Iterator[Row | None]:
     """Yield each state that the entries after ``after``, up to ``until``, have given the key, in any order."""
     if any(key.startswith(prefix) for prefix in history.cleared_between(after, until)):
@@ -67,19 +73,24 @@ def states_between(history: History, key: str, after: int, until: int) -> Iterat
 class _Wait:
     """One request. ``seen`` has the first state of its key that ``holds``, after the revision ``after``."""
 
-    def __init__(self, key: str, holds: Callable[[Row | None], bool], after: int) -> None:
-        self.key, self._holds, self._after = key, holds, after
+    def __init__(self, key: str, holds: Callable[[Row | None], bool], after: int, request: Sleeper) -> None:
+        self.key, self._holds, self._after, self._request = key, holds, after, request
         self.seen: list[Row | None] = []
-        self.news = asyncio.Event()
+        self._has_news = True
 
-    def look(self, track: Track, after: int) -> None:
-        after, until, history = max(after, self._after), track.revision, track.history
-        if after >= until or self.seen:
-            return
-        if history.reaches(Place(after)):
+    def note_news(self, after: int) -> None:
+        """Wake the request, because an entry after ``after`` may have changed its key."""
+        if not self._has_news:
+            self._after, self._has_news = max(after, self._after), True
+            self._request.wake()
+
+    def look(self, track: Track) -> bool:
+        """Go through the news, and return whether the key is to be read again."""
+        after, until, history = self._after, track.revision, track.history
+        has_news, self._has_news = self._has_news and after < until and not self.seen, False
+        if has_news and history.reaches(Place(after)):
             self.seen = list(filter(self._holds, states_between(history, self.key, after, until)))[:1]
-        if self.seen or _is_interrupted(history, after, until):
-            self.news.set()
+        return bool(self.seen) or (has_news and _is_interrupted(history, after, until))
 
 
 def _is_interrupted(history: History, after: int, until: int) -> bool:
@@ -106,7 +117,7 @@ class _Group:
             keys = {key for _, key in history.keys_between(after, until) if key in self.waits}
         for key in keys:
             for wait in self.waits[key]:
-                wait.look(self.track, after)
+                wait.note_news(after)
 
 
 class KeyWaits:
@@ -115,74 +126,59 @@ class KeyWaits:
     def __init__(self, source: Callable[[], Source], clock: Clock) -> None:
         self._source, self._clock = source, clock
         self._groups: dict[GroupId, _Group] = {}
-        self._count = 0
-        self._is_draining = False
-
-    def __len__(self) -> int:
-        return self._count
 
     async def wait(
-        self, key: str, holds: Callable[[Row | None], bool], until: float, deadline: float, check: Callable[[], None]
+        self,
+        request: Sleeper,
+        key: str,
+        holds: Callable[[Row | None], bool],
+        until: float,
+        deadline: float,
+        check: Callable[[], None],
     ) -> Row | None:
         """Return a state of the key that ``holds``, or else its state at the time ``until``.
 
         No read lasts beyond ``deadline``. ``check`` is called after each read, and may end the wait by raising.
         """
-        if self._count >= WAITS_MAX:
-            raise Busy(f"{WAITS_MAX} requests wait for keys at this node already. Ask another node.", retry_after_s=1.0)
-        self._count += 1
-        try:
-            reading = await self._read(key, deadline)
-            while not holds(reading.row) and self._clock.now() < until:
-                group = reading.group
-                with self._following(_Wait(key, holds, reading.revision), reading) as wait:
-                    while reading.group == group and not holds(reading.row) and self._clock.now() < until:
-                        check()
-                        await self._sleep(wait, until)
-                        reading = await self._read(key, deadline)
-                        if wait.seen and not holds(reading.row):
-                            return wait.seen[0]
-            return reading.row
-        finally:
-            self._count -= 1
+        reading = await self._read(request, key, deadline)
+        while not holds(reading.row) and self._clock.now() < until:
+            group, wait = reading.group, _Wait(key, holds, reading.revision, request)
+            with self._following(wait, reading) as track:
+                while reading.group == group and not holds(reading.row) and self._clock.now() < until:
+                    check()
+                    read_at = min(until, self._clock.now() + CHECK_S)
+                    while not wait.look(track) and self._clock.now() < read_at:
+                        await request.sleep(read_at)
+                    reading = await self._read(request, key, deadline)
+                    if wait.seen and not holds(reading.row):
+                        return wait.seen[0]
+                if not holds(reading.row) and wait.look(track) and wait.seen:  # It held during the last read.
+                    return wait.seen[0]
+        return reading.row
 
-    def drain(self) -> None:
-        """End all waits, because the node is stopping."""
-        self._is_draining = True
-        for group in self._groups.values():
-            for waits in group.waits.values():
-                for wait in waits:
-                    wait.news.set()
-
-    async def _sleep(self, wait: _Wait, until: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(0 if self._is_draining else min(CHECK_S, self._clock.until(until))):
-                await wait.news.wait()
-        wait.news.clear()
-
-    async def _read(self, key: str, deadline: float) -> Reading:
+    async def _read(self, request: Sleeper, key: str, deadline: float) -> Reading:
         """Read the key. Like a watch, a wait outlasts an election, and ends after ``CUT_OFF_S`` without a leader."""
         deadline = min(deadline, self._clock.now() + CUT_OFF_S)
-        while not self._is_draining:
+        while True:
             source = self._source()
             try:
                 return await source.read_key(key, deadline)
             except DkvError as error:
                 if not error.retryable or self._clock.now() + RETRY_S >= deadline:
                     raise
-            await asyncio.sleep(RETRY_S)
-        raise ShuttingDown("This node is shutting down; wait at another one.", retry_after_s=0.1)
+            finally:
+                await request.take_turn()  # One round of ReadIndex ends all reads at once.
+            await request.sleep(self._clock.now() + RETRY_S)
 
     @contextmanager
-    def _following(self, wait: _Wait, reading: Reading) -> Iterator[_Wait]:
+    def _following(self, wait: _Wait, reading: Reading) -> Iterator[Track]:
         if reading.group not in self._groups:
             self._groups[reading.group] = _Group(self._source(), reading)
         group = self._groups[reading.group]
         waits = group.waits.setdefault(wait.key, set())
         waits.add(wait)
         try:
-            wait.look(group.track, reading.revision)
-            yield wait
+            yield group.track
         finally:
             waits.remove(wait)
             if not waits:

@@ -193,11 +193,12 @@ class Watchers:
     def _is_early(self, cohort: Cohort) -> bool:
         return self._early.get((cohort.prefix, cohort.is_exact, cohort.place)) is cohort
 
-    def send_away(self, why: DkvError) -> None:
-        """Schedule the end of all current watches, each with the error ``why`` and its place. ``step`` does the
-        work.
-        """
-        self._leaving = [(watcher, why) for watcher in self._all if watcher.cohort is not None]
+    def send_away(self, why: DkvError, only: Watcher | None = None) -> None:
+        """Let ``step`` end all current watches, or ``only`` one, each with the error ``why`` and its place."""
+        if only is None:
+            self._leaving = [(watcher, why) for watcher in self._all if watcher.cohort is not None]
+        else:
+            self._leaving.append((only, why))
 
     @property
     def is_sending_away(self) -> bool:

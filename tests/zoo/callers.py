@@ -27,7 +27,13 @@ CALLERS = (
         "abandoned-wait-releases",
         "A wait whose client has hung up releases the lock, though that client has asked again and is told that it "
         "holds it.",
-        (edit(LockRoutes, "_claim", ("overlap.begun == 1", "(name, id) not in self._store.keys.locks()._waiting")),),
+        (
+            edit(
+                LockRoutes,
+                "_pass_on",
+                ("overlap.begun == 1", "(overlap.name, overlap.id) not in self._store.keys.locks()._waiting"),
+            ),
+        ),
         faults="rough",
         workload="lock",
     ),
@@ -42,19 +48,13 @@ CALLERS = (
         "forwarded-write-told-as-refusal",
         "A follower that has forwarded a write with `Expect` and gets no answer says `not_applied`: the write takes "
         "effect all the same.",
-        (edit(Failover, "serve_once", ("exchange.content is None and", "False and")),),
+        (edit(Failover, "_serve_here", ("exchange.content is None and", "False and")),),
         faults="rough,pause-blink",
     ),
     Mutant(
         "forwarded-again-under-new-id",
         "A follower gives a write a new id when it sends it to the next leader: the write takes effect twice.",
-        (
-            edit(
-                Failover,
-                "serve",
-                ("progress, failure = Progress(), None", "progress, failure, exchange.stamp = Progress(), None, None"),
-            ),
-        ),
+        (edit(Failover, "_next_attempt", ("Attempt(stamp) if", "Attempt(None) if")),),
         faults="rough,reset-peers",
         pace=("--every", "1s", "--lasting", "0.3s"),
     ),

@@ -18,9 +18,17 @@ TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.01, 60.0
 ties up memory.
 """
 
+AFTER_WAIT_S: Final = 0.9
+"""How long a request may take beyond its time to wait for a key or a lock, as for a last read."""
+
 REPLY_VALUE_BYTES_MAX = 32 * 1024 * 1024
 """The limit for the total size of the values in one reply. 1024 gets of 1 MiB each would be a gigabyte, and stall the
 event loop for seconds.
+"""
+
+LOGGED_VALUE_BYTES_MAX: Final = 1024
+"""A pipelined get goes through the log only if its value is likely to be no larger than this. Every replica reads the
+value when it applies the entry, and the reply cannot be postponed if the client is slow.
 """
 
 URL_BYTES_MAX: Final = 16 * 1024
@@ -88,6 +96,8 @@ class Admission:
     def __init__(self, limits: Limits, bulk: Bulk) -> None:
         self._limits, self.bulk = limits, bulk
         self.in_flight = 0
+        self.waiting = 0
+        """The long requests that are not ``in_flight``, but are still to be answered."""
         self._pipelined = 0
         self.body_bytes = 0
         self.draining = False
@@ -146,10 +156,16 @@ class Admission:
     def uncounted(self) -> Iterator[None]:
         """Do not count a request while it waits for a lock or a key. Such waits have limits of their own."""
         self.in_flight -= 1
+        self.waiting += 1
         try:
             yield
         finally:
             self.in_flight += 1
+            self.waiting -= 1
+
+    @property
+    def is_idle(self) -> bool:
+        return not self.in_flight and not self.waiting
 
     def leave(self, reserved_bytes: int) -> None:
         """Stop counting a request, and release the bytes reserved for it."""

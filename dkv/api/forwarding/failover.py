@@ -7,30 +7,31 @@ gets one.
 from __future__ import annotations
 
 import asyncio
-import re
-from http import HTTPStatus
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from dkv.api.admission.limits import Limits
-from dkv.api.exchange import FORWARDED_BY, Exchange
-from dkv.api.forwarding.forwarder import Forwarder
-from dkv.api.forwarding.repeats import PAUSE_S, Refusal, Repeats, refusal_of
+from dkv.api.admission.long_requests import hung_up
+from dkv.api.exchange import FORWARDED_BY, Attempt, Exchange
+from dkv.api.forwarding.forwarder import Forwarder, Relayed, passed_back
+from dkv.api.forwarding.repeats import PAUSE_S, Repeats, is_of_change
 from dkv.api.handling import Handling
 from dkv.api.response import Response
 from dkv.api.routing import Handler
+from dkv.api.stamps import Stamp
 from dkv.cluster.leader_changes import LeaderChanges
-from dkv.errors import AnswerLost, DkvError, LeadershipLost, NotLeader, Outcome
-from dkv.protocol.error_body import kind_of
-from dkv.protocol.progress import Progress, without_denial
+from dkv.errors import AnswerLost, DkvError, NotLeader, Outcome, Timeout
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere
 from dkv.store.store import Store
 
 _DOUBT: Final = "An attempt at a former leader may have taken effect; read before you send the request again."
-_LENGTH: Final = re.compile(r"(?<=Content-Length: )\d+")
-_decode_refusal: Final = msgspec.json.Decoder(Refusal).decode
+_LOST: Final = (
+    "The transaction was carried out once, but a value that it read was lost in a change of leader. Read the key for "
+    "its present value."
+)
+
+End = Response | Relayed | DkvError
+"""How an attempt has ended: with this node's answer, with another node's reply, or with this node's error."""
 
 
 class Failover:
@@ -43,27 +44,40 @@ class Failover:
 
     async def serve(self, exchange: Exchange, handler: Handler, failure: DkvError | None = None) -> Response:
         """Serve a request for keys or locks. ``failure`` is how the lane's attempt at this node has ended, if any."""
-        repeats, target, parameters = Repeats(), exchange.target, exchange.parameters
-        pause_s = 0.0
-        while True:
-            end: Response | DkvError
-            try:
-                if failure is None:
-                    end = await self.serve_once(exchange, handler, self._timeout_s)
-                else:
-                    end = await self._forward(exchange, failure, self._timeout_s)
-            except DkvError as error:
-                end = error.with_traceback(None)
-            if not self._repeats(exchange, end, repeats):
-                response = self._handling.explain(exchange, end) if isinstance(end, DkvError) else end
-                return self._in_doubt(exchange, response) if repeats.is_in_doubt else response
-            exchange.target, exchange.parameters = target, parameters  # Undo ``name_cas``.
-            exchange.progress, failure = Progress(), None
-            await asyncio.sleep(pause_s)
-            pause_s = PAUSE_S
+        repeats, pause_s = Repeats(), 0.0
+        try:
+            end = await self._attempt(exchange, handler, self._timeout_s, failure)
+            while (attempt := self._next_attempt(exchange, end, repeats)) is not None:
+                await asyncio.sleep(pause_s)
+                if exchange.may_wait_s and exchange.is_abandoned:  # The next leader could give a lock to nobody.
+                    raise hung_up()
+                exchange.attempt, pause_s = attempt, PAUSE_S
+                end = await self._attempt(exchange, handler, self._timeout_s)
+        finally:
+            if repeats.is_in_doubt:
+                exchange.attempt.took_effect(_DOUBT)
+        return self._respond(exchange, _after_doubt(exchange, end) if repeats.is_in_doubt else end)
 
     async def serve_once(self, exchange: Exchange, handler: Handler, timeout_s: float) -> Response:
-        target, parameters = exchange.target, exchange.parameters
+        """Serve a request that is never repeated, such as a change of the members."""
+        return self._respond(exchange, await self._attempt(exchange, handler, timeout_s))
+
+    def _respond(self, exchange: Exchange, end: End) -> Response:
+        if isinstance(end, Relayed):
+            return passed_back(end.reply, exchange.scheme)
+        return self._handling.explain(exchange, end) if isinstance(end, DkvError) else end
+
+    async def _attempt(
+        self, exchange: Exchange, handler: Handler, timeout_s: float, failure: DkvError | None = None
+    ) -> End:
+        try:
+            end = failure or await self._serve_here(exchange, handler)
+            return await self._forward(exchange, end, timeout_s) if isinstance(end, DkvError) else end
+        except DkvError as error:
+            return error.with_traceback(None)
+
+    async def _serve_here(self, exchange: Exchange, handler: Handler) -> Response | DkvError:
+        """Run the handler. Returns its error if that names a node which can serve the request."""
         try:
             return await handler(exchange)
         except (NotLeader, HeldElsewhere) as error:
@@ -71,85 +85,64 @@ class Failover:
         if exchange.content is None and not exchange.is_read and self._forwards(exchange, failure):
             # A request with ``Expect`` is redirected before its body is seen. Only the body tells whether it writes.
             await exchange.body()
-            exchange.target, exchange.parameters, exchange.progress = target, parameters, Progress()
-            return await self.serve_once(exchange, handler, timeout_s)
-        return await self._forward(exchange, failure, timeout_s)
+            exchange.attempt = Attempt(exchange.attempt.stamp)
+            return await self._serve_here(exchange, handler)
+        return failure
 
     def _forwards(self, exchange: Exchange, error: DkvError) -> bool:
         return self._handling.forwards(exchange, error, self._store.keys.view().node)
 
-    async def _forward(self, exchange: Exchange, error: DkvError, timeout_s: float) -> Response:
+    async def _forward(self, exchange: Exchange, error: DkvError, timeout_s: float) -> Relayed:
         """Send the request to the node that ``error`` names, or raise the error if it is not to be forwarded."""
         node = self._store.keys.view().node
         if isinstance(error, HeldElsewhere):  # A load balancer may send each page of a scan to another node.
-            if FORWARDED_BY in exchange.headers or ("forward" in exchange.parameters and not exchange.flag("forward")):
+            if FORWARDED_BY in exchange.headers or exchange.forward is False:
                 raise error
             return await self._forwarder.forward(exchange, error.holder, node, exchange.deadline(timeout_s))
         if not isinstance(error, NotLeader) or error.leader is None or not self._forwards(exchange, error):
             raise error
-        deadline = exchange.deadline(timeout_s + exchange.may_wait_s)
-        reply = self._forwarder.forward(exchange, error.leader, node, deadline, error.group)
-        if exchange.stamp is None and exchange.progress.is_submitted:  # Only this leader can tell the outcome.
-            return await reply
+        reply = self._forwarder.forward(exchange, error.leader, node, exchange.deadline(timeout_s), error.group)
+        if exchange.attempt.stamp is None and exchange.attempt.is_submitted and not exchange.may_wait_s:
+            return await reply  # Only this leader can tell the outcome.
         return await self._leader_changes.while_leading(error.group, error.leader.id, reply)
 
-    def _repeats(self, exchange: Exchange, end: Response | DkvError, repeats: Repeats) -> bool:
-        refusal = self._refusal(exchange, end)
-        if refusal is None:
-            return False
-        now, stamp, is_write = self._clock.now(), exchange.stamp, exchange.progress.is_submitted
-        left_s = exchange.deadline(self._timeout_s + exchange.may_wait_s) - now
-        if stamp is not None and repeats.may_renew_mark(refusal):
-            stamp.mark = refusal.mark
-            return left_s > PAUSE_S
-        if not refusal.is_of_change:
-            return False
+    def _next_attempt(self, exchange: Exchange, end: End, repeats: Repeats) -> Attempt | None:
+        """Return the attempt that is to follow the current one, if any. Raises ``Timeout``."""
+        error = self._refusal(exchange, end)
+        if error is None:
+            return None
+        now, stamp, is_write = self._clock.now(), exchange.attempt.stamp, exchange.attempt.is_submitted
+        left_s = exchange.deadline(self._timeout_s) - now
+        if stamp is not None and repeats.may_renew_mark(error, is_waiter=exchange.may_wait_s > 0):
+            if left_s <= PAUSE_S:
+                raise Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED)
+            return Attempt(Stamp(stamp.id, error.details.get("mark") or self._store.keys.mark(error.floor or 0) or 0))
+        if not is_of_change(error):
+            return None
         expects_leader = self._store.keys.expects_leader()
-        if not (is_write or expects_leader):
-            return False
-        return repeats.allow(
-            refusal if is_write else Refusal(refusal.code),
+        is_allowed = (is_write or expects_leader) and repeats.allow(
+            error,
+            exchange.attempt.outcome_of(error),
             age_s=now - exchange.started,
             left_s=left_s,
             is_stamped=stamp is not None,
             awaits_leader=expects_leader and (not is_write or self._handling.is_forwardable(exchange)),
         )
+        return Attempt(stamp) if is_allowed else None
 
-    def _refusal(self, exchange: Exchange, end: Response | DkvError) -> Refusal | None:
-        """Describe the end of an attempt, or return None if the request is certainly not to be repeated."""
-        if isinstance(end, DkvError):
-            if not self._handling.may_repeat(exchange, end):
-                return None
-            refusal = refusal_of(end, exchange.progress.outcome_of(end))
-            refusal.mark = self._store.keys.mark(end.floor or 0) or 0
-            return refusal
-        if end.status <= HTTPStatus.NOT_MODIFIED or exchange.repeats_itself:
-            return None
-        try:
-            return _decode_refusal(end.body)
-        except ValueError:
-            return None
+    def _refusal(self, exchange: Exchange, end: End) -> DkvError | None:
+        """Return the error of an attempt, or None if the request is certainly not to be repeated."""
+        if isinstance(end, Relayed):
+            return None if end.error is None or exchange.repeats_itself else end.error
+        return end if isinstance(end, DkvError) and self._handling.may_repeat(exchange, end) else None
 
-    def _in_doubt(self, exchange: Exchange, response: Response) -> Response:
-        """Make the reply to the last attempt true of the whole request."""
-        exchange.progress.is_submitted = True
-        if response.status == HTTPStatus.OK:
-            if b'"lost":true' not in response.body:  # Within a value, these quotes would be escaped.
-                return response
-            text = "The transaction was carried out once, but a value that it read was lost in a change of leader."
-            lost = AnswerLost(f"{text} Read the key for its present value.", outcome=Outcome.UNKNOWN)
-            return self._handling.explain(exchange, lost)
-        try:
-            error = msgspec.json.decode(response.body, type=dict[str, Any])
-        except ValueError:
-            error = {}
-        if response.status == HTTPStatus.TEMPORARY_REDIRECT or "code" not in error:
-            return self._handling.explain(exchange, LeadershipLost(f"The leader has changed again. {_DOUBT}"))
-        parts = [error, *error.get("replies", ())]
-        if open_parts := [each for each in parts if (kind := kind_of(each)) and not kind.is_final]:
-            for each in (error, *open_parts):
-                if each["outcome"] == Outcome.NOT_APPLIED:
-                    each.update(outcome=Outcome.UNKNOWN, error=f"{without_denial(each['error'])} {_DOUBT}")
-            response.body = msgspec.json.encode(error)
-            response.head = _LENGTH.sub(str(len(response.body)), response.head, count=1)
-        return response
+
+def _after_doubt(exchange: Exchange, end: End) -> End:
+    """Return the end of a request of which an earlier attempt may have taken effect.
+
+    Another node knows nothing of that attempt, so its refusal becomes this node's, and ``Progress`` judges it.
+    """
+    if isinstance(end, Relayed) and end.error is not None and exchange.attempt.doubts(end.error):
+        return end.error
+    has_lost_value = end.has_lost_value(exchange) if isinstance(end, Relayed) else exchange.attempt.has_lost_value
+    return AnswerLost(_LOST, outcome=Outcome.UNKNOWN) if has_lost_value else end

@@ -15,11 +15,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Coroutine
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Final
+
+import msgspec
 
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
+from dkv.api.admission.long_requests import LongRequests
+from dkv.api.bodies import DetailedReply
 from dkv.api.exchange import (
     CLUSTER,
     END_TO_END,
@@ -31,13 +34,14 @@ from dkv.api.exchange import (
     Exchange,
 )
 from dkv.api.forwarding.peer_calls import Egress
-from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX
+from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
 from dkv.client.pool_aio import Pool
-from dkv.client.protocol import Reply, Request
+from dkv.client.protocol import Reply, Request, parse_refusal
 from dkv.client.steps import Failed, Failure, Send
-from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
+from dkv.errors import DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
 from dkv.runtime.clock import Clock
+from dkv.store.locks import MAY_BE_YOURS
 
 WAITING_MAX: Final = 256
 """How many forwarded requests may wait at the leader for a lock. Each holds a connection meanwhile."""
@@ -47,12 +51,13 @@ REPLY_MARGIN_S: Final = 0.05
 this node times out.
 """
 
-CLIENT_POLL_INTERVAL_S: Final = 0.2
-"""How often this node checks that a client which waits for a lock is still connected. The leader cannot check that,
-because it sees only this node's connection.
+HALF_CLOSED_S: Final = 0.2
+"""A request for a lock that is younger than this is not ended by a hang-up. Its caller may have closed only its
+sending side, and the lock may be free.
 """
 
 _PASSED_BACK: Final = (
+    "Date",
     "X-DKV-Node",
     CLUSTER,
     "X-DKV-Leader",
@@ -73,52 +78,66 @@ _HEADER_NAMES: Final = [(name.lower(), name) for name in _PASSED_BACK]
 _KEY_ROUTES: Final = (COMMAND_TARGET, f"{KEY_PREFIX}{{key}}")
 
 
+class _TxnAnswer(msgspec.Struct):
+    replies: list[DetailedReply]
+
+
+class Relayed:
+    """Another node's ``reply`` to a forwarded request, and the ``error`` in it, if any."""
+
+    def __init__(self, reply: Reply) -> None:
+        self.reply = reply
+        self.error = parse_refusal(reply).error if reply.status > HTTPStatus.NOT_MODIFIED else None
+
+    def has_lost_value(self, exchange: Exchange) -> bool:
+        """See ``Attempt.has_lost_value``."""
+        if self.error is not None or exchange.meter.template != TXN_TARGET:
+            return False
+        return any(each.lost for each in msgspec.json.decode(self.reply.body, type=_TxnAnswer).replies)
+
+
 class Forwarder:
     """Forwards requests over pools of connections, which are made on first use. The owner must call ``close``."""
 
-    def __init__(self, clock: Clock, egress: Egress) -> None:
+    def __init__(self, clock: Clock, egress: Egress, long_requests: LongRequests) -> None:
         self._clock, self._egress = clock, egress
         self._pools: dict[bool, Pool] = {}
         """The pools with and without TLS."""
-        self._waiting = 0
+        self._long_requests = long_requests
+        self._room = long_requests.room("wait for locks at the leader", WAITING_MAX)
 
     async def forward(
         self, exchange: Exchange, leader: LeaderHint, node: str, deadline: float, group: int = 0
-    ) -> Response:
+    ) -> Relayed:
         """Forward the request, and return the reply. ``group`` is the Raft group that ``leader`` is to serve it in.
 
-        Raises ``Busy``, ``NoLeader``, ``LeadershipLost`` or ``Timeout``.
+        Raises ``NoLeader``, ``LeadershipLost`` or ``Timeout``, or what ends a long request.
         """
         body, waits = await exchange.body(), exchange.may_wait_s > 0
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN:
             text = f"No time was left to ask {leader.id}. Nothing was sent."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED, leader=leader)
-        if waits and self._waiting >= WAITING_MAX:
-            text = f"{WAITING_MAX} requests wait for locks by way of this node. Nothing was sent; ask the leader."
-            raise Busy(text, leader=leader)
         # One broken pipeline leaves many writes in doubt, so it carries only writes that can be sent again.
-        is_shared = exchange.stamp is not None and exchange.meter.template in _KEY_ROUTES and not body.startswith(b"[")
+        is_shared = (
+            exchange.attempt.stamp is not None and exchange.meter.template in _KEY_ROUTES and not body.startswith(b"[")
+        )
         request = self._request(exchange, node, body, remaining_s)
         send = Send(
             leader.rest, request, remaining_s, group if is_shared else 0, "log" if is_shared else "", is_long=waits
         )
-        self._waiting += waits
         try:
             async with asyncio.timeout(remaining_s):
-                end = await (_while_client_stays(exchange, self._ask(send)) if waits else self._ask(send))
+                end = await (self._wait(exchange, send, deadline) if waits else self._ask(send))
         except TimeoutError:
             end = Failed(Failure.SILENT, "timed out")
-        finally:
-            self._waiting -= waits
-            exchange.waited_s = min(exchange.may_wait_s, self._clock.now() - exchange.started)
         if isinstance(end, Failed):
             raise _error_of(end, leader)
         # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
         # one that asked for forwarding itself, and will not lose its token.
-        if end.status == HTTPStatus.TEMPORARY_REDIRECT and (exchange.loses_token or not exchange.flag("forward")):
+        if end.status == HTTPStatus.TEMPORARY_REDIRECT and (exchange.loses_token or not exchange.forward):
             raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
-        return _passed_back(end, exchange.scheme)
+        return Relayed(end)
 
     async def close(self) -> None:
         """Drop all connections."""
@@ -131,9 +150,27 @@ class Forwarder:
         for name in END_TO_END:
             if (text := exchange.header(name)) is not None:  # The pool writes Latin-1, so these are the caller's bytes.
                 headers[name] = text.encode("utf-8", "surrogateescape").decode("latin-1")
-        if exchange.stamp is not None:
-            headers[STAMP] = exchange.stamp.header(self._clock.now() - exchange.started)
-        return Request("GET" if exchange.method == "HEAD" else exchange.method, exchange.target, body, headers)
+        if exchange.attempt.stamp is not None:
+            headers[STAMP] = exchange.attempt.stamp.header(self._clock.now() - exchange.started)
+        return Request("GET" if exchange.method == "HEAD" else exchange.method, exchange.onward_target, body, headers)
+
+    async def _wait(self, exchange: Exchange, send: Send, deadline: float) -> Reply | Failed:
+        """Ask for a lock, and wait. An early end closes the connection, so that the leader sees a hang-up too."""
+        with self._long_requests.enter(self._room, exchange) as request:
+            asking = asyncio.create_task(self._ask(send))
+            asking.add_done_callback(lambda _: request.wake())
+            try:
+                if (young_s := self._clock.until(exchange.started + HALF_CLOSED_S)) > 0:
+                    await asyncio.wait([asking], timeout=young_s)
+                while not asking.done():
+                    await request.sleep(deadline)
+            except DkvError:
+                if not asking.done():
+                    exchange.attempt.took_effect(MAY_BE_YOURS)
+                    raise
+            finally:
+                asking.cancel()
+        return asking.result()
 
     async def _ask(self, send: Send) -> Reply | Failed:
         certificates = self._egress.certificates
@@ -165,7 +202,8 @@ def _error_of(failed: Failed, leader: LeaderHint) -> DkvError:
     return NoLeader(f"{text} Nothing was sent; ask again in a moment.", leader=leader)
 
 
-def _passed_back(reply: Reply, scheme: str) -> Response:
+def passed_back(reply: Reply, scheme: str) -> Response:
+    """Make the response that passes another node's reply on."""
     headers = reply.headers
     lines = [f"Content-Type: {headers.get('content-type', JSON)}", f"Content-Length: {len(reply.body)}"]
     if reply.status == HTTPStatus.NOT_MODIFIED:
@@ -175,18 +213,3 @@ def _passed_back(reply: Reply, scheme: str) -> Response:
     if location := headers.get("location"):  # The redirect keeps the client's own scheme.
         lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
     return Response(reply.status, "\r\n".join(lines) + "\r\n", reply.body)
-
-
-async def _while_client_stays(exchange: Exchange, proxied: Coroutine[Any, Any, Reply | Failed]) -> Reply | Failed:
-    """Await ``proxied``, or cancel it and raise ``ConnectionError`` if the client disconnects first.
-
-    Cancelling ``proxied`` closes its connection, so the leader sees the disconnect too.
-    """
-    task = asyncio.create_task(proxied)
-    try:
-        while not (await asyncio.wait([task], timeout=CLIENT_POLL_INTERVAL_S))[0]:
-            if exchange.is_abandoned:
-                raise ConnectionResetError("the client has stopped waiting")
-        return task.result()
-    finally:
-        task.cancel()

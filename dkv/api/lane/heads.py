@@ -132,7 +132,6 @@ class Head:
         "method",
         "minor_version",
         "name",
-        "query",
         "shared_group",
         "target",
     )
@@ -155,7 +154,7 @@ class Head:
         self.content_length = content_length
         self.keep_alive = keep_alive
         self.minor_version = minor_version
-        path, _, self.query = target.partition("?")
+        path = target.partition("?")[0]
         self.argument = "" if method is None else path[len(KEY_PREFIX) :]
         self.is_command = method is COMMAND
         group = pipelining.asked_group(headers[KEEP_ALIVE]) if KEEP_ALIVE in headers and minor_version else None

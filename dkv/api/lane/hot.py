@@ -15,18 +15,17 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
 from dkv.api.admission.fair_queue import Job
-from dkv.api.exchange import REQUEST_ID, Exchange
+from dkv.api.exchange import REQUEST_ID, Attempt, Exchange
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
 from dkv.api.lane.heads import Head
 from dkv.api.lane.pipeline import ALONE, LOG_READ, ROUND_READ, Pipeline, Pipelined, Way
-from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method, Plan, ReadPlan, WatchPlan, WritePlan
+from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, WATCH, WATCH_TARGET, Method, Plan, WatchPlan, WritePlan
 from dkv.api.response import Response
 from dkv.api.routes.kv import KeyValueRoutes, job_of
 from dkv.api.routes.watches import WatchRoutes
 from dkv.errors import Busy, Compacted, DkvError, LeadershipLost, Misdirected, NotLeader, Outcome, SlotMoved
 from dkv.protocol.levels import Level
-from dkv.protocol.progress import Progress
 from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import is_broken_invariant
 from dkv.runtime.counters import RouteMeter
@@ -87,7 +86,6 @@ class HotExchange(Pipelined):
         started: float,
     ) -> None:
         super().__init__(head, raw, request_id, started, hot.meter_of(head))
-        self.query = head.query
         self.argument = head.argument
         self.content = raw[len(raw) - head.content_length :]
         self.connection, self.pipeline = connection, pipeline
@@ -152,7 +150,7 @@ class HotRoutes:
 
     def serve_again(self, exchange: HotExchange) -> bool:
         """Like ``serve``, for a request that has waited in the pipeline. Its timeout starts anew."""
-        exchange.started, exchange.progress = self._clock.now(), Progress()
+        exchange.started, exchange.attempt = self._clock.now(), Attempt(exchange.attempt.stamp)
         return self.serve(exchange)
 
     def serve(self, exchange: HotExchange) -> bool:
@@ -184,7 +182,7 @@ class HotRoutes:
         return True
 
     def _try_turn_to_read(self, exchange: HotExchange, plan: Plan) -> bool:
-        return not isinstance(plan, ReadPlan) or self._try_turn(exchange, self._kv.job_of_read(plan))
+        return self._try_turn(exchange, self._kv.job_of_read(plan))
 
     def _begin_in_queue(self, exchange: HotExchange) -> bool:
         """Try to begin the request in a Raft group's queue, where it may overlap with others of its connection.
@@ -202,7 +200,7 @@ class HotRoutes:
             way = _way_of(plan, pipeline)
             if way is ALONE and not (head.shared_group and pipeline.is_empty):
                 return False
-            queue = self._kv.queue_of(plan, way, pipeline.group or head.shared_group)
+            queue = self._kv.queue_of(plan, pipeline.group or head.shared_group, is_log_read=way is LOG_READ)
             if queue is None or (head.shared_group and head.shared_group != queue.group):
                 return False
             if pipeline.is_empty:
@@ -217,7 +215,7 @@ class HotRoutes:
             return False  # The error is raised again, and reported, when the request is served alone.
         pipeline.begin(exchange, way, queue.group)
         try:
-            self._kv.begin_in(queue, exchange, plan, way, exchange)
+            self._kv.begin_in(queue, exchange, plan, exchange, is_log_read=way is LOG_READ)
         except Exception as error:
             self.refuse(exchange, error)
         return True
@@ -340,10 +338,7 @@ class HotRoutes:
             return False
         if self._handling.may_repeat(exchange, error):
             return True
-        try:
-            return self._handling.forwards(exchange, error, self._store.keys.view().node)
-        except DkvError:  # ``?forward`` is malformed, which the task will report.
-            return True
+        return self._handling.forwards(exchange, error, self._store.keys.view().node)
 
     def _reply(self, exchange: HotExchange, response: Response) -> None:
         exchange.pipeline.end(exchange, self._handling.finish(exchange, response))

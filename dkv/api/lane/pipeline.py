@@ -18,6 +18,7 @@ from collections import deque
 from enum import Enum, auto
 from typing import Final
 
+from dkv.api.admission.limits import LOGGED_VALUE_BYTES_MAX
 from dkv.api.exchange import Exchange
 from dkv.api.lane.heads import Head
 from dkv.api.response import Response
@@ -28,11 +29,6 @@ from dkv.runtime.counters import RouteMeter
 BYTES_MAX: Final = 1024 * 1024
 """The limit for the total size of the requests in flight on one connection. It also bounds the replies to sets, which
 repeat the values.
-"""
-
-LOGGED_VALUE_BYTES_MAX: Final = 1024
-"""A get goes through the log only if its value is likely to be no larger than this. Every replica reads the value when
-it applies the entry, and the reply cannot be postponed if the client is slow.
 """
 
 

@@ -14,12 +14,15 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv import errors
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
+from dkv.api.parameters import FORWARD
 from dkv.api.response import BYTES, JSON
 from dkv.api.routing import Need, Resource
-from dkv.errors import DkvError, Forbidden, LeaderHint, Outcome, TlsRequired, Unauthorized, WrongCluster
+from dkv.errors import DkvError, LeaderHint, Outcome
 from dkv.kv.commands import ID_LENGTH_MAX, REVISION_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
+from dkv.protocol.error_body import FIELDS
 from dkv.protocol.levels import Level
 
 VERSION: Final = "3.1.1"
@@ -28,7 +31,7 @@ _SCHEMAS: Final = "#/components/schemas/"
 Json = dict[str, Any]
 
 
-class Refusal(msgspec.Struct):
+class _Refusal(msgspec.Struct):
     """The body of every status except 2xx and 304. ``outcome`` says whether the request may have taken effect."""
 
     error: str
@@ -38,9 +41,14 @@ class Refusal(msgspec.Struct):
     request_id: str
     leader: LeaderHint | msgspec.UnsetType = msgspec.UNSET
     retry_after_s: float | msgspec.UnsetType = msgspec.UNSET
-    revision: int | msgspec.UnsetType = msgspec.UNSET
-    mark: int | msgspec.UnsetType = msgspec.UNSET
-    reach_s: float | msgspec.UnsetType = msgspec.UNSET
+
+
+Refusal: Final = msgspec.defstruct(
+    "Refusal",
+    [(name, kind | msgspec.UnsetType, msgspec.UNSET) for name, kind in FIELDS.items()],
+    bases=(_Refusal,),
+    namespace={"__doc__": _Refusal.__doc__},
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +60,7 @@ class OperationDoc:
     - ``body`` and ``answer``: the types of request and reply. Without ``answer``, the schema follows from the examples.
     - ``sent`` and ``answered``: examples of request and reply, by name.
     - ``sent_types``: the content types of the body besides JSON. ``answer_types``: all content types of the reply.
-    - ``errors``: the possible errors, besides those of access control.
+    - ``errors``: the possible errors, besides those that ``_errors_of`` adds.
     """
 
     id: str
@@ -69,6 +77,7 @@ class OperationDoc:
     answer: Any = None
     answered: Mapping[str, Any] = field(default_factory=dict)
     answer_types: tuple[str, ...] = (JSON,)
+    may_be_unmodified: bool = False
     errors: Sequence[type[DkvError]] = ()
 
 
@@ -132,7 +141,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "string", "examples": ["30s"]},
         "The time until the key expires or the lock is freed: 500ms, 2s, 1.5m, 1h.",
     ),
-    "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock; without it, not at all."),
+    "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock, or for a leader."),
     "slow": (_FLAG, "Fail also while this node is much slower than the others."),
     "verbose": (_FLAG, "Show the result of each check."),
 }
@@ -228,7 +237,7 @@ def _operation(template: str, about: OperationDoc, need: Need, schemas: Mapping[
     parameters = [_parameter(name, "path", {"type": "string"}, _PATHS.get(name, ""))] if name else []
     parameters += [
         _parameter(each, "query", *PARAMETERS[each], required=each in about.required)
-        for each in sorted(about.parameters)
+        for each in sorted(about.parameters | ({FORWARD} if need not in (Need.NOTHING, Need.PROBE) else set()))
     ]
     parameters += [{"$ref": f"#/components/parameters/{each}"} for each in (*about.headers, "X-Request-Id")]
     shown: Json = {"operationId": about.id, "tags": [about.tag], "summary": about.summary}
@@ -248,12 +257,23 @@ def _operation(template: str, about: OperationDoc, need: Need, schemas: Mapping[
             "headers": _headers([*ANSWER_HEADERS, *(["ETag"] if "If-Match" in about.headers else [])]),
             "content": {kind: answer[kind] for kind in about.answer_types},
         },
-        **_refusals([*about.errors, *(() if need is Need.NOTHING else _GUARDED)]),
+        **({"304": _NOT_MODIFIED} if about.may_be_unmodified else {}),
+        **_refusals(_errors_of(about, need)),
     }
     return shown
 
 
-_GUARDED: Final = (Unauthorized, Forbidden, TlsRequired, WrongCluster)
+def _errors_of(about: OperationDoc, need: Need) -> set[type[DkvError]]:
+    """The errors of a route, with those that a request can meet before its handler runs."""
+    found = {*about.errors, errors.BadRequest, errors.Forbidden, errors.TooLarge, errors.Busy}
+    found |= {errors.InternalError, errors.Unimplemented, errors.ShuttingDown}
+    if need is not Need.NOTHING:  # A token that the node does not know yet takes a read.
+        found |= {errors.Unauthorized, errors.TlsRequired, errors.WrongCluster}
+        found |= {errors.NotReady, errors.NoLeader, errors.Timeout, errors.SlowRequest}
+    return found
+
+
+_NOT_MODIFIED: Final = {"description": "The key is as If-None-Match says, so its value is not sent."}
 
 _PATHS: Final = {
     "token": "The name of the token.",
@@ -277,9 +297,9 @@ def _parameter(name: str, place: str, schema: Json, description: str, *, require
     return {**parameter, "required": True} if required or place == "path" else parameter
 
 
-def _refusals(errors: Iterable[type[DkvError]]) -> Json:
+def _refusals(found: Iterable[type[DkvError]]) -> Json:
     """The error responses by status. Several codes may share a status."""
-    by_status = groupby(sorted(errors, key=lambda error: (error.status, error.code)), lambda error: error.status)
+    by_status = groupby(sorted(found, key=lambda error: (error.status, error.code)), lambda error: error.status)
     content = {JSON: {"schema": {"$ref": f"{_SCHEMAS}Refusal"}}}
     return {
         str(status): {
@@ -291,9 +311,10 @@ def _refusals(errors: Iterable[type[DkvError]]) -> Json:
     }
 
 
-def _sentence(kind: type) -> str:
-    """The first paragraph of the class's docstring, as Markdown."""
-    return " ".join((kind.__doc__ or "").partition("\n\n")[0].split()).replace("``", "`")
+def _sentence(kind: type[DkvError]) -> str:
+    """The first paragraph of the error's docstring, and its own fields, as Markdown."""
+    fields = f" It may have {', '.join(f'`{name}`' for name in kind.fields)}." if kind.fields else ""
+    return " ".join((kind.__doc__ or "").partition("\n\n")[0].split()).replace("``", "`") + fields
 
 
 def _examples(values: Mapping[str, Any]) -> Json:

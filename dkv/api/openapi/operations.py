@@ -16,13 +16,10 @@ from dkv.api.routes.admin import TransferRequest
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import (
     AnswerLost,
-    BadRequest,
-    Busy,
     CasMismatch,
     Compacted,
     HistoryElsewhere,
     IdReused,
-    InternalError,
     KeyNotFound,
     LeaderHint,
     LeadershipLost,
@@ -30,18 +27,14 @@ from dkv.errors import (
     LockLost,
     MarkExpired,
     MembershipRefused,
-    NoLeader,
+    Misdirected,
     NoSpace,
     NotAnInteger,
     NotLeader,
-    NotReady,
     OutOfRange,
     PreconditionFailed,
     RouteNotFound,
-    ShuttingDown,
     SlotMoved,
-    Timeout,
-    TooLarge,
     TxnFailed,
     UpgradePending,
     WaitTimeout,
@@ -58,10 +51,9 @@ class TransactionReply(msgspec.Struct):
     replies: list[DetailedReply]
 
 
-ANY: Final = (BadRequest, Busy, InternalError, NotReady, ShuttingDown)
-READ: Final = (*ANY, NoLeader, NotLeader, SlotMoved, Timeout)
-WRITE: Final = (*READ, TooLarge, IdReused, MarkExpired, LeadershipLost, NoSpace)
-CHANGE: Final = (*READ, MembershipRefused, LeadershipLost, NoSpace)
+READ: Final = (NotLeader, LeadershipLost, SlotMoved, Misdirected)
+WRITE: Final = (*READ, IdReused, MarkExpired, NoSpace)
+CHANGE: Final = (*READ, MembershipRefused, NoSpace)
 """The errors of a change to the cluster itself, such as its members."""
 
 READS: Final = ("X-DKV-Min-Index", "X-DKV-Timeout")
@@ -167,6 +159,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         answer=DetailedReply,
         answered={"found": _FOUND},
         answer_types=(JSON, TEXT, BYTES),
+        may_be_unmodified=True,
         errors=(*READ, KeyNotFound, PreconditionFailed),
     ),
     "PUT /v1/kv/{key}": OperationDoc(
@@ -218,7 +211,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         sent={"create": {"compare": [{"key": "greeting", "revision": 0}], "then": [_SET], "else": [_GET]}},
         answer=TransactionReply,
         answered={"then": {"succeeded": True, "replies": [_DONE]}, "else": {"succeeded": False, "replies": [_FOUND]}},
-        errors=(*WRITE, TxnFailed, UpgradePending),
+        errors=(*WRITE, TxnFailed, AnswerLost, UpgradePending),
     ),
     "GET /v1/watch": OperationDoc(
         id="watchKeys",
@@ -253,7 +246,7 @@ LOCKS: Final[Mapping[str, OperationDoc]] = {
         headers=READS,
         answer=locks.LockReply,
         answered={"held": _HELD, "free": {"name": "backup", "holder": None, "waiting": 0}},
-        errors=(*READ, TooLarge),
+        errors=READ,
     ),
     "PUT /v1/locks/{lock}": OperationDoc(
         id="takeLock",
@@ -322,7 +315,6 @@ CLUSTER: Final[Mapping[str, OperationDoc]] = {
                 "autopilot": [],
             }
         },
-        errors=(NotReady,),
     ),
     "DELETE /nodes/{name}": OperationDoc(
         id="removeNode",
@@ -338,7 +330,6 @@ CLUSTER: Final[Mapping[str, OperationDoc]] = {
         summary="Who leads",
         answer=LeaderHint,
         answered={"known": _LEADER},
-        errors=(NotReady, NoLeader),
     ),
     "POST /leader": OperationDoc(
         id="transferLeadership",
@@ -360,7 +351,6 @@ CLUSTER: Final[Mapping[str, OperationDoc]] = {
         detail="From this node's copy of the table. Version 0 is a cluster that is not sharded.",
         parameters=shards.PARAMETERS,
         answered={"one group": _SHARDS},
-        errors=(BadRequest, NotReady),
     ),
     "PATCH /v1/shards": OperationDoc(
         id="configureShards",
@@ -419,7 +409,6 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         tag="Node",
         summary="List the routes, with a command to try",
         answered={"routes": {"dkv": "a replicated key-value store", "try": "curl …", "endpoints": {}}},
-        errors=ANY,
     ),
     "GET /livez": OperationDoc(
         id="isAlive",
@@ -431,10 +420,9 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         id="isReady",
         tag="Node",
         summary="Whether this node can serve clients, by a real read",
-        parameters=frozenset({"slow", "verbose"}),
+        parameters=frozenset({"slow", "verbose", "wait"}),
         headers=("X-DKV-Timeout",),
         answered={"verbose": {"status": "ok", "checks": {"leader": "ok", "read": "ok", "disk": "ok", "member": "ok"}}},
-        errors=(NotReady,),
     ),
     "GET /status": OperationDoc(
         id="getStatus",
@@ -462,7 +450,6 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         tag="Node",
         summary="Applied index and digest of this node's state: equal index, equal digest",
         answered={"state": {"node": "n1", "index": 22, "digest": "b06288c4d95d43156c51e7cb46c224e8"}},
-        errors=(NotReady,),
     ),
     "GET /v1/backup": OperationDoc(
         id="getBackup",
@@ -472,7 +459,7 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         "`dkv backup --check` checks it, and `dkv restore` makes a new cluster of it.",
         headers=("X-DKV-Timeout",),
         answer_types=(BYTES,),
-        errors=(*ANY, NoLeader, Timeout, NoSpace),
+        errors=(NoSpace,),
     ),
     "GET /metrics": OperationDoc(
         id="getMetrics", tag="Node", summary="Metrics for Prometheus", answer_types=("text/plain; version=0.0.4",)

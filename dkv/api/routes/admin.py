@@ -8,20 +8,22 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
-from dkv.api.admission.limits import Admission, Limits
+from dkv.api.admission.limits import TIMEOUT_S_MAX, Admission, Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
-from dkv.api.parameters import parse_key
+from dkv.api.parameters import flag_in, parameter_in, parse_key, parse_wait
 from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.response import Response
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Need, Resource
 from dkv.directory import JoinRequest
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader, NotReady
+from dkv.runtime.clock import Clock
 from dkv.runtime.metrics import Metrics
 
 ENDPOINTS: Final = {
@@ -52,6 +54,11 @@ ENDPOINTS: Final = {
     "GET /docs": "this API as a page, to read and to try; /openapi.json for programs",
 }
 
+_OF_AN_ELECTION: Final = frozenset({"leader", "read"})
+"""The checks of ``/readyz`` that fail at every node during an election."""
+
+RECHECK_S: Final = 0.1
+"""How often ``/readyz?wait`` repeats its checks: a few times in an election."""
 
 _KEY_IN_QUERY: Final = re.compile(r"(?:^|&)key=")
 
@@ -76,7 +83,9 @@ class AdminRoutes:
         admission: Admission,
         limits: Limits,
         metrics: Metrics,
+        clock: Clock,
     ) -> None:
+        self._clock = clock
         self._operations = operations
         self._envelope = envelope
         self._admission = admission
@@ -116,21 +125,33 @@ class AdminRoutes:
         return self._envelope.json(exchange, {"status": "ok"})
 
     async def readyz(self, exchange: Exchange) -> Response:
-        """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks."""
-        checks = await self._operations.readiness(exchange.deadline(self._limits.request_timeout_s))
-        if _is_set("slow", exchange.query):
-            troubles = self._operations.status().get("troubles", ())
-            checks = {**checks, "slow": next((each["message"] for each in troubles if each["code"] == "slow"), "ok")}
-        if self._admission.draining or self._admission.stops_announced:
-            checks = {**checks, "running": "this node is shutting down"}
+        """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks.
+
+        With ``wait``, an election may take that long, so that a balancer does not turn away from all nodes at once.
+        """
+        with suppress(BadRequest):  # A balancer may have a parameter of this name for itself.
+            exchange.may_wait_s = parse_wait("wait", parameter_in(exchange.query, "wait") or "0", TIMEOUT_S_MAX)
+        checks = await self._checks(exchange)
+        while _is_election(checks) and self._clock.now() + RECHECK_S < exchange.started + exchange.may_wait_s:
+            await asyncio.sleep(RECHECK_S)
+            checks = await self._checks(exchange)
         failed = {name: reason for name, reason in checks.items() if reason != "ok"}
         if failed:
             reasons = "; ".join(f"{name}: {reason.rstrip('.')}" for name, reason in failed.items())
             error = NotReady(f"This node does not serve now. {reasons}.")
             error.details["checks"] = checks
             raise error
-        verbose = _is_set("verbose", exchange.query)
+        verbose = flag_in(exchange.query, "verbose")
         return self._envelope.json(exchange, {"status": "ok", **({"checks": checks} if verbose else {})})
+
+    async def _checks(self, exchange: Exchange) -> dict[str, str]:
+        checks = await self._operations.readiness(exchange.deadline(self._limits.request_timeout_s))
+        if flag_in(exchange.query, "slow"):
+            troubles = self._operations.status().get("troubles", ())
+            checks = {**checks, "slow": next((each["message"] for each in troubles if each["code"] == "slow"), "ok")}
+        if self._admission.draining or self._admission.stops_announced:
+            checks = {**checks, "running": "this node is shutting down"}
+        return checks
 
     async def status(self, exchange: Exchange) -> Response:
         """``GET /status``."""
@@ -156,7 +177,7 @@ class AdminRoutes:
         body = await exchange.body()
         request = decoded(_transfer, body, '{"target": "n2"}') if body else TransferRequest()
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.progress.is_submitted = True
+        exchange.attempt.is_submitted = True
         return self._envelope.json(exchange, _shown(await self._operations.transfer(request.target, deadline)))
 
     async def join(self, exchange: Exchange) -> Response:
@@ -164,13 +185,13 @@ class AdminRoutes:
         example = '{"identity", "name", "rest", "raft", "version"}'
         request = decoded(_join, await exchange.body(), example)
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.progress.is_submitted = True
+        exchange.attempt.is_submitted = True
         return self._envelope.json(exchange, await self._operations.join(request, deadline))
 
     async def leave(self, exchange: Exchange) -> Response:
         """``POST /leave``: answers once the cluster has removed this node."""
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.progress.is_submitted = True
+        exchange.attempt.is_submitted = True
         try:
             with self._admission.announcing_stop():
                 await asyncio.sleep(min(self._limits.shutdown_delay_s, (deadline - exchange.started) / 2))
@@ -185,7 +206,7 @@ class AdminRoutes:
         if not name:
             raise BadRequest("DELETE /nodes/NAME needs the name of a node; GET /nodes lists them.")
         deadline = exchange.deadline(self._limits.admin_timeout_s)
-        exchange.progress.is_submitted = True
+        exchange.attempt.is_submitted = True
         await self._operations.remove(name, deadline)
         return self._envelope.json(exchange, {"node": name, "removed": True})
 
@@ -195,9 +216,9 @@ class AdminRoutes:
         return self._envelope.reply(exchange, body, content_type=content_type)
 
 
-def _is_set(flag: str, query: str) -> bool:
-    """Whether a probe's query has the flag. Balancers add parameters of their own, which are no error."""
-    return re.search(rf"(^|&){flag}(&|$|=(?!(0|false)(&|$)))", query) is not None
+def _is_election(checks: dict[str, str]) -> bool:
+    failed = {name for name, reason in checks.items() if reason != "ok"}
+    return bool(failed) and failed <= _OF_AN_ELECTION
 
 
 def _shown(leader: LeaderHint) -> dict[str, str]:

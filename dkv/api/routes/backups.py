@@ -23,7 +23,7 @@ HAND_OVER_S: Final = 5.0
 loop, or never if the client has disconnected.
 """
 
-_NO_LENGTH: Final = "Content-Length: 0\r\n"
+_CONTENT_TYPE: Final = f"Content-Type: {BYTES}\r\n"
 
 log = logging.getLogger(__name__)
 
@@ -95,8 +95,7 @@ class BackupRoutes:
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(frozenset())
         if exchange.method == "HEAD":  # HEAD makes no backup, and may omit the length (RFC 9110 §9.3.2).
-            reply = self._envelope.reply(exchange, b"", content_type=BYTES)
-            return Response(reply.status, reply.head.replace(_NO_LENGTH, ""), b"")
+            return Response(200, self._envelope.head(exchange, _CONTENT_TYPE), b"")
         if self._preparing + len(self._sending) >= BACKUPS_MAX:
             raise Busy(f"{BACKUPS_MAX} backups are under way at this node, which is its limit. Ask another node.")
         self._preparing += 1
@@ -109,8 +108,8 @@ class BackupRoutes:
         self._sending.add(task)
         task.add_done_callback(self._sending.discard)
         name = f'Content-Disposition: attachment; filename="dkv-{backup.index}.backup"\r\n'
-        head = self._envelope.reply(exchange, b"", index=backup.index, content_type=BYTES, extra=name).head
-        return StreamedResponse(head.replace(_NO_LENGTH, f"Content-Length: {backup.size_bytes}\r\n"), download.begin)
+        content = f"{_CONTENT_TYPE}Content-Length: {backup.size_bytes}\r\n{name}"
+        return StreamedResponse(self._envelope.head(exchange, content, backup.index), download.begin)
 
 
 async def _send(download: Download, backup: Backup, reader: str) -> None:

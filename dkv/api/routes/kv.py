@@ -13,11 +13,10 @@ from typing import Any, Final
 from dkv.api.admission import costs
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.fair_queue import Job
-from dkv.api.admission.limits import Limits
+from dkv.api.admission.limits import LOGGED_VALUE_BYTES_MAX, Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import TRANSFER_ENCODING, Exchange
 from dkv.api.guard import Guard, check_commands
-from dkv.api.lane.pipeline import LOG_READ, LOGGED_VALUE_BYTES_MAX, Way
 from dkv.api.plans import BY_KEY, COMMAND, KEY_PREFIX, Method, Plan, ReadPlan, WatchPlan, WritePlan
 from dkv.api.replies import (
     PLAIN,
@@ -34,6 +33,7 @@ from dkv.api.replies import (
 )
 from dkv.api.response import BYTES, TEXT, Response
 from dkv.api.routing import Handler, Need, Resource
+from dkv.api.write_ids import WriteIds
 from dkv.kv import batch_reads, features
 from dkv.kv.commands import Command, Op, Result
 from dkv.kv.properties import SETS
@@ -56,10 +56,26 @@ def job_of(exchange: Exchange, body: bytes) -> Job | None:
     return costs.of_body(body, is_single=bool(exchange.argument) or body.startswith(b"{"))
 
 
+def job_of_gets(store: Store, commands: Sequence[Command]) -> Job | None:
+    """The job of the gets among the commands of a write, or None if they are cheap."""
+    return _job_of_values(store, [each.key for each in commands if each.op is _GET])
+
+
+def _job_of_values(store: Store, keys: Sequence[str]) -> Job | None:
+    """The job of a read, by the sizes that its values have now."""
+    size_bytes = 0
+    for key in keys:
+        size_bytes += store.keys.stored_bytes(key)
+    return costs.of_reply(0, size_bytes)
+
+
 class KeyValueRoutes:
     """The handlers of these routes, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.lane.hot``)."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
+    def __init__(
+        self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits, bulk: Bulk
+    ) -> None:
+        self._ids = ids
         self._bulk = bulk
         self._store, self._guard = store, guard
         self._envelope = envelope
@@ -80,6 +96,9 @@ class KeyValueRoutes:
             self._guard.renew_grant(exchange)
             plan = method.plan(exchange, body)
             assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
+            if (job := self.job_of_read(plan)) is not None:
+                await exchange.take_turn(self._bulk, job, self._timeout_s)
+                self._guard.renew_grant(exchange)
             return await self._carry_out(exchange, plan)
 
         return handle
@@ -107,18 +126,16 @@ class KeyValueRoutes:
                 return self.respond(exchange, plan, await ticket.future)
             results = await self._store.keys.write(self._allowed(exchange, plan), deadline=deadline)
             return self.respond(exchange, plan, results)
-        await exchange.take_turn(self._bulk, self.job_of_read(plan), self._timeout_s)
         reply = await self._store.keys.read(
             plan.keys, plan.level, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
         return self.respond(exchange, plan, reply)
 
-    def job_of_read(self, plan: ReadPlan) -> Job | None:
-        """The job of a read by the sizes that its values have now, or None if the read is cheap."""
-        size_bytes = 0
-        for key in plan.keys:
-            size_bytes += self._store.keys.stored_bytes(key)
-        return costs.of_reply(0, size_bytes)
+    def job_of_read(self, plan: Plan) -> Job | None:
+        """The job of what a plan reads, or None if that is cheap."""
+        if isinstance(plan, ReadPlan):
+            return _job_of_values(self._store, plan.keys)
+        return job_of_gets(self._store, plan.commands) if plan.has_gets else None
 
     def begin(self, exchange: Exchange, plan: Plan, ticket: Ticket) -> None:
         """Carry out a plan without a coroutine.
@@ -137,10 +154,10 @@ class KeyValueRoutes:
             plan.keys, plan.level, ticket, deadline=deadline, min_index=plan.min_index, freshness_s=plan.freshness_s
         )
 
-    def queue_of(self, plan: Plan, way: Way, group: int) -> Queue | None:
-        """Return the Raft group's queue that can serve a pipelined request in this ``way`` at once, or None.
+    def queue_of(self, plan: Plan, group: int, *, is_log_read: bool) -> Queue | None:
+        """Return the Raft group's queue that can serve a pipelined request at once, or None.
 
-        The queue must be that of ``group``, unless ``group`` is 0.
+        The queue must be that of ``group``, unless ``group`` is 0. ``is_log_read``: the plan is a get through the log.
         """
         keys = self._store.keys
         if isinstance(plan, WritePlan):  # A batch with gets is not pipelined: its reply could be of any size.
@@ -150,20 +167,20 @@ class KeyValueRoutes:
         level, is_sharded = plan.level, (plan.min_index > 0 or plan.level is _WEAK) and keys.view().shards > 0
         if is_sharded and (level is _WEAK or level is _NONE):  # A sharded cluster serves these at another level.
             return None
-        if way is LOG_READ or level is _WEAK or level is _STRONG:
+        if is_log_read or level is _WEAK or level is _STRONG:
             queue = keys.write_queue([Command(_GET, key) for key in plan.keys], group)
         else:
             queue = keys.read_queue(plan.keys, group)
         if queue is None or (plan.min_index > queue.applied_index and not is_sharded):
             return None
-        return None if way is LOG_READ and queue.value_length(plan.keys[0]) > LOGGED_VALUE_BYTES_MAX else queue
+        return None if is_log_read and queue.value_length(plan.keys[0]) > LOGGED_VALUE_BYTES_MAX else queue
 
-    def begin_in(self, queue: Queue, exchange: Exchange, plan: Plan, way: Way, ticket: Ticket) -> None:
+    def begin_in(self, queue: Queue, exchange: Exchange, plan: Plan, ticket: Ticket, *, is_log_read: bool) -> None:
         """Like ``begin``, in the queue that ``queue_of`` has just returned."""
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
             queue.take_write(self._allowed(exchange, plan), ticket, deadline)
-        elif way is LOG_READ:
+        elif is_log_read:
             queue.take_log_read(plan.keys[0], plan.level, ticket, deadline)
         else:
             queue.begin_read(plan.keys, plan.level, ticket, deadline=deadline, freshness_s=plan.freshness_s)
@@ -173,8 +190,8 @@ class KeyValueRoutes:
         if not exchange.grant.is_admin:
             check_commands(exchange.grant, plan.commands)
         if plan.has_gets and features.level_in(self._store.keys.system()) >= features.REMEMBERED_READS:
-            return self._guard.scoped(exchange, batch_reads.identified(plan.commands))
-        return self._guard.scoped(exchange, plan.commands)
+            return self._ids.attach(exchange, batch_reads.identified(plan.commands))
+        return self._ids.attach(exchange, plan.commands)
 
     def respond(self, exchange: Exchange, plan: Plan, outcome: Any) -> Response:
         """Make the reply from the store's results or its ``ReadReply``. Raises the error of a command that failed."""

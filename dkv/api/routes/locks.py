@@ -11,45 +11,51 @@ Invariants:
   (``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds
   the lock. Both count from the request's own last entry (``dkv.kv.log_clock.promise``).
 - What this node writes on behalf of a request, a claim or a release, takes nothing away from another request of the
-  same client (``_Overlap``).
+  same client (``_Overlap``). It releases only a grant that one attempt of the request has itself waited for here.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
 
-from dkv.api.admission.limits import TIMEOUT_S_MAX, Admission, Limits
+from dkv.api.admission.limits import AFTER_WAIT_S, TIMEOUT_S_MAX, Limits
+from dkv.api.admission.long_requests import HungUp, LongRequest, LongRequests
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
 from dkv.api.guard import Guard
-from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_level, to_ttl_ms
+from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_wait, to_ttl_ms
 from dkv.api.replies import check_id, encode, shown
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
-from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost, ShuttingDown
+from dkv.api.write_ids import WriteIds
+from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost
 from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
 from dkv.kv.log_clock import promise
-from dkv.protocol.levels import Level
 from dkv.runtime.clock import Clock
-from dkv.store.locks import PLACE_S
+from dkv.store.locks import MAY_BE_YOURS, PLACE_S
 from dkv.store.store import Store
 
 PATH: Final = "/v1/locks"
 UNLOCK_PATH: Final = "/v1/unlock"
 
-GET_PARAMETERS: Final = frozenset({"level", "forward"})
-LIST_PARAMETERS: Final = frozenset({"prefix", "after", "limit", "level", "forward"})
-PUT_PARAMETERS: Final = frozenset({"id", "ttl", "wait", "label", "token", "forward"})
-DELETE_PARAMETERS: Final = frozenset({"id", "forward"})
-UNLOCK_PARAMETERS: Final = frozenset({"token", "now", "forward"})
+GET_PARAMETERS: Final = frozenset({"level"})
+LIST_PARAMETERS: Final = frozenset({"prefix", "after", "limit", "level"})
+PUT_PARAMETERS: Final = frozenset({"id", "ttl", "wait", "label", "token"})
+DELETE_PARAMETERS: Final = frozenset({"id"})
+UNLOCK_PARAMETERS: Final = frozenset({"token", "now"})
+
+WAITERS_MAX: Final = 4096
+"""How many requests may wait at once, each with a connection and a task. For as many more whose callers have left, the
+node passes a grant on at once. Beyond that, such a grant lasts for ``locks.UNCLAIMED_MS``.
+"""
 
 PAGE_LOCKS_MAX: Final = 1000
 """The maximum number of locks in one reply. They take about 100 KB."""
@@ -119,6 +125,8 @@ class _Overlap:
     later entry, and is answered by the state after it.
     """
 
+    name: str
+    id: str
     open: int = 0
     begun: int = 0
     ttl_ms: int = 0
@@ -129,11 +137,22 @@ class LockRoutes:
     """The handlers of the routes for locks."""
 
     def __init__(
-        self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, admission: Admission, clock: Clock
+        self,
+        store: Store,
+        guard: Guard,
+        ids: WriteIds,
+        envelope: Envelope,
+        limits: Limits,
+        long_requests: LongRequests,
+        clock: Clock,
     ) -> None:
-        self._store, self._envelope, self._admission, self._clock = store, envelope, admission, clock
+        self._ids = ids
+        self._store, self._envelope, self._long_requests, self._clock = store, envelope, long_requests, clock
         self._guard, self._timeout_s = guard, limits.request_timeout_s
         self._overlaps: dict[tuple[str, str], _Overlap] = {}
+        self._room = long_requests.room("wait for locks", WAITERS_MAX)
+        self._abandoned = long_requests.room("wait for locks without a caller", WAITERS_MAX)
+        self._tasks: set[asyncio.Task[None]] = set()
 
     def resources(self) -> list[Resource]:
         by_name = {"GET": self._get, "PUT": self._put, "DELETE": self._delete}
@@ -143,18 +162,6 @@ class LockRoutes:
             Resource(f"{UNLOCK_PATH}/{{lock}}", {"POST": self._revoke}),
         ]
 
-    def drain(self) -> None:
-        """End all waits for locks with an error that tells the client to ask another node, as this one is stopping."""
-
-        def why() -> DkvError:
-            text = "This node is shutting down. Your place in the lock's queue is kept; ask another node at once."
-            return ShuttingDown(text, retry_after_s=0.1)
-
-        try:
-            self._store.keys.locks().send_away(why)
-        except DkvError:  # The store was never opened, so no request waits.
-            return
-
     # Reading
 
     async def _get(self, exchange: Exchange) -> Response:
@@ -163,7 +170,7 @@ class LockRoutes:
         locks.validate_name(name)
         inspected = await self._store.keys.inspect(
             lambda machine: machine.locks.get(name, machine.clock_ms),
-            _level(exchange),
+            exchange.level(),
             deadline=exchange.deadline(self._timeout_s),
             min_index=exchange.min_index(),
         )
@@ -182,7 +189,7 @@ class LockRoutes:
             )
         inspected = await self._store.keys.inspect(
             lambda machine: machine.locks.page(prefix, after, limit or PAGE_LOCKS_MAX, machine.clock_ms),
-            _level(exchange),
+            exchange.level(),
             deadline=exchange.deadline(self._timeout_s),
             min_index=exchange.min_index(),
         )
@@ -207,88 +214,122 @@ class LockRoutes:
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
         ttl_ms = _ttl_ms(exchange)
-        with self._overlapping(name, id, ttl_ms) as overlap:
-            return await self._ask_or_renew(exchange, name, id, ttl_ms, overlap)
-
-    @contextmanager
-    def _overlapping(self, name: str, id: str, ttl_ms: int) -> Iterator[_Overlap]:
-        overlap = self._overlaps.setdefault((name, id), _Overlap())
+        overlap = self._overlaps.setdefault((name, id), _Overlap(name, id))
         overlap.open += 1
         overlap.begun += 1
         overlap.ttl_ms = max(overlap.ttl_ms, ttl_ms)
         try:
-            yield overlap
+            return await self._ask_or_renew(exchange, name, id, ttl_ms, overlap)
         finally:
-            overlap.open -= 1
-            if not overlap.open:
-                del self._overlaps[name, id]
+            self._leave(overlap)
+
+    def _leave(self, overlap: _Overlap) -> None:
+        overlap.open -= 1
+        if not overlap.open:
+            del self._overlaps[overlap.name, overlap.id]
 
     async def _ask_or_renew(self, exchange: Exchange, name: str, id: str, ttl_ms: int, overlap: _Overlap) -> Response:
         token = exchange.integer("token")
-        wait_s = exchange.may_wait_s = _wait_s(exchange)
-        deadline = exchange.deadline(self._timeout_s + exchange.waited_s)
-        command_id = exchange.header(IDEMPOTENCY_KEY) or ""
+        wait_s = exchange.may_wait_s = parse_wait("wait", exchange.parameters.get("wait", "0"), TIMEOUT_S_MAX)
+        command_id, submitted_at = exchange.header(IDEMPOTENCY_KEY) or "", self._clock.now()
+        deadline = exchange.deadline(self._timeout_s)
         if token is not None:
             if wait_s or "label" in exchange.parameters:
                 raise BadRequest("token renews a lock that you hold; wait and label are only for asking for one.")
-            return await self._renew(exchange, locks.renew_lock(name, id, ttl_ms, token, command_id), deadline)
+            result = await self._write(exchange, locks.renew_lock(name, id, ttl_ms, token, command_id), deadline)
+            return self._held(exchange, name, self._renewed(name, token, result), submitted_at)
         queue_ms = int((wait_s + PLACE_S) * 1000) if wait_s else 0
         label = exchange.parameters.get("label", "")
         command = locks.lock(name, id, ttl_ms, label=label, wait_ms=queue_ms, command_id=command_id)
         if wait_s:
-            self._store.keys.locks().check_room()
-        submitted_at = self._clock.now()
-        await self._write(exchange, command, deadline)
-        exchange.progress.took_effect("The lock, or a place in its queue, may be yours; ask again under the same id.")
-        until = _arrived_at(exchange) + wait_s
-        if exchange.header(TIMEOUT) is not None:
-            until = min(until, deadline - REPLY_MARGIN_S)
-        lock = await self._awaited(exchange, name, id, until)
-        if not exchange.waited_s and not self._store.keys.locks().left_ms(lock) <= locks.UNCLAIMED_MS < ttl_ms:
+            self._room.check()
+        written_by = deadline if TIMEOUT in exchange.headers else min(deadline, submitted_at + self._timeout_s)
+        await self._write(exchange, command, written_by)
+        exchange.attempt.took_effect(MAY_BE_YOURS)
+        until = min(_arrived_at(exchange) + wait_s, deadline - REPLY_MARGIN_S)
+        has_waited = await self._wait(exchange, overlap, until)
+        lock = self._granted(name, id)
+        if not has_waited and not self._store.keys.locks().left_ms(lock) <= locks.UNCLAIMED_MS < ttl_ms:
             return self._held(exchange, name, lock, submitted_at)
-        return await self._claim(exchange, name, lock, overlap)
+        return await self._claim(exchange, overlap, lock.token, has_waited=has_waited)
 
-    async def _claim(self, exchange: Exchange, name: str, lock: Lock, overlap: _Overlap) -> Response:
+    async def _wait(self, exchange: Exchange, overlap: _Overlap, until: float) -> bool:
+        """Wait for the grant if the client is in the lock's queue, and return whether it was. Raises ``Locked``."""
+        waiters, term = self._store.keys.locks(), self._store.keys.view().term
+        if until <= self._clock.now() or not _place(waiters.get(overlap.name), overlap.id):
+            return False
+        try:
+            with self._long_requests.enter(self._room, exchange) as request:
+                await self._sleep(request, overlap, until)
+        except HungUp:
+            overlap.open += 1
+            task = asyncio.create_task(self._wait_unattended(overlap, until, term))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            raise _abandoned(overlap.name) from None
+        return True
+
+    async def _sleep(self, request: LongRequest, overlap: _Overlap, until: float) -> None:
+        waiters, wake = self._store.keys.locks(), request.wake
+        waiters.add(overlap.name, overlap.id, wake)
+        try:
+            if not _is_held_by(waiters.get(overlap.name), overlap.id):
+                await request.sleep(until)
+        finally:
+            waiters.remove(overlap.name, overlap.id, wake)
+
+    async def _wait_unattended(self, overlap: _Overlap, until: float, term: int) -> None:
+        """Wait in place of a caller that has left, only to pass its grant on. If that fails, the grant soon expires."""
+        try:
+            with suppress(DkvError), self._long_requests.enter_unattended(self._abandoned) as request:
+                await self._sleep(request, overlap, until)
+                self._granted(overlap.name, overlap.id)
+                if self._store.keys.view().term == term:  # Another leader may have told the client of this grant.
+                    await self._pass_on(overlap)
+        finally:
+            self._leave(overlap)
+
+    async def _claim(self, exchange: Exchange, overlap: _Overlap, token: int, *, has_waited: bool) -> Response:
         """Renew a lock that has passed to a waiter, which gives it its full time. If the waiter is gone, pass it on."""
-        # Only a leader's write enters the log at once. One that waited for an election could follow a later grant.
-        self._store.keys.locks().check_leader()
-        id, deadline = lock.holder.id, self._clock.now() + self._timeout_s
-        if not (exchange.waited_s and exchange.is_abandoned):
-            return await self._renew(exchange, locks.renew_lock(name, id, overlap.ttl_ms, lock.token), deadline)
+
+        def is_unwanted() -> bool:
+            return has_waited and exchange.is_abandoned
+
+        name, now = overlap.name, self._clock.now()
+        if not is_unwanted():
+            timeout_s = min(self._timeout_s, max(AFTER_WAIT_S, exchange.deadline(self._timeout_s) - now))
+            result = await self._write_as_leader(locks.renew_lock(name, overlap.id, overlap.ttl_ms, token), timeout_s)
+            lock = self._renewed(name, token, result)
+            if not is_unwanted():
+                return self._held(exchange, name, lock, now)
+        await self._pass_on(overlap)
+        raise _abandoned(name)
+
+    async def _pass_on(self, overlap: _Overlap) -> None:
         if overlap.begun == 1:
-            await self._write(exchange, locks.unlock(name, id), deadline)
-        raise Locked(
-            f"Lock {shown(name)} was passed on, because this client had closed its side of the connection while it "
-            "waited. Keep the connection open until the answer."
-        )
+            await self._write_as_leader(locks.unlock(overlap.name, overlap.id), self._timeout_s)
 
-    async def _awaited(self, exchange: Exchange, name: str, id: str, until: float) -> Lock:
-        """Wait until ``id`` holds the lock, at most until the time ``until``, and return the lock.
+    async def _write_as_leader(self, command: Command, timeout_s: float) -> Result:
+        """Write on a request's behalf, and at once. A write that waited for an election could follow a later grant."""
+        self._store.keys.locks().check_leader()
+        (result,) = await self._store.keys.write((command,), deadline=self._clock.now() + timeout_s)
+        return result
 
-        Raises ``Locked`` if ``id`` does not get it, or ``LockLost`` if an admin has revoked it.
-        """
-        lock_waiters = self._store.keys.locks()
-        lock, now = lock_waiters.get(name), self._clock.now()
-        if not _is_held_by(lock, id) and until > now and _place(lock, id):
-            with self._admission.uncounted():
-                try:
-                    await lock_waiters.wait(name, id, until)
-                finally:
-                    exchange.waited_s = self._clock.now() - now
-            lock = lock_waiters.get(name)
+    def _granted(self, name: str, id: str) -> Lock:
+        """Return the lock if ``id`` holds it. Raises ``Locked``, or ``LockLost`` if an admin has revoked it."""
+        lock = self._store.keys.locks().get(name)
         if lock is None or not _is_held_by(lock, id):
             raise self._locked(name, lock, id)
         if lock.holder.is_revoked:
             raise _lost(name, lock.token)
         return lock
 
-    async def _renew(self, exchange: Exchange, command: Command, deadline: float) -> Response:
-        submitted_at = self._clock.now()
-        result = await self._write(exchange, command, deadline)
-        lock = self._store.keys.locks().get(command.key)
-        if result.code is Code.LOCK_LOST or lock is None or lock.token != command.cas:
-            raise _lost(command.key, command.cas)
-        return self._held(exchange, command.key, lock, submitted_at)
+    def _renewed(self, name: str, token: int, result: Result) -> Lock:
+        """Return the lock after a renewal. Raises ``LockLost``."""
+        lock = self._store.keys.locks().get(name)
+        if result.code is Code.LOCK_LOST or lock is None or lock.token != token:
+            raise _lost(name, token)
+        return lock
 
     async def _delete(self, exchange: Exchange) -> Response:
         """``DELETE /v1/locks/{lock}?id=``. Releasing a lock that is not held is no error, so retries are safe."""
@@ -317,7 +358,7 @@ class LockRoutes:
         return self._envelope.json(exchange, RevokedReply(name, result.revision if result.found else None, left_s))
 
     async def _write(self, exchange: Exchange, command: Command, deadline: float) -> Result:
-        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
         check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
@@ -353,7 +394,14 @@ class LockRoutes:
 
 def _arrived_at(exchange: Exchange) -> float:
     """When the request reached the cluster, or a little later. Another node may have had it through an election."""
-    return exchange.started - (0.0 if exchange.stamp is None else exchange.stamp.age_s)
+    return exchange.started - (0.0 if exchange.attempt.stamp is None else exchange.attempt.stamp.age_s)
+
+
+def _abandoned(name: str) -> Locked:
+    return Locked(
+        f"Lock {shown(name)} passes this client by, because it closed its side of the connection while it waited. "
+        "Keep the connection open until the answer."
+    )
 
 
 def _lost(name: str, token: int) -> LockLost:
@@ -373,11 +421,6 @@ def _place(lock: Lock | None, id: str) -> int:
     return next((place for place, claim in enumerate(claims, 1) if claim.id == id), 0)
 
 
-def _level(exchange: Exchange) -> Level:
-    text = exchange.parameters.get("level")
-    return Level.LINEARIZABLE if text is None else parse_level(text)
-
-
 def _ttl_ms(exchange: Exchange) -> int:
     text = exchange.parameters.get("ttl")
     if text is None:
@@ -386,12 +429,3 @@ def _ttl_ms(exchange: Exchange) -> int:
             "longer, renew it in time."
         )
     return to_ttl_ms(parse_duration("ttl", text, LIFETIME))
-
-
-def _wait_s(exchange: Exchange) -> float:
-    text = exchange.parameters.get("wait", "0")
-    wanted = f"from 0 to {TIMEOUT_S_MAX:g} seconds; to wait longer, ask again"
-    wait_s = parse_duration("wait", text, wanted)
-    if wait_s > TIMEOUT_S_MAX:
-        raise BadRequest(f"wait is {text!r}; it must be {wanted}.")
-    return wait_s

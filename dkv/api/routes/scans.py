@@ -16,30 +16,29 @@ from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
-from dkv.api.parameters import parse_freshness, parse_level
 from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
+from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, Busy
 from dkv.kv.commands import Code, Command, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
-from dkv.protocol.levels import Level
 from dkv.store.contract import Scan
 from dkv.store.store import Store
 
 KEYS_TARGET: Final = "/v1/kv"
 
 PARAMETERS: Final = frozenset(
-    {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "last", "delimiter", "forward"}
+    {"prefix", "after", "limit", "keys", "level", "freshness", "token", "snapshot", "last", "delimiter"}
 )
 
-COUNT_PARAMETERS: Final = frozenset({"prefix", "level", "freshness", "forward"})
+COUNT_PARAMETERS: Final = frozenset({"prefix", "level", "freshness"})
 
 DELIMITER_CHARS_MAX: Final = 16
 """Delimiters are like "/" or "::". The limit keeps room for the longest key in a page's token."""
 
-DELETE_PARAMETERS: Final = frozenset({"prefix", "forward"})
+DELETE_PARAMETERS: Final = frozenset({"prefix"})
 
 
 class Item(msgspec.Struct, gc=False):
@@ -85,7 +84,10 @@ _encode: Final = msgspec.json.Encoder().encode
 class ScanRoutes:
     """The handlers of ``/v1/kv``."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
+    def __init__(
+        self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits, bulk: Bulk
+    ) -> None:
+        self._ids = ids
         self._bulk = bulk
         self._store, self._guard = store, guard
         self._envelope = envelope
@@ -133,7 +135,7 @@ class ScanRoutes:
         command = plan_deletion(exchange)
         exchange.grant.check_write(command.key)
         await exchange.body(self._store.keys.check_leader)  # The body is read and ignored.
-        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
         check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
@@ -168,10 +170,7 @@ def plan_scan(exchange: Exchange) -> Scan:
     token = parameters.get("token")
     if token is not None and "after" in parameters:
         raise BadRequest("token and after both say where the page begins; send one of them.")
-    level = parse_level(parameters["level"]) if "level" in parameters else Level.LINEARIZABLE
-    freshness = parameters.get("freshness")
-    if freshness is not None and level is not Level.NONE:
-        raise BadRequest(f"freshness goes with level=none only; {level.value} reads are not bounded by age.")
+    level = exchange.level()
     delimiter = parameters.get("delimiter", "")
     if len(delimiter) > DELIMITER_CHARS_MAX:
         raise BadRequest(f"The delimiter has {len(delimiter)} characters; the limit is {DELIMITER_CHARS_MAX}.")
@@ -184,7 +183,7 @@ def plan_scan(exchange: Exchange) -> Scan:
         token=token,
         level=level,
         min_index=exchange.min_index(),
-        freshness_s=None if freshness is None else parse_freshness(freshness),
+        freshness_s=exchange.freshness_s(level),
         closes=exchange.flag("last"),
         delimiter=delimiter,
     )

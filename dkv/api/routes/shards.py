@@ -49,6 +49,6 @@ class ShardRoutes:
     async def _place(self, exchange: Exchange, order: SettingsOrder | MoveOrder) -> Response:
         exchange.parse_parameters(frozenset())
         deadline = exchange.deadline(self._timeout_s)
-        exchange.progress.is_submitted = True
+        exchange.attempt.is_submitted = True
         await self._operations.place(order, deadline)
         return self._envelope.json(exchange, await self._operations.shards(figures=False))

@@ -17,6 +17,7 @@ from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.replies import check_id
 from dkv.api.response import Response
 from dkv.api.routing import Resource
+from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, CasMismatch, Forbidden, KeyNotFound, TooLarge
 from dkv.kv.commands import Code, Command, Op, Result, Row, validate, validate_key
 from dkv.protocol.auth import ANYBODY, PREFIXES_MAX, ROW_PREFIX, Rights, TokenRow, hash_of, new_token, validate_name
@@ -66,7 +67,8 @@ class TokensReply(msgspec.Struct):
 class TokenRoutes:
     """The handlers of the routes for tokens."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits) -> None:
+    def __init__(self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits) -> None:
+        self._ids = ids
         self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
 
     def resources(self) -> list[Resource]:
@@ -124,7 +126,7 @@ class TokenRoutes:
         as_users = msgspec.structs.replace(command, key=command.key.removeprefix(ROW_PREFIX))
         validate(as_users)
         deadline = exchange.deadline(self._timeout_s)
-        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
+        (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
         check_id(as_users, result)
         if result.code is Code.OK:
             action = "revoked" if command.op is Op.DELETE else "changed" if command.cas else "made"

@@ -20,18 +20,28 @@ from dkv.api.bodies import CommandBody, CommandReply, DetailedReply
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard, check_commands
-from dkv.api.plans import one_id, parse_form, parse_value, refuse_repeated_fields, strings_in, to_command, why_no_json
+from dkv.api.plans import (
+    TXN_TARGET,
+    one_id,
+    parse_form,
+    parse_value,
+    refuse_repeated_fields,
+    strings_in,
+    to_command,
+    why_no_json,
+)
 from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of, shown
 from dkv.api.response import Response
+from dkv.api.routes.kv import job_of_gets
 from dkv.api.routing import Need, Resource
+from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
 from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
 from dkv.store.store import Store
 
-PATH: Final = "/v1/txn"
-PARAMETERS: Final = frozenset({"forward", "replies"})
+PARAMETERS: Final = frozenset({"replies"})
 EXAMPLE: Final = (
     '{"compare": [{"key": "a", "revision": 0}], "then": [{"cmd": "set", "key": "a", "val": "1"}], '
     '"else": [{"cmd": "get", "key": "a"}]}'
@@ -163,24 +173,30 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
 class TxnRoutes:
     """The handler of ``POST /v1/txn``."""
 
-    def __init__(self, store: Store, guard: Guard, envelope: Envelope, limits: Limits, bulk: Bulk) -> None:
+    def __init__(
+        self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits, bulk: Bulk
+    ) -> None:
+        self._ids = ids
         self._bulk = bulk
         self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
 
     def resource(self) -> Resource:
-        return Resource(PATH, {"POST": self._transact}, need=Need.TOKEN)
+        return Resource(TXN_TARGET, {"POST": self._transact}, need=Need.TOKEN)
 
     async def _transact(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
         deadline = exchange.deadline(self._timeout_s)
         body = await exchange.body(self._store.keys.check_leader)
-        if (job := costs.of_body(body, is_single=False)) is not None:
-            await exchange.take_turn(self._bulk, job, self._timeout_s)
-        self._guard.renew_grant(exchange)
+        await exchange.take_turn(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
+        commands = [*transaction.then, *(transaction.otherwise or ())]
+        await exchange.take_turn(self._bulk, job_of_gets(self._store, commands), self._timeout_s)
+        self._guard.renew_grant(exchange)
         if not exchange.grant.is_admin:
             exchange.grant.check_read(each.key for each in transaction.compares)
-            check_commands(exchange.grant, [*transaction.then, *(transaction.otherwise or ())])
-        (result,) = await self._store.keys.write(self._guard.scoped(exchange, (command,)), deadline=deadline)
-        return self._envelope.reply(exchange, encode(txn_reply(transaction, command, result, has_replies)))
+            check_commands(exchange.grant, commands)
+        (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
+        reply = txn_reply(transaction, command, result, has_replies)
+        exchange.attempt.has_lost_value = any(isinstance(each, DetailedReply) and each.lost for each in reply.replies)
+        return self._envelope.reply(exchange, encode(reply))

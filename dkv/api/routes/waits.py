@@ -5,21 +5,24 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from dkv.api.admission.limits import Admission, Limits
+from dkv.api.admission.limits import Limits
+from dkv.api.admission.long_requests import LongRequests
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
 from dkv.api.guard import Guard
-from dkv.api.parameters import parse_duration, parse_key
+from dkv.api.parameters import parse_key, parse_wait
 from dkv.api.plans import get_command
 from dkv.api.replies import MARKED, encode, present, row_reply, shown
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, WaitTimeout
 from dkv.kv.commands import Row
-from dkv.runtime.clock import Clock
 from dkv.watch.waits import KeyWaits
 
 PARAMETERS: Final = frozenset({"until", "revision", "timeout"})
+
+WAITS_MAX: Final = 4096
+"""How many requests may wait for keys at one node. Each keeps a connection and a task."""
 
 WAIT_S: Final = 30.0
 """The default timeout, which is below the 60 s after which proxies commonly give up."""
@@ -35,31 +38,28 @@ class WaitRoutes:
     """The handler of ``GET /v1/wait/{key}``."""
 
     def __init__(
-        self, waits: KeyWaits, guard: Guard, envelope: Envelope, limits: Limits, admission: Admission, clock: Clock
+        self, waits: KeyWaits, guard: Guard, envelope: Envelope, limits: Limits, long_requests: LongRequests
     ) -> None:
         self._waits, self._guard, self._envelope = waits, guard, envelope
-        self._timeout_s, self._admission, self._clock = limits.request_timeout_s, admission, clock
+        self._timeout_s, self._long_requests = limits.request_timeout_s, long_requests
+        self._room = long_requests.room("wait for keys", WAITS_MAX)
 
     def resource(self) -> Resource:
         return Resource("/v1/wait/{key}", {"GET": self._get}, need=Need.TOKEN)
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
-        key, holds, wait_s = get_command(parse_key(exchange.argument)).key, _condition(exchange), _wait_s(exchange)
-        deadline = exchange.deadline(wait_s + self._timeout_s)
-        until = min(exchange.started + wait_s, deadline - LAST_READ_S)
+        key, holds = get_command(parse_key(exchange.argument)).key, _condition(exchange)
+        exchange.may_wait_s = parse_wait("timeout", exchange.parameters.get("timeout", str(WAIT_S)), WAIT_S_MAX)
+        deadline = exchange.deadline(self._timeout_s)
+        until = min(exchange.started + exchange.may_wait_s, deadline - LAST_READ_S)
 
         def check() -> None:
             self._guard.check_read(exchange, (key,))
-            if exchange.is_abandoned:
-                raise ConnectionResetError("the client has stopped waiting")
 
-        try:
-            with self._admission.uncounted():
-                row = await self._waits.wait(key, holds, until, deadline, check)
-        finally:
-            exchange.waited_s = self._clock.now() - exchange.started
-        self._guard.check_read(exchange, (key,))
+        with self._long_requests.enter(self._room, exchange) as request:
+            row = await self._waits.wait(request, key, holds, until, deadline, check)
+        check()
         if not holds(row):
             error = WaitTimeout(f"The time is over, and key {shown(key)} still {present(_revision(row))}.")
             error.details["revision"] = _revision(row)
@@ -81,12 +81,3 @@ def _condition(exchange: Exchange) -> Callable[[Row | None], bool]:
         case "changed" | None, int():
             return lambda row: _revision(row) != revision
     raise BadRequest("Wait with until=exists, with until=gone, or with revision=N until the key is at another one.")
-
-
-def _wait_s(exchange: Exchange) -> float:
-    text = exchange.parameters.get("timeout", str(WAIT_S))
-    wanted = f"from 0 to {WAIT_S_MAX:g} seconds; to wait longer, ask again"
-    wait_s = parse_duration("timeout", text, wanted)
-    if wait_s > WAIT_S_MAX:
-        raise BadRequest(f"timeout is {text!r}; it must be {wanted}.")
-    return wait_s

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
 from dkv.api.admission.limits import Limits
+from dkv.api.admission.long_requests import LongRequests, Room, stopping
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
 from dkv.api.events import EventStream, end_event, is_event_source
@@ -29,7 +30,7 @@ from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Need, Resource
-from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere, ShuttingDown
+from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere
 from dkv.kv.history import last_whole_entry
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
@@ -50,6 +51,10 @@ DEAD_MS: Final = 30_000
 
 HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
 """The reply header that gives the seconds between two heartbeats, so that a client can detect a dead connection."""
+
+_CONTENT: Final = (
+    f"Content-Type: {EVENTS}; charset=utf-8\r\nX-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
+)
 
 
 # Connections
@@ -110,36 +115,33 @@ class Stream(asyncio.Protocol):
 class Streams:
     """All streams of one node. It schedules their writes and heartbeats on the event loop, in short slices."""
 
-    def __init__(self, guard: Guard, clock: Clock) -> None:
+    def __init__(self, guard: Guard, clock: Clock, room: Room[Stream]) -> None:
         self._guard, self._grants, self._clock = guard, guard.grants(), clock
         self.places = Places(0)
         """The limits on connections. This is a placeholder, which the server replaces when it starts listening."""
         self._watchers: Watchers | None = None
         self._wording: EventStream
         self._feed: Feed
-        self._open: set[Stream] = set()
+        self._room, self._open = room, room.open
         self._relayed: dict[Stream, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """The streams that are relayed from another node, each with its task, and an event that is set when the client
         reads.
         """
-        self._is_closing = False
         self._soon: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._open)
 
+    def listen(self, places: Places) -> None:
+        """Take the limits of the server's connections."""
+        self.places, self._room.limit = places, places.watchers_limit
+
     def check_room(self, *, for_relay: bool = False) -> None:
         """Raise ``Busy`` or ``ShuttingDown`` if no further watch can begin."""
-        if self._is_closing:
-            raise ShuttingDown("This node is shutting down; watch at another one.", retry_after_s=1.0)
+        self._room.check()
         if for_relay and len(self._relayed) >= RELAYS_MAX:
             raise Busy(f"{RELAYS_MAX} watchers fetch old changes by way of this node. Ask again.", retry_after_s=1.0)
-        if len(self._open) >= self.places.watchers_limit:
-            raise Busy(
-                f"{len(self._open)} clients watch at this node already, which is its limit. Watch at another node.",
-                retry_after_s=1.0,
-            )
 
     def begin(self, feed: Feed, plan: WatchPlan, place: Offsets, caller: Caller, transport: asyncio.Transport) -> None:
         """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""
@@ -195,10 +197,10 @@ class Streams:
         """Turn the connection into a stream. Returns None if it has already ended, or the node is stopping."""
         stream = Stream(self, transport, plan, caller)
         transport.set_protocol(stream)
-        self._open.add(stream)
+        self._open[stream] = partial(self._send_away, stream)
         self.places.watching += 1
-        if self._is_closing or transport.is_closing():
-            stream.end(end_event(_stopping()))
+        if self._room.is_closed or transport.is_closing():
+            stream.end(end_event(stopping()))
             return None
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
@@ -228,7 +230,7 @@ class Streams:
 
     def lost(self, stream: Stream) -> None:
         """Forget a stream whose connection has ended."""
-        self._open.discard(stream)
+        self._open.pop(stream, None)
         self.places.watching -= 1
         if stream in self._relayed:
             self._relayed.pop(stream)[0].cancel()
@@ -267,7 +269,7 @@ class Streams:
     def _beat(self) -> None:
         self._timer = None
         assert self._watchers is not None, "a heartbeat without watchers"
-        if not self._is_closing and (lost_contact := self._feed.beat(self._clock.now())) is not None:
+        if not self._room.is_closed and (lost_contact := self._feed.beat(self._clock.now())) is not None:
             self._watchers.send_away(lost_contact)
             self._wake()
         if self._watchers.beat():
@@ -275,20 +277,17 @@ class Streams:
         if self._open:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
-    def drain(self) -> None:
-        """Begin to end all streams, because the node is stopping. They end a few at a time, each with its position."""
-        if not self._is_closing:
-            self._is_closing = True
-            for stream, (task, _) in self._relayed.items():
-                task.cancel()
-                stream.end(end_event(_stopping()))
-            if self._watchers is not None:
-                self._watchers.send_away(_stopping())
-                self._wake()
+    def _send_away(self, stream: Stream, why: DkvError) -> None:
+        """End a stream in its slice, with its position."""
+        if stream in self._relayed:
+            self._relayed[stream][0].cancel()
+            stream.end(end_event(why))
+        elif self._watchers is not None and stream.cohort is not None:
+            self._watchers.send_away(why, stream)
+            self._wake()
 
     def close(self) -> None:
-        """End all streams now, including those that ``drain`` has not reached yet."""
-        self.drain()
+        """End all streams now, including those that were sent away and wait for their slice."""
         while self._watchers is not None and self._watchers.is_sending_away:
             self._step()
         for handle in (self._soon, self._timer):
@@ -296,10 +295,6 @@ class Streams:
                 handle.cancel()
         for stream in list(self._open):
             stream.end(b"")
-
-
-def _stopping() -> ShuttingDown:
-    return ShuttingDown("This node is shutting down. Come back with the last id, at any other.")
 
 
 # Requests
@@ -321,13 +316,14 @@ class WatchRoutes:
         limits: Limits,
         clock: Clock,
         egress: Egress,
+        long_requests: LongRequests,
         *,
         forwards: bool,
     ) -> None:
         self._store, self._operations, self._envelope = store, operations, envelope
         self._guard, self._timeout_s = guard, limits.request_timeout_s
         self._clock, self._egress, self._forwards = clock, egress, forwards
-        self.streams = Streams(guard, clock)
+        self.streams = Streams(guard, clock, long_requests.room("watch", 0))
         self.feed: Feed | None = None
         """The node's feed of changes, which is set before its store is opened."""
 
@@ -352,10 +348,8 @@ class WatchRoutes:
         return self._stream(exchange, partial(self.streams.begin, self.ready_feed(), plan, place))
 
     def _stream(self, exchange: Exchange, begin: Callable[[Caller, asyncio.Transport], None]) -> Response:
-        extra = f"X-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
-        reply = self._envelope.reply(exchange, b"", content_type=f"{EVENTS}; charset=utf-8", extra=extra)
         caller = Caller(exchange.headers.get(AUTHORIZATION, ""), exchange.takes_chunks)
-        head = reply.head.replace("Content-Length: 0\r\n", "Transfer-Encoding: chunked\r\n" * caller.takes_chunks)
+        head = self._envelope.head(exchange, _CONTENT + "Transfer-Encoding: chunked\r\n" * caller.takes_chunks)
         return StreamedResponse(head, partial(begin, caller))
 
     async def _get(self, exchange: Exchange) -> Response:
@@ -368,7 +362,7 @@ class WatchRoutes:
         except Compacted as error:
             return await self._elsewhere(exchange, plan, error)
         if exchange.method == "HEAD":
-            return self._envelope.reply(exchange, b"", content_type=EVENTS)
+            return Response(200, self._envelope.head(exchange, _CONTENT), b"")
         return self.respond(exchange, plan, place)
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
@@ -401,6 +395,8 @@ class WatchRoutes:
         """Whether to relay, because this client could not follow a redirect. A relayed watch is never relayed again."""
         if exchange.method != "GET" or FORWARDED_BY in exchange.headers:
             return False
+        if exchange.forward is not None:
+            return exchange.forward
         return self._forwards or ORIGIN in exchange.headers or is_event_source(exchange) or exchange.loses_token
 
     async def _locate(self, prefix: str, token: str) -> Offsets:

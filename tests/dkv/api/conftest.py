@@ -16,6 +16,8 @@ import uvloop
 
 from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
+from dkv.api.openapi.document import _errors_of
+from dkv.api.openapi.operations import OPERATIONS
 from dkv.api.server import ApiServer
 from dkv.directory import JoinAnswer, JoinRequest
 from dkv.errors import LeaderHint
@@ -26,7 +28,6 @@ from dkv.kv.log_clock import MarkClock
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol import marks
 from dkv.protocol.levels import Level
-from dkv.raft.waiters import Waiters
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
 from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
@@ -118,8 +119,7 @@ class FakeStore:
 
     def locks(self) -> LockWaiters:
         if self.lock_waiters is None:
-            waiters = Waiters(MonotonicClock(), asyncio.get_running_loop())
-            self.lock_waiters = LockWaiters(lambda: self.machine, lambda: self.fail is None, waiters)
+            self.lock_waiters = LockWaiters(lambda: self.machine, lambda: self.fail is None)
         return self.lock_waiters
 
     def time_ms(self) -> int:
@@ -254,8 +254,20 @@ class Edge:
         request = self.session.request(method, url, headers=named, allow_redirects=False, **data)
         async with request as response:
             content = await response.read()
+            self._check_documented(method, target.partition("?")[0], response.status)
             is_json = response.content_type == "application/json" and content
             return Answer(response.status, json.loads(content) if is_json else content, response.headers)
+
+    def _check_documented(self, method: str, path: str, status: int) -> None:
+        """Every status that any test meets is in the OpenAPI document, unless a fake was told to fail with it."""
+        routes = self.server._routes
+        route = routes._exact.get(path) or next(
+            (each for start, each in routes._prefixes if path.startswith(start)), None
+        )
+        about = route and OPERATIONS.get(f"{method} {route.template}")
+        if about and not (getattr(self.store, "fail", None) or self.operations.fail):
+            listed = {200, 304 * about.may_be_unmodified, *(error.status for error in _errors_of(about, route.need))}
+            assert status in listed, f"OpenAPI lacks {status} for {method} {route.template}"
 
 
 @dataclass

@@ -127,3 +127,15 @@ async def test_metrics_count_routes_not_keys(start_edge: Any) -> None:
     assert text.headers["Content-Type"].startswith("text/plain")
     assert open_metrics.headers["Content-Type"].startswith("application/openmetrics-text")
     assert open_metrics.body.endswith(b"# EOF\n")
+
+
+@pytest.mark.parametrize(("later", "status"), [({"leader": "ok"}, 200), ({"leader": "none", "disk": "full"}, 503)])
+async def test_readyz_waits_out_an_election_and_nothing_else(start_edge, later, status):
+    async def readiness(deadline):
+        return results.pop(0)
+
+    results = [{"leader": "none", "read": "not tried"}] * 3 + [later]
+    async with start_edge() as edge:
+        edge.operations.readiness = readiness
+        assert (await edge.ask("GET", "/readyz")).status == 503
+        assert ((await edge.ask("GET", "/readyz?wait=60")).status, results) == (status, [])

@@ -113,8 +113,10 @@ def test_cheap_requests_narrow_the_window_for_a_while():
         ("GET", "/v1/kv/large"),
         ("GET", "/v1/kv?prefix=none"),
         ("GET", "/v1/kv?prefix=large&limit=1"),
+        ("POST", "/", [{"cmd": "get", "key": "large"}, {"cmd": "delete", "key": "none"}]),
+        ("POST", "/v1/txn", {"then": [{"cmd": "get", "key": "large"}]}),
     ],
-    ids=["batch", "txn", "value", "get", "page", "short page"],
+    ids=["batch", "txn", "value", "get", "page", "short page", "get in a batch", "get in a txn"],
 )
 async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(start_edge, request_, caplog):
     clock = standing_clock()

@@ -91,7 +91,7 @@ async def test_the_leader_learns_that_a_forwarded_waiter_has_gone(start_edge: An
         while not len(leader.store.locks()):  # noqa: ASYNC110 - bounded
             await asyncio.sleep(0.01)
         waiter.cancel()
-        while follower.server._admission.in_flight:  # noqa: ASYNC110 - bounded
+        while not (follower.server._admission.is_idle and leader.server._admission.is_idle):  # noqa: ASYNC110 - bounded
             await asyncio.sleep(0.01)
         await leader.ask("GET", "/livez")
         await leader.ask("DELETE", "/v1/locks/a?id=holder")
@@ -196,3 +196,16 @@ async def test_a_forwarded_wait_whose_client_closes_its_side_is_unknown(start_ed
         answer = await reader.read()
         writer.close()
     assert b'"outcome":"unknown"' in answer
+
+
+@pytest.mark.parametrize(("value", "status"), [("True", 200), ("yes", 200), ("", 200), ("FALSE", 307), ("%30", 307)])
+@pytest.mark.parametrize(
+    ("method", "target", "body"),
+    [("PUT", "/v1/kv/k?raw=TRUE&", b"v"), ("POST", "/leader?", None), ("PATCH", "/v1/shards?", {"balance": True})],
+)
+async def test_what_a_leader_accepts_a_follower_does(start_edge, method, target, body, value, status):
+    async with start_edge() as leader, start_edge() as follower:
+        follow(follower, leader.rest)
+        follower.operations.fail = follower.store.fail
+        answers = [await node.ask(method, f"{target}forward={value}", body) for node in (leader, follower)]
+        assert [(each.status, "Date" in each.headers) for each in answers] == [(200, True), (status, True)]

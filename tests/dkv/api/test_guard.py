@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from dkv.api.admission.limits import Limits
 from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
 from dkv.api.openapi.operations import OPERATIONS
@@ -230,7 +231,7 @@ async def test_followers_forward_for_whoever_would_lose_the_token(start_edge):
                 assert (answer.status, answer.headers["X-DKV-Node"]) == (200, "n1"), request
                 assert (await follower.ask(*request, **ROOT, X_DKV_Keeps_Token="1")).status == 307
             await follower.ask("PUT", "/v1/locks/a?id=me&ttl=5&wait=50", **ROOT)
-            assert leader.store.deadlines[-1] - follower.store.deadlines[-1] > 49
+            assert leader.store.deadlines[-1] - (follower.store.deadlines[-1] - Limits().request_timeout_s) > 50
             leader.store.fail = NotLeader("No more.", leader=LeaderHint("n2", follower.rest))
             assert (await follower.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["code"] == "NO_LEADER"
 

@@ -82,7 +82,7 @@ def test_hot(raw: bytes, expected: tuple[object, ...]) -> None:
             found.name,
             found.target,
             found.argument,
-            found.query,
+            found.target.partition("?")[2],
             found.content_length,
             found.keep_alive,
             found.minor_version,

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from dkv.api.admission.limits import Limits
+from dkv.api.routes import locks as routes
 from dkv.errors import Busy, LeaderHint, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.locks import unlock
 from dkv.runtime.clock import MonotonicClock
-from dkv.store import locks as desk_module
 
 pytestmark = pytest.mark.asyncio
 
@@ -207,7 +207,7 @@ async def test_a_deposed_leader_and_one_that_stops_send_them_on(start_edge: Any)
 
 @pytest.mark.plain
 async def test_waiting_has_a_limit_of_its_own(start_edge: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(desk_module, "WAITERS_MAX", 1)
+    monkeypatch.setattr(routes, "WAITERS_MAX", 1)
     async with start_edge(limits=Limits(in_flight_max=2, drain_timeout_s=0.2)) as edge:
         await edge.ask("PUT", path("a", ttl=10))
         waiting = await begin(edge, 1, path("b", ttl=10, wait=20))

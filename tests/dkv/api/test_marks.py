@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.api.guard import MARK_AHEAD_MS_MAX
+from dkv.api.write_ids import MARK_AHEAD_MS_MAX
 from dkv.errors import LeaderHint, NotLeader
 from dkv.kv import features, idempotency
 from dkv.kv.commands import Command, Op

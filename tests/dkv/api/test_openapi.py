@@ -98,6 +98,7 @@ async def test_the_document_is_openapi(start_edge: Any) -> None:
         raw = await read(edge)
     document = msgspec.convert(raw, Document)
     assert document.openapi.startswith("3.1.")
+    assert "304" in document.paths["/v1/kv/{key}"]["get"].responses
     for reference in references(raw):
         place = raw
         for part in reference.removeprefix("#/").split("/"):
@@ -113,7 +114,8 @@ async def test_the_document_is_openapi(start_edge: Any) -> None:
             ]
             assert re.findall(r"{(\w+)}", path) == [p.name for p in own if p.place == "path" and p.required]
             assert all(
-                status == "200" or "application/json" in each.responses[status].content for status in each.responses
+                status in ("200", "304") or "application/json" in each.responses[status].content
+                for status in each.responses
             )
 
 
@@ -141,7 +143,7 @@ async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> Non
             known = re.search("this resource knows: ([a-z_, ]+)", str(answer.body))
             if known is not None:
                 checked += 1
-                assert set(known[1].split(", ")) == (about.parameters or {"none"}), place
+                assert set(known[1].split(", ")) == {*about.parameters, "forward"}, place
     assert checked >= 6
 
 

@@ -1,14 +1,18 @@
 """``GET /v1/wait/{key}`` and the watch of one key, over a real store."""
 
 import asyncio
+from contextlib import ExitStack, closing
 
 import pytest
 import pytest_asyncio
 
+from dkv.api.admission.long_requests import SLICE
+from dkv.api.routes import waits as routes
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.watch import waits
 from tests.dkv.api.test_guard import ROOT, policy, shop
+from tests.dkv.api.test_lanes import request
 from tests.dkv.api.test_watches import Watched, eventually, listening
 
 pytestmark = pytest.mark.asyncio
@@ -61,7 +65,7 @@ async def test_a_wait_ends_with_its_state_however_brief(start_edge, watched, exi
 
 async def test_what_is_answered_without_a_change(start_edge, watched):
     await watched.set("k")
-    codes = {"": None, "revision=0": None, "until=gone&timeout=0": "WAIT_TIMEOUT"}
+    codes = {"": None, "forward=1": None, "revision=0": None, "until=gone&timeout=0": "WAIT_TIMEOUT"}
     codes["until=gone&timeout=20ms"] = "WAIT_TIMEOUT"
     codes |= dict.fromkeys(["until=changed", "until=gone&revision=1", "until=x", "timeout=3601"], "BAD_REQUEST")
     async with start_edge(watched) as edge:
@@ -69,7 +73,7 @@ async def test_what_is_answered_without_a_change(start_edge, watched):
 
 
 async def test_waits_are_limited_and_end_when_the_node_stops(start_edge, watched, monkeypatch):
-    monkeypatch.setattr(waits, "WAITS_MAX", 1)
+    monkeypatch.setattr(routes, "WAITS_MAX", 1)
     async with start_edge(watched) as edge:
         task = await waiting(edge)
         assert (await edge.ask("GET", "/v1/wait/other")).body["code"] == "BUSY"
@@ -77,11 +81,10 @@ async def test_waits_are_limited_and_end_when_the_node_stops(start_edge, watched
         assert (await task).body["code"] == "SHUTTING_DOWN"
 
 
-async def test_a_caller_that_hangs_up_gives_its_place_back(start_edge, watched, monkeypatch):
-    monkeypatch.setattr(waits, "CHECK_S", 0.01)
+async def test_a_caller_that_hangs_up_gives_its_place_back(start_edge, watched):
     async with start_edge(watched) as edge:
         (await waiting(edge)).cancel()
-        await eventually(lambda: len(edge.server._waits) == 0)
+        await eventually(lambda: edge.server._admission.is_idle)
 
 
 async def test_a_wait_needs_its_right_until_it_ends(start_edge, watched):
@@ -97,10 +100,28 @@ async def test_a_wait_needs_its_right_until_it_ends(start_edge, watched):
 
 
 async def test_a_watch_of_one_key_beside_one_of_its_prefix(start_edge, watched):
-    async with start_edge(watched) as edge, listening(edge, "?key=ab") as one, listening(edge, "?prefix=ab") as many:
+    async with (
+        start_edge(watched) as edge,
+        listening(edge, "?key=ab&forward=1") as one,
+        listening(edge, "?prefix=ab") as many,
+    ):
         await watched.set("abc", "ab")
         for prefix in ("abc", "a"):
             await write(watched, Command(Op.DELETE_PREFIX, prefix))
         assert await one.hear(2) == ["ab", "a"]
         assert await many.hear(4) == ["abc", "ab", "abc", "a"]
         assert (await edge.ask("GET", "/v1/watch?key=a&prefix=a")).status == 400
+
+
+async def test_waits_that_end_together_are_answered_in_slices(start_edge, watched):
+    async with start_edge(watched) as edge:
+        with ExitStack() as stack:
+            callers = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(3 * SLICE)]
+            for _, writer in callers:
+                stack.enter_context(closing(writer)).write(request("GET", "/v1/wait/r/k?timeout=3600"))
+            await eventually(lambda: edge.server._admission.waiting == len(callers))
+            await write(watched, SET)
+            while before := edge.server._admission.waiting:
+                await asyncio.sleep(0)
+                assert before - edge.server._admission.waiting <= SLICE
+            assert {await reader.readline() for reader, _ in callers} == {b"HTTP/1.1 200 OK\r\n"}

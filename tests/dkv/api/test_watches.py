@@ -180,7 +180,8 @@ async def test_who_is_ahead_of_the_node_is_served_once_it_has_come_there(
 async def test_head_answers_without_a_stream(start_edge: StartEdge, watched: Watched) -> None:
     async with start_edge(watched, watched.operations) as edge:
         answer = await edge.ask("HEAD", "/v1/watch")
-        assert (answer.status, answer.headers["Content-Type"]) == (200, "text/event-stream")
+        assert (answer.status, answer.headers["Content-Type"]) == (200, "text/event-stream; charset=utf-8")
+        assert "Content-Length" not in answer.headers
         assert (await edge.ask("POST", "/v1/watch", {})).status == 405
 
 

@@ -296,6 +296,14 @@ def test_busy_node_sends_a_read_elsewhere_and_keeps_a_write_at_the_leader() -> N
     assert again.node == leader
 
 
+def test_a_refused_batch_leaves_the_leader_to_the_other_calls() -> None:
+    nodes = with_mark(Nodes((A, B, C), rng := random.Random(1)))
+    nodes.answered(A, at_leader=True)
+    busy = Reply(429, {}, b'{"error": "Full.", "code": "BUSY", "retry_after_s": 30, "waiting": 200}')
+    assert shape(play(Operation(SAFE, nodes, Retry(), rng, deadline=5.0), busy)) == "Send Raise"
+    assert Operation(SAFE, nodes, Retry(), rng, deadline=5.0).start(0.0).node == A
+
+
 def test_retry_after_beyond_the_deadline_ends_the_operation() -> None:
     steps = play(operation(SAFE, timeout_s=1.0), refusal("OVERLOADED", retry_after="2"))
     assert shape(steps) == "Send Raise"

@@ -1,0 +1,162 @@
+"""Counts and ends the requests that stay open for long: waits for keys, waits for locks, and watches.
+
+Each kind has a ``Room`` with a limit of its own, and does not count among the requests in flight. A request that has a
+task sleeps as a ``LongRequest``, until its answer may have come, its time is over, its caller hangs up or the node
+stops. A watch has no task, and ``dkv.watch.watchers`` writes its end.
+
+Invariant: one pass of the event loop wakes at most ``SLICE`` requests, so Raft goes on while thousands end together.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, Generic, Protocol, TypeVar
+
+from dkv.api.admission.limits import Admission
+from dkv.errors import BadRequest, Busy, DkvError, Outcome, ShuttingDown
+from dkv.runtime.clock import Clock
+
+T = TypeVar("T")
+
+SLICE: Final = 32
+"""Answering this many requests takes about 5 ms."""
+
+TIMER_S: Final = 0.002
+"""uvloop counts whole milliseconds, so a timer may fire this much too early."""
+
+
+class Caller(Protocol):
+    """What a long request needs of its ``Exchange``."""
+
+    waited_s: float
+
+    def on_hang_up(self, callback: Callable[[], None] | None) -> None: ...
+
+
+class HungUp(BadRequest):
+    """The caller has closed its connection, or only its sending side. In that case it still reads this error."""
+
+
+def hung_up() -> HungUp:
+    text = "The wait has ended, because its caller closed its side of the connection. Keep it open until the answer."
+    return HungUp(text, outcome=Outcome.UNKNOWN)
+
+
+class Room(Generic[T]):
+    """The open requests of one kind. ``what`` they do completes "This node lets 100 requests …"."""
+
+    def __init__(self, admission: Admission, what: str, limit: int) -> None:
+        self._admission, self._what, self.limit = admission, what, limit
+        self.open: dict[T, Callable[[DkvError], None]] = {}
+        """For each request, the function that ends it with an error."""
+
+    @property
+    def is_closed(self) -> bool:
+        return self._admission.draining
+
+    def check(self) -> None:
+        """Raise ``ShuttingDown`` or ``Busy`` if no further request may begin."""
+        if self.is_closed:
+            raise stopping()
+        if len(self.open) >= self.limit:
+            text = f"This node lets {self.limit} requests {self._what}, and has that many."
+            raise Busy(f"{text} Nothing was done; ask another node, or ask again in a moment.", retry_after_s=1.0)
+
+
+def stopping() -> ShuttingDown:
+    return ShuttingDown("This node is shutting down; go on at another one.", retry_after_s=0.1)
+
+
+class LongRequest:
+    """A request whose task waits. Implements ``dkv.watch.waits.Sleeper``."""
+
+    def __init__(self, clock: Clock, in_slice: Callable[[Callable[[], None]], None]) -> None:
+        self._clock, self._in_slice = clock, in_slice
+        self._woken = asyncio.Event()
+        self._is_due = False
+        self._error: DkvError | None = None
+
+    def wake(self, error: DkvError | None = None) -> None:
+        """Let ``sleep`` return, or from now on raise ``error``."""
+        self._error = self._error or error
+        if not self._is_due:
+            self._is_due = True
+            self._in_slice(self._woken.set)
+
+    async def sleep(self, until: float) -> None:
+        """Sleep until ``wake`` is called, or until the time ``until``. Raises the error that has ended the request."""
+        if self._error is None:
+            timer = asyncio.get_running_loop().call_later(self._clock.until(until) + TIMER_S, self.wake)
+            try:
+                await self._next_slice()
+            finally:
+                timer.cancel()
+        if self._error is not None:
+            raise self._error
+
+    async def take_turn(self) -> None:
+        """Wait for a slice, after something that many requests have awaited together."""
+        self.wake()
+        await self._next_slice()
+
+    async def _next_slice(self) -> None:
+        await self._woken.wait()
+        self._woken.clear()
+        self._is_due = False
+
+
+class LongRequests:
+    """The rooms of one node."""
+
+    def __init__(self, admission: Admission, clock: Clock) -> None:
+        self._admission, self._clock = admission, clock
+        self._rooms: list[Room[Any]] = []
+        self._due: deque[Callable[[], None]] = deque()
+        """The requests to wake. Each is here once at most."""
+
+    def room(self, what: str, limit: int) -> Room[Any]:
+        self._rooms.append(Room(self._admission, what, limit))
+        return self._rooms[-1]
+
+    @contextmanager
+    def enter(self, room: Room[LongRequest], caller: Caller) -> Iterator[LongRequest]:
+        """Count an admitted request in ``room`` while it waits. Raises as ``Room.check`` does."""
+        with self.enter_unattended(room) as request, self._admission.uncounted():
+            began = self._clock.now()
+            caller.on_hang_up(lambda: request.wake(hung_up()))
+            try:
+                yield request
+            finally:
+                caller.on_hang_up(None)
+                caller.waited_s += self._clock.now() - began
+
+    @contextmanager
+    def enter_unattended(self, room: Room[LongRequest]) -> Iterator[LongRequest]:
+        """Like ``enter``, for a wait that has no caller."""
+        room.check()
+        request = LongRequest(self._clock, self._in_slice)
+        room.open[request] = request.wake
+        try:
+            yield request
+        finally:
+            del room.open[request]
+
+    def drain(self) -> None:
+        """Tell every open request to go on at another node."""
+        for room in self._rooms:
+            for end in list(room.open.values()):
+                end(stopping())
+
+    def _in_slice(self, wake: Callable[[], None]) -> None:
+        if not self._due:
+            asyncio.get_running_loop().call_soon(self._run_slice)
+        self._due.append(wake)
+
+    def _run_slice(self) -> None:
+        for _ in range(min(SLICE, len(self._due))):
+            self._due.popleft()()
+        if self._due:
+            asyncio.get_running_loop().call_soon(self._run_slice)

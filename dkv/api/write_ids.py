@@ -1,0 +1,133 @@
+"""Gives the commands of a write the ids under which they go into the log (``dkv.kv.idempotency``)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from dkv.api.exchange import MARK, STAMP, Exchange
+from dkv.api.stamps import ID_BYTES, Stamp, parse_stamp
+from dkv.errors import BadRequest, MarkExpired, NoLeader, TooLarge
+from dkv.kv import features
+from dkv.kv.batches import BATCH_BYTES_MAX, validate_request
+from dkv.kv.commands import NO_MARK, Command, MarkedId, Row, text_of
+from dkv.protocol import marks
+from dkv.protocol.auth import ANYBODY
+from dkv.store.store import Store
+
+MARK_AHEAD_MS_MAX: Final = 365 * 86_400_000
+"""How far a request's mark (``X-DKV-Mark``, a time on the log's clock) may be ahead of this node's current mark.
+
+The log's clock stops while no node runs, so a legitimate mark can be ahead by the length of a long outage. The cluster
+advances its own marks past such a mark, so without a limit one request could exhaust the range of marks.
+"""
+
+_replace: Final = msgspec.structs.replace
+_fields: Final = msgspec.structs.astuple
+
+
+def _marked(command: Command, name: str, mark: int) -> Command:
+    """Return the command with ``mark`` added to its idempotency id, and the token's ``name`` too unless it is empty."""
+    op, key, value, cas, ttl_ms, id = _fields(command)
+    return Command(op, key, value, cas, ttl_ms, MarkedId((name, id) if name else id, mark)) if id else command
+
+
+class WriteIds:
+    """Attaches ids for one node. ``is_forwardable`` says whether a request may go on to another node."""
+
+    def __init__(self, store: Store, is_forwardable: Callable[[Exchange], bool]) -> None:
+        self._store, self._is_forwardable = store, is_forwardable
+        self._system: Mapping[str, Row] | None = None
+        self._scopes_ids = self._takes_marks = self._takes_stamps = False
+        self._last_mark = ("0", marks.EARLIEST)
+        """The last accepted ``X-DKV-Mark`` header and its parsed value. Most requests within 0.1 s have the same
+        mark.
+        """
+
+    def attach(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
+        """Return the commands as they go into the log, with the token's name and the mark added to each idempotency id.
+
+        The name keeps the ids of different tokens apart. All root tokens share one name. The mark is the request's
+        ``X-DKV-Mark``, or that of its stamp. Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+
+        Every write passes through here, so from here on the request counts as submitted.
+        """
+        self._follow_feature_level()
+        exchange.attempt.is_submitted = True
+        name = exchange.grant.name if self._scopes_ids and exchange.grant is not ANYBODY else ""
+        header = exchange.headers.get(MARK)
+        if header is None and (stamp := exchange.attempt.stamp or self._stamp(exchange, commands, name)):
+            exchange.attempt.stamp = stamp
+            return stamp.on(commands, name)
+        if header is not None and any([each.id for each in commands]):  # noqa: C419 - faster for a single command
+            mark = self._mark_in(header)
+            if self._takes_marks:
+                return [_marked(each, name, mark) for each in commands]
+        elif len(commands) > 1 and self._takes_marks and (commands[0].id or commands[-1].id):
+            return [_marked(each, name, NO_MARK) for each in commands]  # A ``MarkedId`` may be stored packed.
+        if not name:
+            return commands
+        return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
+
+    def _stamp(self, exchange: Exchange, commands: Sequence[Command], name: str) -> Stamp | None:
+        """Return the stamp that came with the request, or a new one if the write may go to another node."""
+        if STAMP in exchange.headers:
+            stamp = parse_stamp(exchange.headers[STAMP])
+            if not self._takes_stamps:
+                self._refuse_early(features.TRANSIENT_IDS)
+            self._mark_in(str(stamp.mark))
+            return stamp
+        keys = self._store.keys
+        view = keys.view()
+        leads_all = not view.shards and view.leader is not None and view.leader.id == view.node
+        if leads_all or not self._takes_stamps or not self._is_forwardable(exchange):
+            return None
+        stamp = Stamp(os.urandom(ID_BYTES).hex(), keys.mark() or marks.EARLIEST)
+        if len(exchange.content or b"") > BATCH_BYTES_MAX // 2:
+            try:
+                validate_request(stamp.on(commands, name))
+            except TooLarge:  # A batch that just fits into an entry is sent once, without ids.
+                return None
+        return stamp
+
+    def _refuse_early(self, level: int) -> None:
+        self._store.keys.check_leader()
+        raise NoLeader(
+            f"This node's log has not come to feature level {level}, from which the request's mark is. Nothing was "
+            "done; ask again in a moment, or another node.",
+            retry_after_s=0.05,
+        )
+
+    def _mark_in(self, header: str) -> int:
+        if header == self._last_mark[0]:
+            return self._last_mark[1]
+        mark = marks.parse(header)
+        if mark is None:
+            raise BadRequest(
+                f"{marks.HEADER} is {header[:40]!r}; it must be the number that a reply had in this header before the "
+                "call began. Nothing was done."
+            )
+        if mark != marks.EARLIEST and not self._takes_marks:
+            # The request has a real mark, but this node has not applied the feature level for marks yet. Ignoring the
+            # mark would be unsafe: the cluster could later forget the id, and not notice that a retry is too old.
+            self._refuse_early(features.MARKED_CALLS)
+        if mark > (self._store.keys.mark() or 0) + MARK_AHEAD_MS_MAX:
+            refusal = MarkExpired(
+                f"The mark {mark} is more than a year ahead of this cluster's log, so the node cannot judge it. This "
+                "attempt was not applied, and an earlier one may have been. Take marks from this cluster's replies."
+            )
+            refusal.floor = 0
+            raise refusal
+        self._last_mark = (header, mark)
+        return mark
+
+    def _follow_feature_level(self) -> None:
+        system = self._store.keys.system()
+        if system is not self._system:
+            self._system, level = system, features.level_in(system)
+            self._scopes_ids = level >= features.SCOPED_IDS
+            self._takes_marks = level >= features.MARKED_CALLS
+            self._takes_stamps = level >= features.TRANSIENT_IDS
