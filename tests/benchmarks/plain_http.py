@@ -12,13 +12,12 @@ import statistics
 import time
 from collections import Counter
 from contextlib import nullcontext
-from types import SimpleNamespace
 
 import uvloop
 
 from dkv.client import AsyncClient
 from tests.benchmarks import callers
-from tests.system.test_balancer import haproxy
+from tests.system.haproxy import haproxy
 
 EVENTS = (
     ("follower", "kill {leader}", "start {leader}"),
@@ -66,13 +65,14 @@ async def window(address, act, by_client):
 def run(cluster, target, event, undoing):
     nodes = [node for node in cluster.nodes() if node["state"] == "running"]
     names = {"leader": nodes[0]["name"], "follower": nodes[1]["name"]}
-    servers = [SimpleNamespace(name=f"n{number}", ready=node) for number, node in enumerate(nodes, 1)]
 
     def act():
         cluster.run(*event.format(**names).split())
         return time.monotonic()
 
-    balancer = haproxy(cluster.directory, servers, "/readyz?slow" if event.startswith("slow") else "/readyz")
+    probe = "/readyz?slow&" if event.startswith("slow") else "/readyz?"
+    servers = [node["url"].partition("//")[2] for node in nodes]
+    balancer = haproxy(cluster.directory, servers, edit=lambda text: text.replace("/readyz?", probe))
     with balancer if target == "haproxy" else nullcontext(nodes[1]["url"]) as address:
         time.sleep(1.5)
         figures = uvloop.run(window(address, act, target == "AsyncClient"))

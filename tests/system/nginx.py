@@ -21,16 +21,21 @@ EXAMPLE = Path(dkv.__file__).parent / "docs" / "deploy" / "nginx.conf"
 
 
 @contextmanager
-def nginx(directory: Path, nodes: Sequence[str], pki: Pki | None, prefix: str) -> Iterator[str]:
+def nginx(
+    directory: Path, nodes: Sequence[str], pki: Pki | None, prefix: str, edit=str, *, has_secured_nodes: bool = False
+) -> Iterator[str]:
     """Yields its URL. It takes the nodes in turn; with ``pki`` it speaks TLS to clients."""
-    port, text = free_pair()[0], EXAMPLE.read_text()
+    port, text = free_pair()[0], edit(EXAMPLE.read_text()).replace("/etc/dkv/nginx-*", "nginx-*")
+    if has_secured_nodes:
+        tls = EXAMPLE.with_name("nginx-tls.conf")
+        (directory / tls.name).write_text(tls.read_text().replace("/etc/dkv/ca.pem", f'"{pki.ca}"'))
     for number, node in enumerate(nodes, 1):
         text = text.replace(f"n{number}.example:7400", node)
     text = text.replace("443 ssl", f"127.0.0.1:{port}{' ssl' if pki else ''}")
     if pki is None:
         text = re.sub("ssl_certificate.*", "", text)
     else:
-        text = text.replace("/etc/dkv/tls", str(pki.issue("proxy")[0].parent))
+        text = re.sub("/etc/dkv/tls(.*);", rf'"{pki.issue("proxy")[0].parent}\1";', text)
     text = text.replace("~^/dkv", f"~^{prefix}").replace("location /dkv/", f"location {prefix}/")
     folders = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     head = "daemon off; master_process off; pid nginx.pid; events {}"

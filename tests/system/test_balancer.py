@@ -1,37 +1,14 @@
 """The manual's HAProxy turns away from a node that has announced its stop, while that node still serves."""
 
-import os
-import shutil
 import signal
-import subprocess
-from contextlib import contextmanager
-from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
 
-import dkv
-from tests.free_ports import free_pair
+from tests.system.haproxy import PROGRAM, haproxy
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 
-PROGRAM = shutil.which("haproxy", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
-EXAMPLE = Path(dkv.__file__).parent / "docs" / "deploy" / "haproxy.cfg"
-
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="needs HAProxy (Debian: haproxy)")]
-
-
-@contextmanager
-def haproxy(directory, nodes, probe="/readyz"):
-    address = f"127.0.0.1:{free_pair()[0]}"
-    text = EXAMPLE.read_text().replace("bind :7400", f"bind {address}").replace("/readyz", probe)
-    for node in nodes:
-        text = text.replace(f"{node.name}.example:7400", node.ready["rest"])
-    (directory / "haproxy.cfg").write_text(text)
-    with subprocess.Popen([PROGRAM, "-db", "-q", "-n", "1000", "-f", directory / "haproxy.cfg"]) as process:
-        try:
-            yield f"http://{address}"
-        finally:
-            process.kill()
 
 
 def serving(url):
@@ -50,7 +27,7 @@ def serving(url):
 
 def test_a_stopping_leader_serves_until_a_second_signal(start, tmp_path):
     nodes = cluster(start, 3, "--on-follower", "forward", "--shutdown-delay", "600")
-    with haproxy(tmp_path, nodes) as url:
+    with haproxy(tmp_path, [node.ready["rest"] for node in nodes]) as url:
         eventually(lambda: serving(url), {"n1", "n2", "n3"})
         stopping = leading(nodes)
         stopping.child.send_signal(signal.SIGTERM)
