@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
 PROGRAMS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome")
 START_S = 60.0
@@ -113,12 +114,14 @@ async def browser(command: str) -> AsyncIterator[Page]:
         options += ["--remote-debugging-port=0", f"--user-data-dir={profile}"]
         if os.geteuid() == 0:  # Chromium's own sandbox does not work for root
             options.append("--no-sandbox")
-        process = await asyncio.create_subprocess_exec(
-            command, *options, "about:blank", stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL
-        )
+        log = Path(profile) / "output"
+        with log.open("wb") as output:
+            process = await asyncio.create_subprocess_exec(
+                command, *options, "about:blank", stdout=output, stderr=output
+            )
         try:
             async with asyncio.timeout(START_S):
-                address = await _address(Path(profile) / "DevToolsActivePort", process)
+                address = await _address(Path(profile) / "DevToolsActivePort", log, process)
             async with aiohttp.ClientSession() as session, session.ws_connect(address, max_msg_size=0) as socket:
                 yield Page(socket)
         finally:
@@ -127,14 +130,16 @@ async def browser(command: str) -> AsyncIterator[Page]:
             await process.wait()
 
 
-async def _address(told: Path, process: asyncio.subprocess.Process) -> str:
-    """From the file in which the browser says it. Its standard error says it too, but that is a pipe which the
-    browser's own children keep open when it has ended."""
+async def _address(told: Path, log: Path, process: asyncio.subprocess.Process) -> str:
+    """From the file in which the browser says it. Skips the test if the browser cannot make its sandbox."""
     while process.returncode is None:
         if len(lines := _lines(told)) == 2:
             return f"ws://127.0.0.1:{lines[0]}{lines[1]}"
         await asyncio.sleep(LOOK_S)
-    raise RuntimeError("the browser ended before it listened")
+    said = "\n".join(_lines(log))
+    if "No usable sandbox" in said:
+        pytest.skip("Chromium needs user namespaces, or its sandbox program (Debian: chromium-sandbox)")
+    raise RuntimeError(f"the browser ended before it listened:\n{said}")
 
 
 def _lines(told: Path) -> list[str]:
