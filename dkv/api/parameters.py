@@ -42,7 +42,7 @@ _FLAGS: Final = {"": True, "1": True, "true": True, "0": False, "false": False}
 def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
     """Parse a query string: ``level=none&raw`` gives ``{"level": "none", "raw": ""}``. Raises ``BadRequest``."""
     try:
-        pairs = parse_qsl(raw, keep_blank_values=True, errors="strict", max_num_fields=PARAMETERS_MAX)
+        pairs = _pairs(raw)
     except ValueError:
         raise BadRequest(f"The query string is not UTF-8, or has more than {PARAMETERS_MAX} parameters.") from None
     found: Parameters = {}
@@ -57,6 +57,13 @@ def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
             raise BadRequest(f"Query parameter {name!r} is given twice.")
         found[name] = value
     return found
+
+
+def _pairs(raw: str) -> list[tuple[str, str]]:
+    if raw and not ("&" in raw or "%" in raw or "+" in raw):  # Most queries are like ``forward=1``.
+        name, _, value = raw.partition("=")
+        return [(name, value)]
+    return parse_qsl(raw, keep_blank_values=True, errors="strict", max_num_fields=PARAMETERS_MAX)
 
 
 def parse_key(raw: str) -> str:

@@ -158,6 +158,10 @@ class Lane:
         return self._pipe.is_straight
 
     @property
+    @property
+    def has_cuts(self) -> bool:
+        return any(map(self.is_cut, self._rules))
+
     def is_cut(self) -> bool:
         return self._pipe.course.cut
 
@@ -260,6 +264,10 @@ class LinkFaults:
         """Return the current faults for a peer and direction."""
         rules = self._rules.get(name, _NONE)
         return rules.send if direction is Direction.SEND else rules.receive
+
+    @property
+    def has_cuts(self) -> bool:
+        return any(map(self.is_cut, self._rules))
 
     def is_cut(self, name: str) -> bool:
         """Return whether either direction is cut. No connection can be established then."""

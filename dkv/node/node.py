@@ -506,6 +506,9 @@ class Node:
 
     async def _wait_until_uncut(self, rest: str) -> None:
         """Wait while an injected fault cuts off the node at ``rest``. An address of no known node is never delayed."""
+        assert self._faults is not None, "a cut link is awaited without fault injection"
+        if not self._faults.links.has_cuts:  # Finding the node costs as much as forwarding a request.
+            return
         components, gossip_agent = self._components, self._gossip_agent
         known = components.directory.members() if components is not None else load_hints(self._hints)
         known = [
@@ -513,7 +516,6 @@ class Node:
             *(seen.member for seen in sightings(gossip_agent.members() if gossip_agent is not None else ())),
         ]
         for name in {member.name for member in known if member.rest == rest}:
-            assert self._faults is not None, "a cut link is awaited without fault injection"
             await self._faults.links.passage(name)
 
     # ---- Damage
