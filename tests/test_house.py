@@ -76,8 +76,16 @@ def test_each_file_is_small_and_says_what_it_is() -> None:
     assert not found, found
 
 
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """All statements and handlers within ``node``. It skips expressions, which take most of ``ast.walk``'s time."""
+    for field in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for inner in getattr(node, field, ()):
+            yield inner
+            yield from statements(inner)
+
+
 def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(tree):
+    for node in statements(tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
 
@@ -96,12 +104,14 @@ BROAD_EXCEPT = {
 
 
 def swallows_or_unpickles(name: str, text: str) -> Iterator[str]:
-    for node in ast.walk(ast.parse(text)):
+    for node in statements(ast.parse(text)):
         if isinstance(node, ast.ExceptHandler) and name not in BROAD_EXCEPT:
             caught = ast.unparse(node.type) if node.type else ""
-            raises = any(isinstance(inner, ast.Raise) for inner in ast.walk(node))
+            if caught not in ("", "Exception", "BaseException"):
+                continue
+            raises = any(isinstance(inner, ast.Raise) for inner in statements(node))
             ends_connection = re.search(rf"(end_connection\(.*, |\.fail\(){node.name}\)", ast.unparse(node))
-            if caught in ("", "Exception", "BaseException") and not raises and not ends_connection:
+            if not raises and not ends_connection:
                 yield f"line {node.lineno} swallows every error"
         if isinstance(node, ast.Import | ast.ImportFrom):
             names = [alias.name for alias in node.names] + [getattr(node, "module", None) or ""]

@@ -9,6 +9,7 @@ import ast
 import itertools
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import click
@@ -55,6 +56,7 @@ BARE = re.compile(r"strerror|explained\(|rstrip\('\.'\)")
 """These have none."""
 
 
+@cache
 def options_of(names: tuple[str, ...]) -> set[str]:
     group = {option for parameter in verbs.params for option in parameter.opts}
     if "loadtests" in names:
@@ -69,9 +71,10 @@ def options_of(names: tuple[str, ...]) -> set[str]:
 
 def messages(tree: ast.AST, *, is_help: bool) -> Iterator[tuple[ast.expr, str]]:
     """Every string with a blank in it, ``{}`` for what is put in; docstrings where they are help."""
-    comments = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr) and not is_help}
-    parts = {id(part) for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
-    for node in ast.walk(tree):
+    nodes = list(ast.walk(tree))
+    comments = {id(node.value) for node in nodes if isinstance(node, ast.Expr) and not is_help}
+    parts = {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
+    for node in nodes:
         if isinstance(node, ast.JoinedStr):
             text = "".join(str(part.value) if isinstance(part, ast.Constant) else "{}" for part in node.values)
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in parts | comments:
