@@ -586,6 +586,8 @@ def _number(where: str, value: Any, *, whole: bool) -> float:
 def _raft_options(where: str, value: Any) -> Options:
     """Parse the Raft options, and clamp the sizes of appends, the window and snapshot chunks to workable values."""
     options = _table(Options)(where, value)
+    if "checkpoint_entries" in value and "checkpoint_scaling" not in value:
+        options = replace(options, checkpoint_scaling=0.0)
     append_bytes = min(max(options.append_bytes, APPEND_BYTES_MIN), APPEND_BYTES_MAX)
     return replace(
         options,

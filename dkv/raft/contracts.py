@@ -157,6 +157,11 @@ class StateMachine(Protocol):
         """The approximate size of a checkpoint of this state."""
         ...
 
+    @property
+    def count(self) -> int:
+        """The number of keys."""
+        ...
+
     def apply(self, index: int, payload: bytes) -> Sequence[Any]:
         """Apply the entry at ``index``, and return a result for each of its commands."""
         ...

@@ -52,8 +52,12 @@ class Options:
     """A checkpoint is due after ``checkpoint_entries`` entries or ``checkpoint_bytes`` of log.
 
     For a large state, the byte limit rises to half the size of the last checkpoint. Each checkpoint writes the whole
-    state, and with this rule checkpoints write at most twice as many bytes as the log does. All log since the last
+    state, and by this limit checkpoints write at most twice as many bytes as the log does. All log since the last
     checkpoint is in memory, and is replayed at the next start.
+    """
+    checkpoint_scaling: float = 1.0
+    """How much of ``state.spare_entries`` is added to ``checkpoint_entries``, so that small writes seldom rewrite a
+    large state. It is 0 by default where a file sets ``checkpoint_entries``.
     """
     checkpoint_lag: float = 0.0
     """The fraction, from 0 to ``CHECKPOINT_LAG_MAX``, by which this node raises ``checkpoint_entries`` and
@@ -69,7 +73,7 @@ class Options:
     lasts for ten seconds of a flood of large values on two cores.
     """
     snapshot_chunk_bytes: int = 256 * 1024
-    """Chunks are larger while the log grows quickly (``catch_up``)."""
+    """Chunks are larger on a long link, and while the log grows quickly (``catch_up``)."""
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
     """The sender of a snapshot closes its file when no peer has pulled from it for this long."""

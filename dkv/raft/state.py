@@ -3,8 +3,8 @@
 A checkpoint begins when the log has grown enough since the last one, at a different index on each node. So as not to
 delay the log, it is written a little per *turn* (a pass of the node's Raft work, with one commit to disk) and flushed
 in a thread. Then the log that it covers is trimmed, except for a tail for peers that were briefly away or are catching
-up. On a nearly full disk a checkpoint is written as soon as deletes have made the state smaller than the last one,
-because only that frees their space.
+up. Only a checkpoint frees the space of deleted keys, so one is also due when the state has halved, and on a nearly
+full disk as soon as it has shrunk.
 
 Invariant: checkpoints are written after a turn's commit, so one at index i never becomes visible before the log up to i
 is durable.
@@ -51,7 +51,20 @@ PACE_FACTOR: Final = 2
 flooded node has few turns: at one block each, its log would grow to several times the state before it is trimmed.
 """
 
+KEYS_PER_ENTRY: Final = 3
+LOADED_BYTES_PER_ENTRY: Final = 4000
+"""A start replays a small entry in the time in which it loads this many small keys, or bytes of large values."""
+
+STATE_BYTES_PER_ENTRY: Final = 400
+"""A small entry takes 300 bytes of memory, which is less than half of what this much of a checkpoint's state takes."""
+
 log = logging.getLogger(__name__)
+
+
+def spare_entries(usual_entries: int, keys: int, size_bytes: int) -> int:
+    """Return how many entries beyond the usual ones at most double a start, and add at most half to the memory."""
+    by_time = usual_entries + keys // KEYS_PER_ENTRY + size_bytes // LOADED_BYTES_PER_ENTRY
+    return min(by_time, size_bytes // STATE_BYTES_PER_ENTRY)
 
 
 class Checkpointing:
@@ -151,12 +164,17 @@ class Checkpointing:
             return False
         if self.index < self.wanted_index <= applied_index:
             return True
-        if self._was_short and machine.size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
+        options, size_bytes = self._options, machine.size_bytes
+        if self._was_short and size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
             return True
-        later = 1 + self._options.checkpoint_lag
-        if entries >= self._options.checkpoint_entries * later:
+        if self.written_bytes > 2 * size_bytes + options.checkpoint_bytes // 4:  # Less is not worth a checkpoint.
             return True
-        bytes_due = max(self._options.checkpoint_bytes, self._state_bytes // 2) * later
+        later = 1 + options.checkpoint_lag
+        if (beyond := entries - options.checkpoint_entries * later) >= 0:
+            spare = spare_entries(options.checkpoint_entries, machine.count, size_bytes)
+            if beyond >= options.checkpoint_scaling * spare:
+                return True
+        bytes_due = max(options.checkpoint_bytes, max(self._state_bytes, self.written_bytes) // 2) * later
         return self._log.size_bytes >= bytes_due + self._kept_bytes()
 
     def _kept_bytes(self) -> int:

@@ -232,6 +232,7 @@ def fast_options(append_bytes: int) -> Options:
         read_patience_s=0.3,
         checkpoint_bytes=1 << 30,
         checkpoint_entries=30,
+        checkpoint_scaling=0,
         keep_entries=8,
         keep_bytes=1 << 20,
         snapshot_chunk_bytes=2000,

@@ -295,4 +295,4 @@ class Stage:
 
 def with_checkpoints(**changes: Any) -> Options:
     """Stage options with a checkpoint every 20 entries and no log kept behind it, and other ``changes``."""
-    return replace(OPTIONS, checkpoint_entries=20, keep_entries=2, keep_bytes=0, **changes)
+    return replace(OPTIONS, checkpoint_entries=20, checkpoint_scaling=0, keep_entries=2, keep_bytes=0, **changes)

@@ -5,10 +5,11 @@ from itertools import pairwise
 
 import pytest
 
+from dkv.config import _raft_options
 from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import CheckpointHeader, DiskFull, Entry
 from dkv.raft.options import CHECKPOINT_LAG_MAX, Options, staggered
-from dkv.raft.state import Checkpointing
+from dkv.raft.state import Checkpointing, spare_entries
 from tests.dkv.raft.doubles import A, B, Background, C, D, entries_of, log_of
 from tests.sim.disk import Disk, MemoryCheckpoint, MemoryWriter
 
@@ -21,7 +22,7 @@ class Machine:
     """Freezes into ``blocks``; ``closed``: how often that was ended before its end; ``unready``: steps before it."""
 
     def __init__(self, *blocks):
-        self.blocks, self.closed, self.unready, self.size_bytes = blocks, 0, 0, 0
+        self.blocks, self.closed, self.unready, self.size_bytes, self.count = blocks, 0, 0, 0, 0
 
     def prepare(self):
         self.unready -= 1
@@ -87,6 +88,32 @@ class Stand:
 def test_when_a_checkpoint_is_due(index, applied, changes, due):
     stand = Stand(index=index, **changes)
     stand.step(applied=applied)
+    assert stand.checkpointing.is_writing is due
+
+
+@pytest.mark.parametrize(
+    ("keys", "size_bytes", "spare"),
+    [(0, 0, 0), (8000, 80_000_000, 122_666), (4_000_000, 500_000_000, 1_250_000), (1000, 10**9, 350_333)],
+)
+def test_a_large_state_spares_as_many_entries_as_its_start_and_its_memory_allow(keys, size_bytes, spare):
+    assert spare_entries(100_000, keys, size_bytes) == spare
+
+
+@pytest.mark.parametrize(("in_file", "due"), [({"keep_entries": 5}, False), ({"checkpoint_entries": 100_000}, True)])
+def test_small_entries_rewrite_a_large_state_only_where_a_file_says_so(in_file, due):
+    stand = Stand(checkpoint_scaling=_raft_options("", in_file).checkpoint_scaling)
+    stand.machine.size_bytes = 80_000_000
+    stand.step()
+    assert stand.checkpointing.is_writing is due
+
+
+@pytest.mark.parametrize(
+    ("written_bytes", "size_bytes", "due"), [(10**8, 4 * 10**7, True), (10**8, 6 * 10**7, False), (10**5, 0, False)]
+)
+def test_a_checkpoint_is_due_when_a_large_state_has_halved(written_bytes, size_bytes, due):
+    stand = Stand(index=LAST - 1)
+    stand.checkpointing.written_bytes, stand.machine.size_bytes = written_bytes, size_bytes
+    stand.step()
     assert stand.checkpointing.is_writing is due
 
 

@@ -76,6 +76,7 @@ class Profile:
             election_timeout_min_s=0.61,
             election_timeout_max_s=0.9,
             checkpoint_entries=self.checkpoint_entries,
+            checkpoint_scaling=0,
             keep_entries=3,
             busy_rounds=3,
             snapshot_retry_s=0.3,
