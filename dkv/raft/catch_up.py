@@ -18,6 +18,9 @@ from dkv.raft.status import PeerProgress
 LEAD_FACTOR: Final = 4
 """Chunks grow as needed to send a snapshot this many times as fast as the log grows."""
 
+ROUND_TRIP_S: Final = 0.01
+"""Each chunk takes a round trip. Where that is longer than this, chunks grow in proportion, which aims at 26 MB/s."""
+
 RETRY_SHARE: Final = 0.4
 """At the last chunk's speed, a larger chunk takes at most this share of ``snapshot_retry_s``. On a slow link it would
 otherwise hold up the heartbeats, and be asked for again while it is still on its way.
@@ -33,6 +36,7 @@ class _Peer:
     log_bytes: int
     offset: int
     chunk_bytes: int
+    size_bytes: int
 
 
 class CatchUp:
@@ -51,19 +55,26 @@ class CatchUp:
         """For each peer, the index after which it needs the log."""
         return [peer.index for peer in self._peers.values()]
 
+    def sent_share(self, node: NodeId) -> float:
+        """How much of its snapshot the peer has been sent, or 0 if it pulls none."""
+        peer = self._peers.get(node)
+        return 0.0 if peer is None else (peer.offset + peer.chunk_bytes) / max(1, peer.size_bytes)
+
     def chunk_bytes(self, node: NodeId, offset: int, log_bytes: int, now: float) -> int:
         """Return how much to send to a peer that pulls at ``offset``."""
         options, peer = self._options, self._peers.get(node)
         if peer is None or offset != peer.offset + peer.chunk_bytes or now <= peer.advanced_at:
             return options.snapshot_chunk_bytes
-        timely_bytes = int(peer.chunk_bytes * RETRY_SHARE * options.snapshot_retry_s / (now - peer.advanced_at))
-        wanted_bytes = LEAD_FACTOR * (log_bytes - peer.log_bytes) - offset
+        took_s = now - peer.advanced_at
+        timely_bytes = int(peer.chunk_bytes * RETRY_SHARE * options.snapshot_retry_s / took_s)
+        lead_bytes = LEAD_FACTOR * (log_bytes - peer.log_bytes) - offset
+        wanted_bytes = max(lead_bytes, int(options.snapshot_chunk_bytes * took_s / ROUND_TRIP_S))
         return max(options.snapshot_chunk_bytes, min(wanted_bytes, timely_bytes, options.append_bytes))
 
     def sent(self, node: NodeId, chunk: SnapshotChunk, log_bytes: int, now: float) -> None:
         if chunk.offset and node in self._peers:
             log_bytes = self._peers[node].log_bytes
-        self._peers[node] = _Peer(chunk.index, now, log_bytes, chunk.offset, len(chunk.data))
+        self._peers[node] = _Peer(chunk.index, now, log_bytes, chunk.offset, len(chunk.data), chunk.size_bytes)
 
     def observe(self, progress: Mapping[NodeId, PeerProgress], commit_index: int, now: float) -> None:
         """Forget the peers that have caught up, or have stood still for ``snapshot_idle_s``."""

@@ -80,6 +80,7 @@ class _Change:
     match_index: int
     progress_at: float
     proposed: bool = False
+    sent_share: float = 0.0
 
 
 class Changes:
@@ -150,6 +151,11 @@ class Changes:
         self._learners.detach(change.node)
         change.proposed = True
         self._library.propose(encode_change(change.op, change.node), self._proposed(change, now))
+
+    def note_snapshot(self, sent_share: float, now: float) -> None:
+        """Count it as progress if the learner has got further in a snapshot than before. Starting over does not."""
+        if self._change is not None and sent_share > self._change.sent_share:
+            self._change.sent_share, self._change.progress_at = sent_share, now
 
     def deposed(self) -> None:
         """Fail the pending change with an unknown outcome, since the next leader may still commit it."""

@@ -351,6 +351,8 @@ class Replica(Generic[M]):
         self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
         self._read_step(now)
         if not self._state.catch_up.is_empty:
+            if (learner := self._changes.node) is not None:
+                self._changes.note_snapshot(self._state.catch_up.sent_share(learner), now)
             self._state.catch_up.observe(self._leading.progress(), self._library.commit_index, now)
         self._state.tick(self._library.term, now)
         self._last_tick_at = now

@@ -63,6 +63,21 @@ def test_a_learner_whose_window_fills_gets_each_entry_once():
     assert stage.bytes_sent[A, D] < 1.5 * stage.bytes_sent[A, B]
 
 
+def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
+    stage = Stage(A, B, C, options=with_checkpoints(snapshot_chunk_bytes=400, learner_patience_s=0.5))
+    stage.elect(A, B, C)
+    for number in range(300):
+        stage.write(A, f"k{number}", padding=200)
+    flood(stage, 50)
+    stage.run(5)
+    stage.enter(D)
+    stage[A].add_voter(D, added := Ask())
+    stage.run(0.7)
+    assert stage[D].status().is_receiving
+    stage.run(10)
+    assert added.succeeded
+
+
 def test_no_more_is_kept_than_the_limit():
     stage = returning(catch_up_bytes=100_000)
     stage.isolate(C)
@@ -79,6 +94,7 @@ def test_no_more_is_kept_than_the_limit():
         pytest.param(100, 200, 0.01, 700, id="faster than the log"),
         pytest.param(100, 900, 0.01, 1000, id="no larger than an append"),
         pytest.param(100, 900, 0.25, 160, id="as much as a slow link carries in time"),
+        pytest.param(100, 0, 0.05, 500, id="a long link"),
         pytest.param(0, 900, 0.01, 100, id="a chunk that is asked for again"),
     ],
 )
