@@ -65,6 +65,9 @@ STATE_BYTES_LEAST: Final = 1024 * 1024
 SECONDS_MAX = 100.0 * 365 * 86_400
 """The largest duration in a setting: a hundred years, the longest that the event loop can wait."""
 
+CONNECTIONS_MAX = 10_000
+"""The default limit of clients' connections, mostly idle, at about 20 KB each."""
+
 SHUTDOWN_DELAY_S_MAX: Final = 600
 """Longer than load balancers take to notice a failed check. A greater number is probably meant as milliseconds."""
 
@@ -166,6 +169,7 @@ class Config:
     on_follower: str = "redirect"
     shutdown_delay: float = 0.0
     """For how many seconds a node that is to stop or leave fails ``/readyz``, and still serves."""
+    connections_max: int = CONNECTIONS_MAX
     on_damage: str = "mend"
     """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
@@ -337,6 +341,7 @@ class Config:
             "secret": "***" if self.secret else None,
             "on_follower": self.on_follower,
             "shutdown_delay": self.shutdown_delay,
+            "connections_max": self.connections_max,
             "on_damage": self.on_damage,
             "on_slow_leader": self.on_slow_leader,
             "value_bytes_max": self.value_bytes_max,
@@ -487,6 +492,12 @@ def _shutdown_delay(where: str, value: Any) -> float:
     if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or float(text) > SHUTDOWN_DELAY_S_MAX:
         raise StartupError(f"{where} {value!r}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds.")
     return float(text)
+
+
+def _connections_max(where: str, value: Any) -> int:
+    if (count := int(_number(where, value, whole=True))) < 1:
+        raise StartupError(f"{where} {value!r}: expected at least 1.")
+    return count
 
 
 def _zone(where: str, value: Any) -> str:
@@ -647,6 +658,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),
     "shutdown_delay": _shutdown_delay,
+    "connections_max": _connections_max,
     "on_damage": _one_of("mend", "stop"),
     "on_slow_leader": _one_of("transfer", "stay"),
     "value_bytes_max": _value_bytes_max,

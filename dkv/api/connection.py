@@ -23,6 +23,11 @@ links to peers. Unauthenticated connections to the node's other ports may hold u
 fewer than twice this number, half of its descriptors are reserved instead.
 """
 
+RESERVE_MAX: Final = 16
+"""How many connections beyond the limit may each make one request that is not for data, so that a full node can be
+probed and managed. They use up to a quarter of the descriptors that are left of ``DESCRIPTORS_RESERVED``.
+"""
+
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
 
 
@@ -42,13 +47,14 @@ class Places:
         self.limit = min(connections_max, self._descriptors)
         self.watchers_limit = min(watchers_max, self._descriptors * 3 // 4)
         """Watchers may use at most three quarters of the descriptors, so that some are left for ordinary requests."""
+        self.reserve = min(RESERVE_MAX, self._descriptors // RESERVE_MAX)
         self.taken = 0
         self.watching = 0
 
-    def take(self) -> bool:
-        """Count a new connection, and return whether it is within the limit. ``free`` must be called in either case."""
+    def take(self) -> int:
+        """Count a new connection, and return by how many the limit is exceeded. ``free`` must follow in any case."""
         self.taken += 1
-        return self.taken <= self.limit and self.taken + self.watching <= self._descriptors
+        return max(0, self.taken - self.limit, self.taken + self.watching - self._descriptors)
 
     def free(self) -> None:
         self.taken -= 1
@@ -101,17 +107,21 @@ class Connection(ContainedHandler):
     """The protocol for one connection of the REST port, with two more changes.
 
     A malformed request is answered with dkv's JSON error, and logs no traceback. A client that half-closes the
-    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once.
+    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once. ``is_reserved`` says that
+    the connection is beyond the limit (``RESERVE_MAX``).
     """
 
-    __slots__ = ("_answered", "_on_malformed", "_places", "has_ended", "on_hang_up")
+    __slots__ = ("_answered", "_on_malformed", "_places", "has_ended", "is_reserved", "on_hang_up")
 
-    def __init__(self, server: web.Server, *, places: Places, on_malformed: MalformedHandler, **options: Any) -> None:
+    def __init__(
+        self, server: web.Server, *, places: Places, on_malformed: MalformedHandler, is_reserved: bool, **options: Any
+    ) -> None:
         super().__init__(server, **options)
         self._places = places
         self._on_malformed = on_malformed
         self._answered = 0
         self.has_ended = False
+        self.is_reserved = is_reserved
         self.on_hang_up: Callable[[], None] | None = None
 
     def eof_received(self) -> bool:  # type: ignore[override]

@@ -63,6 +63,11 @@ class Route:
     need: Need
     meter: RouteMeter
 
+    @property
+    def is_for_data(self) -> bool:
+        """Whether the route serves keys or locks, unlike those for probes, operators and joining nodes."""
+        return self.need is Need.TOKEN and not self.always
+
 
 class Routes:
     """Finds the route of a request."""

@@ -15,7 +15,7 @@ import os
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
@@ -252,16 +252,17 @@ class ApiServer:
             _logger.warning(text, places.limit)
         server = self._server = web.Server(self._handle, request_factory=new_request, access_log=None)
 
-        def full() -> Connection:
+        def full(is_reserved: bool) -> Connection:
             return Connection(
                 server,
                 places=places,
                 on_malformed=self._malformed,
+                is_reserved=is_reserved,
                 loop=loop,
                 access_log=None,
                 logger=_logger,
                 keepalive_timeout=self._limits.keepalive_timeout_s,
-                lingering_time=LINGERING_S,
+                lingering_time=0 if is_reserved else LINGERING_S,
                 auto_decompress=False,
                 read_bufsize=UNREAD_BYTES_MAX,
                 max_line_size=URL_BYTES_MAX,
@@ -322,11 +323,15 @@ class ApiServer:
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         exchange = self._exchange(request)
+        is_reserved = cast(Connection, request.protocol).is_reserved
         try:
+            if is_reserved and self._routes.find(exchange).is_for_data:
+                raise self._no_place()
             _check_framing(request)
             response = await self._serve(exchange)
         except Exception as error:  # A bug becomes a 500, with its traceback in the log.
             response = self._handling.explain(exchange, error)
+        response.closes |= is_reserved
         return AiohttpResponse(self._handling.finish(exchange, response), self._limits.write_timeout_s)
 
     async def _serve(self, exchange: Exchange, failure: DkvError | None = None) -> Response:
@@ -374,16 +379,20 @@ class ApiServer:
     # Refused connections and malformed requests
 
     def _turn_away(self) -> bytes:
+        exchange = Exchange("", "", {}, self._handling.request_id(None), self._clock.now(), self._routes.unmatched)
+        return self._envelope.error(exchange, self._no_place()).encode(keep_alive=False)
+
+    def _no_place(self) -> Busy:
         self._metrics.refused_connections += 1
         now = self._clock.now()
+        self._metrics.refusing_until = now + REFUSAL_LOG_INTERVAL_S
         if now - self._refusal_logged_at >= REFUSAL_LOG_INTERVAL_S:
             self._refusal_logged_at = now
             _logger.warning("no place for another client (%d so far)", self._metrics.refused_connections)
-        exchange = Exchange("", "", {}, self._handling.request_id(None), now, self._routes.unmatched)
         text = (
             "This node has as many connections as it can hold. Nothing was done; ask another node, or ask again later."
         )
-        return self._envelope.error(exchange, Busy(text)).encode(keep_alive=False)
+        return Busy(text)
 
     def _exchange(self, request: web.BaseRequest) -> Exchange:
         request_id = self._handling.request_id(request.headers.get(REQUEST_ID))

@@ -104,6 +104,7 @@ def program() -> None:
 @click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
 @click.option("--shutdown-delay", metavar="SECONDS", help="Before a stop or a leave, fail /readyz but serve on. [0]")
+@click.option("--connections-max", metavar="COUNT", help="How many clients may be connected at once. [10000]")
 @click.option("--on-damage", metavar="mend|stop", help="With damaged data: join anew by itself, or exit. [mend]")
 @click.option(
     "--on-slow-leader", metavar="transfer|stay", help="What a leader does if it is much slower than others. [transfer]"

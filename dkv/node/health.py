@@ -54,6 +54,7 @@ CODES: Final = (
     "disk_slow",
     "slow",
     "overloaded",
+    "connections_full",
     "few_files",
     "log_blocked",
 )
@@ -111,6 +112,7 @@ class Condition:
     slow_commit_s: float = 0.0
     slowness: Slowness | None = None
     overloaded_by: str | None = None
+    refuses_connections: bool = False
     files: int = 0
     files_max: int = 0
     loses_log_lines: bool = False
@@ -159,6 +161,8 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
     if node.overloaded_by is not None:
         text = f"gets large requests faster than it can serve them, most of all from {node.overloaded_by}"
         yield Trouble("overloaded", f"{node.name} {text}")
+    if node.refuses_connections:
+        yield Trouble("connections_full", f"{node.name} has all the connections that it may, and turns clients away")
     if node.files_max and node.files >= node.files_max * FILES_SHARE:
         text = f"has {node.files} of {node.files_max} file descriptors open: clients may be turned away"
         yield Trouble("few_files", f"{node.name} {text}")

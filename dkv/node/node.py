@@ -157,7 +157,7 @@ class Node:
             self._metrics,
             on_fatal=die,
             on_follower=OnFollower(config.on_follower),
-            limits=Limits(shutdown_delay_s=config.shutdown_delay),
+            limits=Limits(shutdown_delay_s=config.shutdown_delay, connections_max=config.connections_max),
             clock=self._clock,
             egress=egress,
             cors_origins=config.cors_origin,

@@ -254,6 +254,7 @@ class NodeOperations:
                 slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
                 slowness=components.slow_leader.slowness,
                 overloaded_by=queue.heaviest_caller if self._clock.now() < queue.overloaded_until else None,
+                refuses_connections=self._clock.now() < components.host.metrics.refusing_until,
                 files=files,
                 files_max=files_max,
                 loses_log_lines=logs.is_blocked(),

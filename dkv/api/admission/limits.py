@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dkv.api.admission.bulk import Bulk
+from dkv.config import CONNECTIONS_MAX
 from dkv.errors import Busy, ShuttingDown
 
 BATCH_COMMANDS_MAX: Final = 1024
@@ -59,8 +60,8 @@ class Limits:
     """The total size of the large bodies in memory. From three quarters of it on, further ones wait unread. The rest
     is for chunked bodies, whose size is not known beforehand.
     """
-    connections_max: int = 10_000
-    """Open connections, mostly idle, at about 20 KB each. Fewer are allowed if the process has fewer descriptors."""
+    connections_max: int = CONNECTIONS_MAX
+    """Open connections. Fewer are allowed if the process has fewer descriptors."""
     watchers_max: int = 10_000
     """Open watches, in addition to ``connections_max``. An idle one takes less than 10 KB. With this many, a node
     already could not send a thousand changes per second to each.

@@ -43,6 +43,9 @@ PARTIAL_REQUEST_WAIT_S: Final = 1.0
 apply.
 """
 
+RESERVED_S: Final = 1.0
+"""How long a connection beyond the limit may take for the head of its request."""
+
 SWEEP_S: Final = 0.5
 """The interval of the *sweep*, which checks all connections for being idle or stuck. A timer for each connection would
 cost more than serving a request.
@@ -61,17 +64,20 @@ class Lanes:
         places: Places,
         limits: Limits,
         loop: asyncio.AbstractEventLoop,
-        full: Callable[[], web.RequestHandler],
+        full: Callable[[bool], web.RequestHandler],
         turn_away: Callable[[], bytes],
     ) -> None:
         """Store what the connections share.
 
-        ``full`` makes aiohttp's protocol for a connection that is handed over. If ``hot`` is None, every connection is
-        handed over. ``turn_away`` makes the reply for a client beyond the limit of connections.
+        ``full`` makes aiohttp's protocol for a connection that is handed over, and is told if that is beyond the limit.
+        If ``hot`` is None, every connection is handed over. ``turn_away`` makes the reply for a client beyond the limit
+        of connections.
         """
         self.hot, self.places, self.limits, self.full, self.turn_away = hot, places, limits, full, turn_away
         self.heads = Heads()
         self.open: set[Lane] = set()
+        self.reserved: dict[Lane, float] = {}
+        """The connections beyond the limit that have sent no request yet, with their times, oldest first."""
         self.now = 0.0
         """The time of the last sweep, which is exact enough for timeouts of seconds."""
         self._loop = loop
@@ -178,24 +184,30 @@ class Lane(asyncio.Protocol):
     # ---- what the transport calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection, and refuse it if it is beyond the limit.
-
-        The refusal is sent before any request is read, so the client knows that nothing was done.
-        """
+        """Count the connection. If even the reserve is full, its oldest silent connection is refused, or this one."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         with contained(self._transport):
-            if not self._lanes.places.take():
-                self._transport.write(self._lanes.turn_away())
-                self._transport.close()
-                return
+            lanes = self._lanes
+            excess = lanes.places.take()
             self._transport.set_write_buffer_limits(high=UNREAD_BYTES_MAX)
-            self._lanes.begin(self)
-            self._since = self._lanes.now
+            lanes.begin(self)
+            self._since = lanes.now
+            if excess:
+                lanes.reserved[self] = lanes.now
+                if excess > lanes.places.reserve:
+                    next(iter(lanes.reserved)).turn_away()
+
+    def turn_away(self) -> None:
+        """Refuse a connection before any request is read, so that the client knows that nothing was done."""
+        del self._lanes.reserved[self]
+        self._replies.append(self._lanes.turn_away())
+        self.close()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Stop counting the connection. A request in flight continues, and its reply is dropped."""
         self._lanes.places.free()
         self._lanes.open.discard(self)
+        self._lanes.reserved.pop(self, None)
         self._end()
 
     def data_received(self, data: bytes) -> None:
@@ -248,6 +260,8 @@ class Lane(asyncio.Protocol):
     def _begin_next(self) -> bool:
         """Begin the next request, and return True, if it is complete, is hot, and need not wait."""
         hot, pipeline = self._lanes.hot, self._pipeline
+        if self._lanes.reserved and self in self._lanes.reserved:
+            return _END in self._buffer.lstrip() and self._leave_lane()
         if hot is None:
             return self._leave_lane()
         if pipeline.waiting:
@@ -384,7 +398,7 @@ class Lane(asyncio.Protocol):
         if self._transport.is_closing():  # Even the write above may find the client gone. aiohttp needs it open.
             return
         self._lanes.open.discard(self)
-        full = self._lanes.full()
+        full = self._lanes.full(self._lanes.reserved.pop(self, None) is not None)
         self._transport.set_protocol(full)
         full.connection_made(self._transport)
         if self._unread:  # aiohttp must start paused, because the transport's next call is resume_writing.
@@ -405,7 +419,10 @@ class Lane(asyncio.Protocol):
     def check_timeouts(self, now: float) -> None:
         """Close or hand over the connection if it has been idle or stuck for too long."""
         waited_s, limits = now - self._since, self._lanes.limits
-        if self._unread:
+        if self in self._lanes.reserved:
+            if now - self._lanes.reserved[self] > RESERVED_S:
+                self.turn_away()
+        elif self._unread:
             if waited_s > limits.write_timeout_s:
                 self._transport.abort()
         elif self._is_due or not self._pipeline.is_empty:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import resource
+from contextlib import ExitStack, closing
 from typing import Any
 
 import aiohttp
@@ -12,7 +13,7 @@ import pytest
 
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import Admission, Limits
-from dkv.api.connection import Places
+from dkv.api.connection import RESERVE_MAX, Places
 from dkv.errors import Busy, ShuttingDown
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import QueueMeter
@@ -152,3 +153,15 @@ async def test_few_places_are_complained_of(
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1024, 1024))
     async with start_edge():
         assert "only 768 clients can be connected at once" in caplog.text
+
+
+@pytest.mark.asyncio
+async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_keeps(start_edge: Any) -> None:
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        with ExitStack() as stack:
+            for _ in range(3 * RESERVE_MAX):
+                stack.enter_context(closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]))
+            wanted = {"GET /livez": 200, "GET /metrics": 200, "GET /status": 200, "POST /leader": 200}
+            for line, status in (wanted | {"GET /v1/kv/k": 429, "GET /v1/watch": 429}).items():
+                answer = await edge.ask(*line.split())
+                assert (answer.status, answer.headers["Connection"]) == (status, "close"), line

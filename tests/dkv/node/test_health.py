@@ -36,6 +36,7 @@ DAY_S = 86_400
         ({"is_receiving": True}, "snapshot", None, "n1 is far behind and takes in a snapshot"),
         ({"slow_commit_s": 1.24}, "disk_slow", None, "n1's disk is slow: a commit took 1.2 s"),
         ({"overloaded_by": "10.0.0.7"}, "overloaded", None, "n1 gets large requests faster than it can serve"),
+        ({"refuses_connections": True}, "connections_full", None, "n1 has all the connections"),
         ({"files": 250, "files_max": 256}, "few_files", None, "n1 has 250 of 256 file descriptors open"),
         ({"loses_log_lines": True}, "log_blocked", None, "n1 loses lines of its log"),
         ({"memory": Memory(800, 1000, "n2", False)}, "memory_nearly_full", None, "n1's store is nearly full, with 800"),
