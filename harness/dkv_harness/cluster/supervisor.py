@@ -114,7 +114,7 @@ class Supervisor:
         # The allowed hosts are passed in a variable, because older builds of dkv would reject the flag.
         self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
-        self._held: list[ports.Held] = []
+        self._held: dict[str, ports.Held] = {}
         """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
         self._done = asyncio.Event()
         self._is_going_down = False
@@ -252,8 +252,8 @@ class Supervisor:
         """Start a new node under the next unused name, on free ports. ``host`` and ``entry`` may give its ``Place``."""
         place = roster.Place(request.get("host", ports.HOST), tuple(request.get("entry", ())))
         held = ports.take([self._roster.next_number], self._roster.offset, ours=True)
-        self._held.append(held)
         grown, node = roster.with_new_node(self._roster, held.offset, place)
+        self._held[node.name] = held
         self._save(grown)
         self._children[node.name] = self._child(node.name)
         self._launch(self._children[node.name])
@@ -266,6 +266,8 @@ class Supervisor:
             raise Refused(f"{name} still runs")
         self._save(roster.without_node(self._roster, name))
         del self._children[name]
+        if name in self._held:
+            self._held.pop(name).close()
         return {}
 
     async def _founded(self, _: Request) -> Request:

@@ -9,11 +9,12 @@ from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 
+import psutil
 import pytest
 from dkv_harness.cluster import roster
 from dkv_harness.cluster.roster import Place
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.supervisor import Home, command_line
+from dkv_harness.cluster.supervisor import Home, Supervisor, command_line
 
 THREE = roster.new_roster(3, 0, ("dkv", "serve"))
 NEW = Home("/data")
@@ -93,3 +94,14 @@ def test_a_signal_while_the_supervisor_ends_leaves_its_log_whole(tmp_path: Path,
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
     assert [json.loads(line)["event"] for line in done.stderr.splitlines()] == ["started", "ended"]
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_nodes_that_come_and_go_leave_no_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Supervisor, "_launch", lambda *_: None)
+    supervisor = Supervisor(RunDir(tmp_path), THREE, str(tmp_path), -1, None, "")
+    before = psutil.Process().num_fds()
+    for _ in range(10):
+        await supervisor._drop(await supervisor._add({}))
+    assert psutil.Process().num_fds() <= before
