@@ -158,10 +158,6 @@ class Lane:
         return self._pipe.is_straight
 
     @property
-    @property
-    def has_cuts(self) -> bool:
-        return any(map(self.is_cut, self._rules))
-
     def is_cut(self) -> bool:
         return self._pipe.course.cut
 
