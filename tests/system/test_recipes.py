@@ -1,15 +1,23 @@
-"""Each recipe of the manual runs as it is printed, and its own assertions hold."""
+"""Each recipe of the manual runs as it is printed, and its own assertions hold. Each also survives ordinary life."""
 
+import json
 import os
+import queue
 import re
+import shlex
+import shutil
 import subprocess
 import sys
-from contextlib import closing
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 
-from tests.system.processes import PATIENCE_S, Process
+from dkv.client import Client
+from tests.system.processes import PATIENCE_S, Process, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -33,3 +41,66 @@ def test_recipe(address, recipe):
         command = ["sh", "-ec", f'dkv() {{ "$PYTHON" -m dkv "$@"; }}\n{code}wait']
     environment = {**os.environ, "DKV_NODES": address, "PYTHON": sys.executable}
     subprocess.run(command, env=environment, check=True, timeout=2 * PATIENCE_S)
+
+
+@contextmanager
+def printed(title, address):
+    """The names that a recipe defines before it shows its result."""
+    code = CODE.search(next(recipe for recipe in RECIPES if recipe.startswith(title)))[2]
+    names = {}
+    exec(CODE.search(OPENING)[2].replace("127.0.0.1:30001", address) + code.rpartition("\n\n\n")[0], names)
+    with names["client"] as client:
+        yield client, names
+
+
+@contextmanager
+def running(function, *arguments, **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        ended = pool.submit(function, *arguments, stop, **options)
+        try:
+            yield
+        finally:
+            stop.set()
+        ended.result(PATIENCE_S)
+
+
+def test_a_call_taken_back_after_its_window_locks_nobody_out(address):
+    with printed("A rate limit", address) as (client, names):
+        assert names["admits"]("bob", window_s=0.1)
+        client.wait("calls/bob", "gone", timeout=PATIENCE_S)
+        names["take_back"]("bob")
+        assert sum(names["admits"]("bob") for _ in range(12)) == 10
+        assert client.get_row("calls/bob", meta=True).ttl is not None
+
+
+def test_a_service_is_registered_again_after_a_loss(address):
+    with printed("A registry", address) as (client, names), running(names["stay_registered"], "up/a", "here", ttl=1):
+        client.wait("up/a", timeout=PATIENCE_S)
+        for lose in (lambda: client.delete("up/a"), lambda: client.set("up/a", "elsewhere")):
+            lose()
+            eventually(lambda: client.get("up/a"), "here")
+
+
+def test_settings_reload_after_an_outage_and_their_thread_stops_in_one(start, caplog):
+    node, values = start("n1"), queue.Queue()
+    with printed("Settings", node.ready["rest"]) as (client, names), running(names["follow"], "k", values.put):
+        node.end()
+        eventually(lambda: "may be out of date" in caplog.text, True)
+        node = start("n1", rest=node.ready["rest"])
+        client.set("k", "new")
+        assert values.get(timeout=PATIENCE_S) == "new"
+        node.end()
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_curl_waits_through_a_restart_of_its_node(start):
+    node = start("n1")
+    address = node.ready["rest"]
+    command = re.search(r"`(curl .*?)`", RECIPES[-1])[1].replace("127.0.0.1:30001", address)
+    with subprocess.Popen(shlex.split(command), stdout=subprocess.PIPE) as curl, Client(address, PATIENCE_S) as client:
+        eventually(lambda: bool(psutil.Process(curl.pid).net_connections()), True)
+        node.end()
+        start("n1", rest=address)
+        client.set("db/host", "db1")
+        assert json.loads(curl.communicate(timeout=PATIENCE_S)[0])["val"] == "db1"
