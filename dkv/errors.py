@@ -366,6 +366,12 @@ class Unreachable(DkvError):
     code, status, retryable = "UNREACHABLE", 0, True
 
 
+class ClientClosed(DkvError):
+    """Raised by clients only: the client was closed while this call waited for a key or a lock."""
+
+    code, status = "CLIENT_CLOSED", 0
+
+
 class FatalError(Exception):
     """A broken invariant, or a disk that broke its guarantees. The process ends rather than continue."""
 

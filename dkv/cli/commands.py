@@ -410,12 +410,13 @@ _COMMON = (
 
 
 def client_command(
-    name: str, *, answers_no: bool = False
+    name: str, *, answers_no: bool = False, timeout_help: str = ""
 ) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
     """Turn a function into a click command with the common options, which it receives as ``Options``.
 
     A client error ends the command with a message and an exit code. Set ``answers_no`` if the command's exit code 1 is
-    an answer about the data, such as "no value" (see ``exit_code``).
+    an answer about the data, such as "no value" (see ``exit_code``). A command that waits says in ``timeout_help`` what
+    ``--timeout`` means for it.
     """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
@@ -448,6 +449,10 @@ def client_command(
         made = click.command(name, epilog=exit_codes("dkv"))(command)
         names = [parameter.name for parameter in made.params]
         assert len(set(names)) == len(names), f"dkv {name}: a common option hides one of its own: {names}"
+        if timeout_help:
+            timeout = made.params[names.index("timeout")]
+            assert isinstance(timeout, click.Option), "--timeout is no option"
+            timeout.help, timeout.show_default = timeout_help, False
         return made
 
     return decorate

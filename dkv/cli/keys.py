@@ -172,7 +172,7 @@ def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | N
     options.say(str(total), {"key": key, "val": str(total)})
 
 
-@client_command("wait", answers_no=True)
+@client_command("wait", answers_no=True, timeout_help="How long to wait, also through an outage. [for ever]")
 @click.argument("key")
 @click.option("--gone", is_flag=True, help="Wait until the key has no value.")
 @click.option(

@@ -56,7 +56,7 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
 """The variables that are set in the command's environment."""
 
 
-@client_command("lock", answers_no=True)
+@client_command("lock", answers_no=True, timeout_help="Has no effect here: --wait limits the wait for the lock.")
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option(

@@ -28,7 +28,7 @@ POLL_INTERVAL_S = 0.5
 """How often ``Watch.trouble`` is checked, to report a watch that no node is serving."""
 
 
-@client_command("watch")
+@client_command("watch", timeout_help="How long to watch. [for ever]")
 @click.argument("prefix", default="")
 @click.option("--from", "token", metavar="TOKEN", help="Begin after this token instead of now.")
 @click.option("--key", "is_key", is_flag=True, help="Only the key that equals PREFIX.")

@@ -6,23 +6,19 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
-import socket
-import ssl
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, TypeVar
-from weakref import WeakSet
 
 import aiohttp
 
 from dkv.client import calls, cleanup, tokens
-from dkv.client.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Admission, Queue, Ticket
+from dkv.client.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Queue, Ticket
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.connection_aio import Exchange, wake
 from dkv.client.dialling import Trust
@@ -40,6 +36,8 @@ from dkv.client.locks import (
     new_renewals,
     revoke,
 )
+from dkv.client.loop_resources import LoopResources
+from dkv.client.pacing import AsyncTurns
 from dkv.client.pool_aio import Pool
 from dkv.client.probes import Probe
 from dkv.client.protocol import Answer, Value
@@ -52,7 +50,7 @@ from dkv.client.sync import Client
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Incr, Txn, TxnResult
 from dkv.client.waits import KeyWait
-from dkv.client.watch_aio import AsyncWatch, http_session
+from dkv.client.watch_aio import AsyncWatch
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
 
@@ -83,7 +81,7 @@ class AsyncClient(Forkable):
         ca: Trust = None,
     ) -> None:
         self._clock = clock
-        self._resources_by_loop: dict[asyncio.AbstractEventLoop, _LoopResources] = {}
+        self._resources_by_loop: dict[asyncio.AbstractEventLoop, LoopResources] = {}
         super().__init__(
             Session(
                 nodes,
@@ -157,8 +155,10 @@ class AsyncClient(Forkable):
 
         Returns the key's row, or None if it is gone. Raises ``WaitTimeout`` after ``timeout`` seconds (None: never).
         """
-        wait = KeyWait(key, until, revision, timeout)
-        await drive_async(wait.waiting(self._clock, self._session.timeout_s), self._ask)
+        wait, resources = KeyWait(key, until, revision, timeout), await self._resources()
+        await drive_async(
+            wait.waiting(resources.waits, self._clock, self._session.timeout_s), self._ask, resources.sleep
+        )
         return row_of(wait.answer)
 
     async def set(
@@ -245,7 +245,9 @@ class AsyncClient(Forkable):
         session = self._session
         with self._lock:
             watching = session.watching(prefix, token, key)
-        return AsyncWatch(watching, self._lock, self._clock, self._watch_session, session.tls, self._learn_members)
+        return AsyncWatch(
+            watching, self._lock, self._clock, self._watch_session, session.tls, self._learn_members, self._turns
+        )
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -272,7 +274,8 @@ class AsyncClient(Forkable):
         If a renewal comes too late, ``on_lost`` is called in the event loop, and both ``lock.check()`` and leaving the
         block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
         """
-        return AsyncLock(Terms.of(name, ttl, timeout, label), self._ask, self._blocking, on_lost, self._renewals)
+        terms = Terms.of(name, ttl, timeout, label)
+        return AsyncLock(terms, self._ask, self._blocking, on_lost, self._renewals, self._resources)
 
     def ephemeral(
         self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
@@ -405,12 +408,16 @@ class AsyncClient(Forkable):
         self._session.process = process
 
     async def close(self) -> None:
-        """Close the connections of the running event loop; those of others end with their loop. Idempotent."""
+        """Close the connections of the running event loop, and end its open waits with ``ClientClosed``.
+
+        Other loops, watches, held locks and ephemeral keys go on, and later calls work. Idempotent.
+        """
         loop = asyncio.get_running_loop()
         try:
             await self._close_scans(only_dropped=len(self._resources_by_loop) > 1)  # Another loop may still be reading.
         finally:
             if (resources := self._resources_by_loop.pop(loop, None)) is not None:
+                resources.waits.is_closed = True
                 await resources.end.aclose()
 
     async def __aenter__(self) -> AsyncClient:
@@ -501,6 +508,8 @@ class AsyncClient(Forkable):
             queue.leave(self._clock())
 
     async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
+        if (waits := call.waits) is not None:
+            waits.check()
         resources = self._resources_by_loop.get(asyncio.get_running_loop())
         if resources is None or resources.pool.is_closed:
             resources = await self._resources()
@@ -524,9 +533,12 @@ class AsyncClient(Forkable):
                     await self._send_probes(session)
                 if isinstance(step, Send):
                     exchanges.append(pool.begin(step))
-                    ended = await pool.next_end(exchanges, step.wake_s)
+                wake_s = step.wake_s if isinstance(step, Send) else min(step.seconds, step.wake_s)
+                if waits is None:
+                    ended = await pool.next_end(exchanges, wake_s)
                 else:
-                    ended = await pool.next_end(exchanges, min(step.seconds, step.wake_s))
+                    ended = await pool.next_end(exchanges, waits.sleep_s(wake_s, deadline - clock()))
+                    waits.check()
                 with self._lock:
                     step = operation.wake(clock()) if ended is None else operation.advance(ended[1], clock(), ended[0])
                     if isinstance(step, Done):
@@ -573,6 +585,8 @@ class AsyncClient(Forkable):
         outcome = await pool.exchange(probe.send)
         with self._lock:
             probe.report(outcome, self._clock())
+        if not pool.is_closed:  # The outcome may call for a probe of another node.
+            await self._send_probes(self._session)
 
     async def _learn_members(self) -> None:
         """Refresh the list of members in the background, if due. Watches call this, as there may be no other calls."""
@@ -580,16 +594,20 @@ class AsyncClient(Forkable):
         if (now := self._clock()) >= session.probes.members_at:
             with self._lock:
                 session.probes.want_members(now)
+        if session.probes.due:
             await self._send_probes(session)
+
+    async def _turns(self, node: str) -> AsyncTurns:
+        return (await self._resources()).pool.turns(node)
 
     async def _watch_session(self) -> aiohttp.ClientSession:
         return (await self._resources()).streams()
 
-    async def _resources(self) -> _LoopResources:
+    async def _resources(self) -> LoopResources:
         loop = asyncio.get_running_loop()
         resources = self._resources_by_loop.get(loop)
         if resources is None or resources.pool.is_closed:
-            resources = self._resources_by_loop[loop] = _LoopResources(self._session.tls)
+            resources = self._resources_by_loop[loop] = LoopResources(self._session.tls)
             await anext(resources.end)
             for ended in [other for other in list(self._resources_by_loop) if other.is_closed()]:
                 await self._resources_by_loop.pop(ended).end.aclose()
@@ -604,66 +622,3 @@ class AsyncClient(Forkable):
 def _end_scans(client: Client, ended: list[Paging[Any]]) -> None:
     with client:
         client._end_scans(ended)
-
-
-class _LoopResources:
-    """The connections and queues of one event loop. The generator ``end`` closes them when the loop ends."""
-
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
-        self._sockets: WeakSet[socket.socket] = WeakSet()
-        self._tls = tls
-        self._streams: aiohttp.ClientSession | None = None
-        self._is_ours = True
-        self.pool = Pool(tls, self._make_socket)
-        self.admission = Admission()
-        self.probes: set[asyncio.Task[None]] = set()
-        self.end = self._closing_with_the_loop()
-
-    def streams(self) -> aiohttp.ClientSession:
-        """Return the HTTP session for watches."""
-        if self._streams is None:
-            self._streams = http_session(self._tls, self._make_socket)
-        return self._streams
-
-    async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
-        """Close the connections when the loop ends.
-
-        This is an async generator because ``asyncio.run`` finalises all started ones before it closes the loop.
-        """
-        try:
-            yield
-        finally:
-            if self._is_ours:
-                await self._close()
-
-    async def _close(self) -> None:
-        """Close the pool and the watches. Both close their sockets first, so a cancellation leaves none open."""
-        for task in self.probes:
-            if not task.get_loop().is_closed():
-                task.cancel()
-        try:
-            await self.pool.close()
-        finally:
-            if self._streams is not None:
-                await self._streams.close()
-
-    def _make_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
-        made = socket.socket(*address[:3])
-        self._sockets.add(made)
-        return made
-
-    def reset_after_fork(self) -> None:
-        """Detach a forked child from its parent's sockets.
-
-        The child inherits the event loop, with the parent's selector. Running that loop would read the parent's
-        replies, or unregister the parent's connections. So each socket's descriptor is replaced with a dummy socket.
-        """
-        nothing, end = socket.socketpair()
-        with nothing, end:
-            for made in self._sockets:
-                if made.fileno() >= 0:
-                    os.dup2(nothing.fileno(), made.fileno(), inheritable=False)
-        self._is_ours = False
-        if self._streams is not None and self._streams.connector is not None:
-            self._streams.connector._closed = True  # Or aiohttp warns that it was not closed.
-            self._streams.detach()

@@ -85,6 +85,13 @@ def timeout(name: str, value: object) -> float:
     return number(name, value, "a number of seconds", TIMEOUT_S_MAX)
 
 
+def wait_timeout(value: object) -> float | None:
+    """Validate the timeout of a wait, which may also be None (for ever) or 0 (ask once)."""
+    if value is None:
+        return None
+    return 0.0 if value == 0 else timeout("timeout", value)
+
+
 def ttl(name: str, value: object) -> float:
     """Validate a time to live in seconds."""
     return number(name, value, "a number of seconds", TTL_S_MAX)

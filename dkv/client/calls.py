@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dkv.client import arguments, routes
+from dkv.client.open_waits import Waits
 from dkv.client.protocol import (
     Answer,
     Reply,
@@ -81,6 +82,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     """How long the node may hold the request while it waits for a lock or a key."""
     opens_snapshot: bool = False
     """Whether the node that answers keeps a snapshot for the later pages of a scan."""
+    waits: Waits | None = None
+    """If the call is part of a wait, the open waits of its client. The call ends when those are closed."""
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:

@@ -9,7 +9,7 @@ from dkv.client import hedging
 from dkv.client.attempts import Attempt
 from dkv.client.calls import Call
 from dkv.client.latencies import CallLatency
-from dkv.client.nodes import EXCLUSION_S, Nodes
+from dkv.client.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes
 from dkv.client.probes import Probes
 from dkv.errors import DkvError
 
@@ -36,6 +36,7 @@ class NodeChoice:
         """The redirects followed since the last pause."""
         self._is_get = call.f == "get" and not call.at_leader
         """Whether this is a get that any node serves. These take similar times, so they measure a node's latency."""
+        self._is_long = call.wait_s > 0
         self._latency: CallLatency | None = None
         self._failed: list[str] = []
         self._failed_at: float | None = None
@@ -49,10 +50,21 @@ class NodeChoice:
         avoid = [] if any_speed else self._failed
         if unanswered:
             avoid = avoid + [attempt.node for attempt in unanswered]
-        return self._nodes.choose(now, at_leader=self._at_leader, slot=self.slot, avoid=avoid, any_speed=any_speed)
+        if self._is_long and not any_speed:  # Waits need room rather than speed, so they spread over all sound nodes.
+            avoid, any_speed = self._unsound(avoid), True
+        return self._nodes.choose(now, at_leader=self._at_leader, slot=self._scope(), avoid=avoid, any_speed=any_speed)
+
+    def _unsound(self, failed: list[str]) -> list[str]:
+        """Return ``failed`` together with the suspects, unless that would leave no node."""
+        both = failed + [node for node in self._nodes.suspects() if node not in failed]
+        return both if len(both) < len(self._nodes) else failed
+
+    def _scope(self) -> int | None:
+        """Return the slot whose exclusions apply to this call."""
+        return LONG_REQUESTS if self._is_long else self.slot
 
     def has_failed(self, node: str, now: float) -> bool:
-        return node in self._failed or self._nodes.is_excluded(node, now, self.slot)
+        return node in self._failed or self._nodes.is_excluded(node, now, self._scope())
 
     def redirected(self, node: str, error: DkvError, now: float) -> str | None:
         """Return the target of a redirect. None if the target has just failed, so that the redirect is out of date."""
@@ -60,7 +72,7 @@ class NodeChoice:
         nodes.forget_leader(node, self.slot)
         leader = nodes.learn(error.leader, self.slot) if error.leader else None
         is_usable = leader != node and self.only is None and self.hops < HOPS_MAX
-        if leader is None or not is_usable or nodes.is_excluded(leader, now, self.slot):
+        if leader is None or not is_usable or nodes.is_excluded(leader, now, self._scope()):
             return None
         self.hops += 1
         return leader
@@ -76,7 +88,7 @@ class NodeChoice:
             node = last.node  # It may be a load balancer, where a new connection can reach another node.
         if node is not None:
             self._failed_at = now - age_s / 2
-        elif last.call.wait_s:
+        elif last.call.wait_s and self._at_leader:
             self._probes.want_leader_for_waiter(now, last.node)
         elif not self._at_leader:
             if age_s >= hedging.stalled_s(last) and nodes.latencies.of_node(last.node).measured_at <= last.sent_at:
@@ -91,6 +103,13 @@ class NodeChoice:
         return math.inf if self._failed_at is None or len(self._nodes) > 1 else now - self._failed_at
 
     # Failures
+
+    def lost(self, node: str, now: float) -> None:
+        """Avoid a node that has not answered."""
+        self._nodes.exclude(node, now, EXCLUSION_S, LONG_REQUESTS if self._is_long else None)
+        self.blame(node, now)
+        if self.only is None:
+            self._probes.miss(node, now)
 
     def blame(self, node: str, now: float) -> None:
         self._nodes.forget_leader(node, self.slot)
@@ -108,7 +127,10 @@ class NodeChoice:
         if error.is_of_change and exclusion_s <= EXCLUSION_S:  # An election or a transfer is soon over.
             wait_s = min(exclusion_s, call_age_s / 2)
             exclusion_s = max(wait_s, CHANGE_EXCLUSION_S_MIN)
-        self._nodes.exclude(node, now, exclusion_s, self.slot if error.code in _OF_ONE_GROUP else None)
+        is_partial = self._is_long or error.code in _OF_ONE_GROUP
+        self._nodes.exclude(node, now, exclusion_s, self._scope() if is_partial else None)
+        if error.code == "SHUTTING_DOWN" and self.only is None:
+            self._probes.miss(node, now)
         return wait_s
 
     def take_hint(self, node: str, error: DkvError) -> None:

@@ -8,8 +8,17 @@ exits. That wait is short: each request of a clean-up has a timeout of one or tw
 from __future__ import annotations
 
 import threading
+import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
+
+BACKLOG_THREADS_MAX: Final = 8
+"""With commits of 5 ms, these do a thousand clean-ups in about a second."""
+
+BACKLOG_S_MAX: Final = 10.0
+"""A clean-up that has waited this long is dropped, so that a program can exit during an outage."""
 
 
 def detach(work: Callable[[], None]) -> None:
@@ -36,3 +45,30 @@ async def detach_and_wait(work: Callable[[], None]) -> None:
 
     detach(work_and_tell)
     await done.wait()
+
+
+class Backlog:
+    """Detaches clean-ups that may come in thousands, and whose subjects soon expire without them."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._work: deque[tuple[float, Callable[[], None]]] = deque()
+        self._threads = 0
+
+    def add(self, work: Callable[[], None]) -> None:
+        with self._lock:
+            self._work.append((time.monotonic() + BACKLOG_S_MAX, work))
+            if self._threads >= BACKLOG_THREADS_MAX:
+                return
+            self._threads += 1
+        detach(self._work_off)
+
+    def _work_off(self) -> None:
+        while True:
+            with self._lock:
+                if not self._work:
+                    self._threads -= 1
+                    return
+                deadline, work = self._work.popleft()
+            if time.monotonic() < deadline:
+                work()

@@ -30,7 +30,7 @@ from dkv.client.protocol import Answer, Garbage, Refusal, Reply, Request, garble
 from dkv.client.retry import Retry
 from dkv.client.split_outcomes import SplitOutcomes
 from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
-from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WrongCluster
+from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WaitTimeout, WrongCluster
 from dkv.protocol import cluster_header
 from dkv.protocol.cluster_header import HEADER as CLUSTER_HEADER
 from dkv.protocol.cluster_header import STRICT_HEADER
@@ -245,6 +245,7 @@ class Operation(Generic[T]):
         node = self._mark.asked[-1]
         if isinstance(event, Failed) and self._choice.only is None and len(self._nodes) > 1:
             self._nodes.exclude(node, now)
+            self._probes.miss(node, now)
             return self._send_to_next(now)
         return self._send(node, now)
 
@@ -280,11 +281,14 @@ class Operation(Generic[T]):
         # Give the attempt half of the time left, so that a retry is possible if the node is silent. With only one
         # address it gets all of it, because the retry is then sent while this attempt stays open.
         timeout_s = left_s
-        if may_retry and not (may_overlap and len(nodes) == 1):
-            timeout_s = (left_s + call.wait_s) / 2 if call.wait_s < left_s else left_s
+        is_last_poll = hedging.is_last_poll(call, left_s)
+        if may_retry and not is_last_poll and not (may_overlap and len(nodes) == 1):
+            timeout_s = (left_s + call.wait_s) / 2
         group = nodes.routes.group_of(choice.slot)
         late_s = choice.late_s(call, node, group, may_overlap=may_overlap)
-        if late_s > timeout_s / 2:
+        if call.wait_s and not call.at_leader:  # A poll for a key has no leader to follow while it waits.
+            late_s = max(left_s - hedging.POLL_RETRY_S, left_s / 2) if is_last_poll else (left_s + call.wait_s) / 2
+        elif late_s > timeout_s / 2:
             late_s = timeout_s / 2
         send = Send(
             node,
@@ -296,6 +300,7 @@ class Operation(Generic[T]):
             choice.connection_age_s_max(now),
             call.wait_s > 0,
             nodes.cluster if call.mutation else "",
+            call.wait_s,
         )
         attempt, self._node = Attempt(call, send, now, late_s, nodes.elections), node
         attempts.begin(attempt)
@@ -411,8 +416,7 @@ class Operation(Generic[T]):
         self._attempts.note_failure(failed, attempt.node)
         if failed.is_local:
             return self._begin_pause(now, None)
-        self._nodes.exclude(attempt.node, now)
-        self._choice.blame(attempt.node, now)
+        self._choice.lost(attempt.node, now)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._doubt(attempt)
             if not self._call.resendable:
@@ -424,6 +428,8 @@ class Operation(Generic[T]):
         self._attempts.note_refusal(error, attempt.node)
         if self._call.mutation and error.outcome is Outcome.UNKNOWN:
             self._doubt(attempt)
+        if isinstance(error, WaitTimeout):  # That is the usual answer to a poll, so the node is well.
+            self._nodes.answered(attempt.node, at_leader=False)
         if not refusal.retryable or (self._attempts.may_be_applied and not self._call.resendable):
             return self._give_up()
         match _REACTIONS.get(error.code, _Reaction.PAUSE):

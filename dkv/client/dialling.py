@@ -12,6 +12,7 @@ from typing import Any
 
 from dkv.client import lookups
 from dkv.client.http1 import Target
+from dkv.client.pacing import NoTurn
 from dkv.client.steps import Failed, Failure
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
@@ -71,6 +72,8 @@ def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
 
 def not_connected(error: Exception) -> Failed:
     """Return the outcome of a request for which no connection could be made."""
+    if isinstance(error, NoTurn):
+        return Failed(Failure.NOT_SENT, str(error), is_local=True)
     if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
         return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
     reason = "timed out" if isinstance(error, TimeoutError) else explain(error)

@@ -22,9 +22,10 @@ from msgspec.structs import replace
 
 from dkv.client import arguments, calls, cleanup
 from dkv.client.calls import Call
-from dkv.client.locks import drive, drive_async, in_loop, log_warning, new_renewals, random_id
+from dkv.client.locks import drive, drive_async, new_renewals, random_id
 from dkv.client.protocol import Answer
 from dkv.client.renewals import Renewals, Run, Runner, Steps
+from dkv.client.waits import log_warning
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
 
 REMOVAL_TIMEOUT_S: Final = 2.0
@@ -170,8 +171,9 @@ class Registration:
 class _KeyLease:
     """An ephemeral key as ``renewals.Lease``."""
 
-    def __init__(self, registration: Registration, on_lost: Callable[[], None] | None) -> None:
+    def __init__(self, registration: Registration, on_lost: Callable[[], None] | None, late_run: Run) -> None:
         self.key: str | None = registration.key
+        self.ttl_s, self.late_run = registration.ttl_s, late_run
         self._registration, self._on_lost = registration, on_lost
         self._is_failing = False
 
@@ -245,8 +247,8 @@ class _Block:
             self._renewals.discard(self._lease)
         return self._registration
 
-    def _keep(self, registration: Registration, on_lost: Callable[[], None] | None) -> None:
-        self._lease = _KeyLease(registration, on_lost)
+    def _keep(self, registration: Registration, on_lost: Callable[[], None] | None, late_run: Run) -> None:
+        self._lease = _KeyLease(registration, on_lost, late_run)
         self._renewals.add(self._lease)
 
     def _changing(self, value: str | bytes) -> Steps:
@@ -281,7 +283,7 @@ class Ephemeral(_Block):
     def __enter__(self) -> Self:
         registration = self._begin()
         self._drive(registration, registration.registering(self._timeout_s))
-        self._keep(registration, self._on_lost)
+        self._keep(registration, self._on_lost, self._run)
         return self
 
     def __exit__(
@@ -328,9 +330,12 @@ class AsyncEphemeral(_Block):
     async def __aenter__(self) -> Self:
         import asyncio  # Imported here to keep the blocking client's import fast.
 
+        from dkv.client.loop_calls import LoopCalls
+
         registration = self._begin()
         await self._drive(registration, registration.registering(self._timeout_s))
-        self._keep(registration, in_loop(asyncio.get_running_loop(), self._on_lost))
+        in_loop = LoopCalls(asyncio.get_running_loop(), self._run)
+        self._keep(registration, in_loop.callback(self._on_lost), in_loop)
         return self
 
     async def __aexit__(

@@ -6,6 +6,8 @@ The first request stays open, and the first answer ends the call (Dean and Barro
   for extra requests (``latencies``), unless the first node has stopped answering altogether. In an overloaded cluster
   every node answers and none is quick, so hedging adds no load there.
 - A call that only the leader serves is sent again only if there is a new leader. That is a retry, and is not charged.
+- A poll that has no time for a retry, as at the end of a wait, stays open to the end. If it is for a key and its answer
+  is overdue, a second node is asked too.
 """
 
 from __future__ import annotations
@@ -27,15 +29,20 @@ STALLED_FACTOR: Final = 4.0
 late, and for at least ``STALLED_S_MIN``. A checkpoint or a garbage collection stops a healthy node for less than that.
 """
 
+POLL_RETRY_S: Final = 0.5
+"""The time that a second node gets to answer in place of an overdue poll."""
+
+
+def is_last_poll(call: Call[Any], left_s: float) -> bool:
+    """Return whether ``call`` is a poll whose time beyond its wait is too short to be split between two attempts."""
+    return call.wait_s > 0 and left_s < call.wait_s + 2 * POLL_RETRY_S
+
 
 def may_overlap(call: Call[Any]) -> bool:
     """Return whether two requests of ``call`` may be open at once.
 
-    That must be harmless even if the slower one reaches its node long after the call has ended. A wait for a key is
-    never late, and has no leader to follow.
+    That must be harmless even if the slower one reaches its node long after the call has ended.
     """
-    if call.wait_s and not call.at_leader:
-        return False
     return call.resendable and not call.opens_snapshot
 
 
@@ -47,6 +54,8 @@ def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: 
     other = nodes.choose(now, at_leader=False, slot=slot, avoid=asked)
     if other in asked or nodes.is_excluded(other, now, slot):
         return None
+    if last.call.wait_s:
+        return other
     age_s, latency = now - last.sent_at, nodes.latencies.of_node(other)
     is_silent = nodes.latencies.of_node(last.node).measured_at <= last.sent_at
     if is_silent and nodes.elections != last.elections:

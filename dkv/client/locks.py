@@ -27,15 +27,20 @@ import msgspec
 
 from dkv.client import arguments, cleanup
 from dkv.client.calls import Call
+from dkv.client.open_waits import Waits
 from dkv.client.protocol import Reply, Request, parser
-from dkv.client.renewals import Renewals, Runner, Steps
-from dkv.errors import BadArgument, DkvError, Locked, LockLost, UnknownOutcome, WrongCluster
+from dkv.client.renewals import Renewals, Run, Runner, Steps
+from dkv.client.waits import Waiting, log_warning
+from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost
 from dkv.runtime import linux
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Awaitable
     from typing import Self
+
+    from dkv.client.loop_resources import LoopResources
+
+    AsyncSleep = Callable[[float], Awaitable[None]]
 
 T = TypeVar("T")
 
@@ -47,9 +52,6 @@ is killed, its position stays reserved for this long, plus a few seconds.
 WAITING_TTL_S: Final = 10.0
 """The longest time to live that a waiter asks for; it renews for the full time once it has the lock. So a waiter whose
 machine has died, which no node can notice, blocks the others for this long at most."""
-
-PAUSE_S: Final = 0.25
-"""The pause before a waiter asks again after no node has served it."""
 
 RELEASE_TIMEOUT_S: Final = 2.0
 """The timeout for giving up a lock or a place in its queue. If no node can be reached, both expire."""
@@ -183,24 +185,8 @@ class Terms:
     def of(name: str, ttl: float, timeout: float | None, label: str | None) -> Terms:
         """Validate a caller's arguments. Raises ``BadArgument``."""
         _path(name)
-        if timeout is not None and timeout != 0:
-            timeout = arguments.timeout("timeout", timeout)
         own = f"{socket.gethostname()}:{os.getpid()}" if label is None else arguments.text("label", label)
-        return Terms(name, arguments.ttl("ttl", ttl), timeout, own)
-
-
-def is_outage(error: DkvError) -> bool:
-    """Return whether the error may be temporary, so that a waiter should keep trying.
-
-    ``WrongCluster`` does not count, because the other cluster knows none of this client's fencing tokens.
-    """
-    return isinstance(error, UnknownOutcome) or (error.retryable and not isinstance(error, WrongCluster))
-
-
-def log_warning(sentence: str) -> None:
-    import logging  # Imported late: it is rarely needed, and adds a tenth to a command's start-up time.
-
-    logging.getLogger("dkv.client").warning("%s", sentence)
+        return Terms(name, arguments.ttl("ttl", ttl), arguments.wait_timeout(timeout), own)
 
 
 def random_id() -> str:
@@ -253,56 +239,51 @@ class Tenure:
         """End the hold for good. The answer to a renewal that is still under way changes nothing."""
         self._is_over = True
 
-    def taking(self) -> Steps:
+    def taking(self, waits: Waits | None = None) -> Steps:
         """Acquire the lock, retrying through outages of the cluster.
 
         After the timeout it raises ``Locked``, or the reason why no node has answered. On any failure it leaves the
-        lock's queue.
+        lock's queue. Only ``ClientClosed`` is raised at once, and leaves ``giving_back`` to the caller.
         """
-        timeout_s, wait_s, is_warned = self.terms.timeout_s, 0.0, False
-        until = math.inf if timeout_s is None else self.now() + timeout_s
+        waiting = Waiting(waits or Waits(), self.terms.timeout_s, self.now)
         try:
-            while not self.token:
-                left_s = max(0.0, until - self.now())
-                wait_s = min(POLL_S, left_s)
-                try:
-                    # The timeout leaves time for a second wait at another node, if the first node is silent.
-                    yield from self._asking(wait_s, min(2 * wait_s, left_s) + ANSWER_TIMEOUT_S)
-                except LockLost:  # The grant ran out, or was revoked, before it was used.
-                    self.token, self._ends_at = 0, -math.inf
-                    with suppress(DkvError):
-                        yield give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S
-                    self.id = self._new_id()  # A delayed copy of that release must not end the next grant.
-                except DkvError as error:
-                    self.token, self._ends_at = 0, -math.inf
-                    if self.now() >= until or not (isinstance(error, Locked) or is_outage(error)):
-                        raise
-                    was_warned, is_warned = is_warned, not isinstance(error, Locked)
-                    if is_warned and not was_warned:
-                        cause = error.__cause__ if isinstance(error.__cause__, DkvError) else error
-                        self._warn(f"dkv: no node serves lock {self.terms.name!r}; still waiting. {cause.message}")
-                    if is_warned:
-                        yield None, PAUSE_S
-        except GeneratorExit:
+            yield from waiting.polling(partial(self._polling, waiting), f"lock {self.terms.name!r}", self._warn)
+        except (GeneratorExit, ClientClosed):
             raise
         except BaseException as error:
-            if wait_s or not isinstance(error, Locked):  # Without a wait, it never joined the queue.
+            if self.terms.timeout_s != 0 or not isinstance(error, Locked):  # Without a wait, it never joined the queue.
                 yield from self.giving_back()
             raise
 
-    def _asking(self, wait_s: float, timeout_s: float) -> Steps:
-        terms, asked_at = self.terms, self.now()
+    def _polling(self, waiting: Waiting) -> Steps:
+        while not self.token:
+            try:
+                yield from self._asking(waiting)
+            except DkvError as error:
+                self.token, self._ends_at = 0, -math.inf
+                if not isinstance(error, LockLost):
+                    raise
+                with suppress(DkvError):  # The grant ran out, or was revoked, before it was used.
+                    yield waiting.step(give_back(self.terms.name, self.id), RELEASE_TIMEOUT_S)
+                self.id = self._new_id()  # A delayed copy of that release must not end the next grant.
+
+    def _asking(self, waiting: Waiting) -> Steps:
+        terms, asked_at, wait_s = self.terms, self.now(), waiting.within(POLL_S)
         ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
-        self._hold((yield ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id()), timeout_s), asked_at)
+        call = ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id())
+        # The timeout leaves time for a second wait at another node, if the first node is silent.
+        self._hold((yield waiting.step(call, 2 * wait_s + ANSWER_TIMEOUT_S)), asked_at)
         # Renew at once if the grant is short, or if a slow earlier attempt has used up part of it.
         if ttl_s < terms.ttl_s or self._ends_at - self.now() < terms.ttl_s * 2 / 3:
-            yield from self.renewing()
+            yield from self.renewing(waiting)
 
-    def renewing(self) -> Steps:
-        """Renew the lock once."""
-        asked_at = self.now()
+    def renewing(self, waiting: Waiting | None = None) -> Steps:
+        """Renew the lock once. ``waiting`` is given if that is the last step of a wait."""
+        asked_at, call = self.now(), renew(self.terms.name, self.id, self.terms.ttl_s, self.token)
         timeout_s = min(max(self._ends_at - asked_at, RETRY_S), WAITING_TTL_S)  # Other locks wait for its thread.
-        self._hold((yield renew(self.terms.name, self.id, self.terms.ttl_s, self.token), timeout_s), asked_at)
+        grant = yield (call, timeout_s) if waiting is None else waiting.step(call, timeout_s)
+        if waiting is not None or asked_at + grant.waited >= self._renewed_at:  # Else a later copy has overtaken it.
+            self._hold(grant, asked_at)
 
     def giving_back(self) -> Steps:
         """Release the lock if the cluster can be reached; otherwise the lock expires."""
@@ -371,8 +352,8 @@ class BaseLock:
         self._tenure = Tenure(self._terms)
         return self._tenure
 
-    def _keep(self, tenure: Tenure, on_lost: Callable[[], None]) -> None:
-        self._lease = _LockLease(tenure, on_lost)
+    def _keep(self, tenure: Tenure, on_lost: Callable[[], None], late_run: Run) -> None:
+        self._lease = _LockLease(tenure, on_lost, late_run)
         self._renewals.add(self._lease)
 
     def _finish(self) -> tuple[Tenure, LockLost | None]:
@@ -401,7 +382,9 @@ def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[
         return
 
 
-async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[Any]]) -> None:
+async def drive_async(
+    steps: Steps, run: Callable[[Call[Any], float], Awaitable[Any]], sleep: AsyncSleep | None = None
+) -> None:
     """Carry out ``steps`` one by one with the asynchronous ``run``."""
     import asyncio
 
@@ -409,7 +392,7 @@ async def drive_async(steps: Steps, run: Callable[[Call[Any], float], Awaitable[
         call, timeout_s = next(steps)
         while True:
             try:
-                value = await (asyncio.sleep(timeout_s) if call is None else run(call, timeout_s))
+                value = await ((sleep or asyncio.sleep)(timeout_s) if call is None else run(call, timeout_s))
             except BaseException as error:
                 call, timeout_s = steps.throw(error)
             else:
@@ -427,8 +410,9 @@ class _LockLease:
 
     key: str | None = None
 
-    def __init__(self, tenure: Tenure, on_lost: Callable[[], None]) -> None:
+    def __init__(self, tenure: Tenure, on_lost: Callable[[], None], late_run: Run) -> None:
         self._tenure, self._on_lost = tenure, on_lost
+        self.ttl_s, self.late_run = tenure.terms.ttl_s, late_run
 
     def renewing(self) -> Steps:
         return self._tenure.renewing()
@@ -457,19 +441,23 @@ class Lock(BaseLock):
         run: Callable[[Call[Any], float], Any],
         on_lost: Callable[[], None] | None,
         renewals: Renewals | None = None,
+        waits: Callable[[], Waits] = Waits,
     ) -> None:
         super().__init__(terms, renewals or new_renewals(lambda: Runner(run)))
+        self._waits = waits
         self._run, self._on_lost = run, on_lost or _ignore
 
     def __enter__(self) -> Self:
         """Acquire the lock. Raises ``Locked`` after the timeout."""
-        tenure = self._begin()
+        tenure, waits = self._begin(), self._waits()
         try:
-            self._drive(tenure, tenure.taking())
-        except BaseException:
+            self._drive(tenure, tenure.taking(waits))
+        except BaseException as error:
             self._tenure = None
+            if isinstance(error, ClientClosed):
+                waits.leaving.add(lambda: drive(tenure.giving_back(), self._run))
             raise
-        self._keep(tenure, self._on_lost)
+        self._keep(tenure, self._on_lost, self._run)
         return self
 
     def __exit__(
@@ -493,7 +481,7 @@ class AsyncLock(BaseLock):
     """The context manager that ``AsyncClient.lock`` returns. ``on_lost`` is called in the event loop.
 
     ``blocking()`` creates a blocking client for work in a thread. It returns two functions: one runs a call, and the
-    other closes that client.
+    other closes that client. ``resources()`` returns what the client has in the running loop.
     """
 
     def __init__(
@@ -503,58 +491,46 @@ class AsyncLock(BaseLock):
         blocking: Callable[[], tuple[Callable[[Call[Any], float], Any], Callable[[], None]]],
         on_lost: Callable[[], None] | None,
         renewals: Renewals | None = None,
+        resources: Callable[[], Awaitable[LoopResources]] | None = None,
     ) -> None:
         super().__init__(terms, renewals or new_renewals(lambda: Runner(*blocking())))
+        self._resources = resources
         self._run, self._blocking, self._on_lost = run, blocking, on_lost
 
     async def __aenter__(self) -> Self:
         """Acquire the lock. Raises ``Locked`` after the timeout."""
         import asyncio
 
+        from dkv.client.loop_calls import LoopCalls
+
+        resources = None if self._resources is None else await self._resources()
+        waits, sleep = (Waits(), None) if resources is None else (resources.waits, resources.sleep)
         tenure = self._begin()
         try:
-            await self._drive(tenure, tenure.taking())
-        except BaseException:
+            await self._drive(tenure, tenure.taking(waits), sleep)
+        except BaseException as error:
             self._tenure = None
+            if isinstance(error, ClientClosed):
+                waits.leaving.add(lambda: _give_back(tenure, *self._blocking()))
             raise
-        self._keep(tenure, in_loop(asyncio.get_running_loop(), self._on_lost))
-        self._hedging = asyncio.create_task(self._hedge(tenure))
+        in_loop = LoopCalls(asyncio.get_running_loop(), self._run)
+        self._keep(tenure, in_loop.callback(self._on_lost), in_loop)
         return self
-
-    async def _hedge(self, tenure: Tenure) -> None:
-        """Renew from the event loop too whenever half of the time to live has passed.
-
-        The renewing thread needs a connection of its own, which a node in a storm of connections is slow to accept. The
-        loop has the one by which it took the lock.
-        """
-        import asyncio
-
-        hedges = self._renewals.hedges
-        while tenure.is_held:
-            early_s = tenure.held_until - tenure.terms.ttl_s / 2 - tenure.now()
-            if early_s <= 0 and hedges.acquire(blocking=False):
-                try:
-                    with suppress(DkvError):  # The thread judges errors, and reports a loss.
-                        await drive_async(tenure.renewing(), self._run)
-                finally:
-                    hedges.release()
-            await asyncio.sleep(max(early_s, RETRY_S))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Release the lock, and report a loss as ``Lock.__exit__`` does."""
         tenure, lost = self._finish()
-        self._hedging.cancel()
         await self._drive(tenure, tenure.giving_back())
         _report_loss(tenure, lost, error)
 
-    async def _drive(self, tenure: Tenure, steps: Steps) -> None:
+    async def _drive(self, tenure: Tenure, steps: Steps, sleep: AsyncSleep | None = None) -> None:
         """Run ``steps``. If the task is cancelled during a release, finish it in a thread."""
         import asyncio
 
         try:
-            await drive_async(steps, self._run)
+            await drive_async(steps, self._run, sleep)
         except asyncio.CancelledError:
             if tenure.is_release_pending:
                 await cleanup.detach_and_wait(partial(_give_back, tenure, *self._blocking()))
@@ -570,14 +546,6 @@ def _give_back(tenure: Tenure, run: Callable[[Call[Any], float], Any], close: Ca
 
 def _ignore() -> None:
     pass
-
-
-def in_loop(loop: asyncio.AbstractEventLoop, on_lost: Callable[[], None] | None) -> Callable[[], None]:
-    def tell() -> None:
-        if on_lost is not None and not loop.is_closed():
-            loop.call_soon_threadsafe(on_lost)
-
-    return tell
 
 
 def _report_loss(tenure: Tenure, lost: LockLost | None, error: BaseException | None) -> None:

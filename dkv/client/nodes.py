@@ -32,6 +32,11 @@ EXCLUSION_S = 1.0
 followed meanwhile.
 """
 
+LONG_REQUESTS = -1
+"""Stands for the slot of waits and watches. A node that has no room or no time for these still serves other calls, so
+what a long request finds excludes the node only for long requests.
+"""
+
 NODES_MAX = 64
 """The maximum number of addresses, given and learnt. It is far above any sensible number of voters, and only keeps
 redirects from growing the list without end.
@@ -112,6 +117,7 @@ class Nodes:
         self.avoided: str | None = None
         """The node that the last ``choose`` skipped because it was slow or had recently failed, if any."""
         self.latencies = Latencies()
+        self.watches_opened = 0
         self._turn = rng.randrange(len(self._known))
         self._excluded_until: dict[tuple[str, int | None], float] = {}
         self.routes = Routes()
@@ -177,6 +183,10 @@ class Nodes:
             return chosen
         self.avoided = chosen
         return quick[self._turn // len(nodes) % len(quick)]
+
+    def suspects(self) -> list[str]:
+        """Return the nodes that have failed, and have not answered since."""
+        return [node for node in self._known if self.latencies.of_node(node).is_suspect]
 
     def _soonest_free(self, nodes: list[str], now: float, slot: int | None) -> str:
         first = self._turn % len(nodes)
@@ -261,20 +271,23 @@ class Nodes:
             self._is_direct, self.leader = True, self.admit(address)
             if self.leader is not None and self.elections != elections:
                 self._excluded_until.pop((self.leader, None), None)
+                self._excluded_until.pop((self.leader, LONG_REQUESTS), None)
 
-    def hear_members(self, is_voter: Mapping[str, bool]) -> None:
+    def hear_members(self, is_voter: Mapping[str, bool], *, is_current: bool = True) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
 
         ``is_voter`` has each member's address. Learners are not added, as they may have no data yet. A client that uses
-        none of the members' addresses is behind a load balancer, and changes nothing.
+        none of the members' addresses is behind a load balancer, and changes nothing. Unless the list ``is_current``,
+        no address is dropped.
         """
         if not any(address in is_voter for address in self._known):
             return
         self._is_direct = True
-        for address in self._known:
-            if address not in is_voter and address not in self.given:
+        if is_current:
+            gone = [address for address in self._known if address not in is_voter and address not in self.given]
+            self._known = [address for address in self._known if address not in gone]
+            for address in gone:
                 self.latencies.forget(address)
-        self._known = [address for address in self._known if address in is_voter or address in self.given]
         for address, votes in is_voter.items():
             if votes:
                 self.admit(address)

@@ -21,14 +21,15 @@ from dkv.client import lookups
 from dkv.client.connection_aio import CLOSED_AFTER_PING, Connection, Exchange, wake
 from dkv.client.dialling import not_connected
 from dkv.client.http1 import Target, encoded
+from dkv.client.pacing import AsyncTurns, NoTurn, check_spare_files
 from dkv.client.protocol import Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
 from dkv.errors import Misdirected
 from dkv.protocol import pipelining
 
 CONNECTIONS_MAX = 1024
-"""The maximum number of connections in use, over all nodes. It is as many requests as a node accepts at once. Requests
-that wait for a lock do not count.
+"""The maximum number of connections in use, over all nodes. It is as many requests as a node accepts at once. Long
+requests do not count.
 """
 
 TICK_S: Final = 0.004
@@ -85,8 +86,11 @@ class _Node:
     ended, so that the depth is known.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.idle: deque[Connection] = deque()
+        self.idle_long: deque[Connection] = deque()
+        """The idle connections that long requests have left. Those take no others, lest short calls have to dial."""
+        self.turns = AsyncTurns(loop)
         self.dialling: dict[Connection, Exchange] = {}
         """The connections that are being made, each with the exchange that waits for it, the oldest first."""
         self.shared: dict[tuple[int, str], Connection] = {}
@@ -105,7 +109,7 @@ class Pool:
 
     def __init__(self, tls: ssl.SSLContext | None, make_socket: SocketFactoryType) -> None:
         self.tls, self._make_socket, self._loop = tls, make_socket, asyncio.get_running_loop()
-        self._nodes: defaultdict[str, _Node] = defaultdict(_Node)
+        self._nodes: defaultdict[str, _Node] = defaultdict(partial(_Node, self._loop))
         self._busy: set[Connection] = set()
         self._shared: dict[Connection, asyncio.Task[None]] = {}
         """The shared connections, each with the task that dials it."""
@@ -126,6 +130,9 @@ class Pool:
             self.abandon(exchanges)
         assert ended is not None, "a wait without a limit has ended"
         return ended[1]
+
+    def turns(self, node: str) -> AsyncTurns:
+        return self._nodes[node].turns
 
     def begin(self, send: Send) -> Exchange:
         """Start a request. The caller must pass it to ``next_end`` until it has ended, or to ``abandon``."""
@@ -208,7 +215,7 @@ class Pool:
         return sleepers
 
     def _wake(self, tick: int) -> None:
-        for waiter in self._ticks.pop(tick):
+        for waiter in self._ticks.pop(tick, set()):
             wake(waiter)
 
     def _begin_shared(self, exchange: Exchange, node: _Node) -> bool:
@@ -229,7 +236,8 @@ class Pool:
     def _begin_on(self, connection: Connection, exchange: Exchange) -> None:
         self._busy.add(connection)
         send = exchange.send
-        connection.begin(exchange, encoded(connection.target, send.request, _QUESTION if send.queue else ""))
+        request = send.request_within(exchange.deadline - self._loop.time()) if send.is_long else send.request
+        connection.begin(exchange, encoded(connection.target, request, _QUESTION if send.queue else ""))
 
     def _connect_in_task(self, exchange: Exchange, unheard: _Node | None) -> None:
         task = exchange.connecting = self._loop.create_task(self._connect(exchange, unheard))
@@ -265,13 +273,32 @@ class Pool:
             return
         if (connection := self._take_idle(send)) is not None:
             self._begin_on(connection, exchange)
+        elif send.is_long:
+            await self._dial_in_turn(exchange, self._nodes[send.node])
         else:
             await self._dial_for(exchange, self._nodes[send.node])
+
+    async def _dial_in_turn(self, exchange: Exchange, node: _Node) -> None:
+        """Wait for a turn, and then dial unless a connection has become free meanwhile."""
+        began_at = await node.turns.take(exchange.deadline - self._loop.time())
+        if began_at is None:
+            exchange.end(not_connected(NoTurn()))
+            return
+        connection = self._take_idle(exchange.send)
+        try:
+            if connection is None:
+                await self._dial_for(exchange, node)
+            else:
+                self._begin_on(connection, exchange)
+        finally:
+            node.turns.give_back(began_at, has_dialled=connection is None)
 
     async def _dial_for(self, exchange: Exchange, node: _Node) -> None:
         """Make a connection for the exchange, or for a later one if ``_reuse`` has given it another meanwhile."""
         send, is_awaited = exchange.send, True
         try:
+            if send.is_long:
+                check_spare_files()
             connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
             node.dialling[connection] = exchange
             try:
@@ -288,18 +315,20 @@ class Pool:
         elif self.is_closed:
             connection.close()
         else:
-            self._reuse(connection, node)
+            self._reuse(connection, node, send.is_long)
 
-    def _reuse(self, connection: Connection, node: _Node) -> None:
+    def _reuse(self, connection: Connection, node: _Node, was_long: bool) -> None:
         """Give a free connection to an exchange that waits for a new one, which takes long at a flooded node."""
-        if node.dialling:
-            dialled, exchange = next(iter(node.dialling.items()))
-            if not exchange.is_over and connection.may_carry(exchange.send, self._loop.time()):
-                del node.dialling[dialled]
-                exchange.connecting = None
-                self._begin_on(connection, exchange)
-                return
-        node.idle.append(connection)
+        for dialled, exchange in node.dialling.items():
+            if exchange.send.is_long:  # There are few of these, and each has its turn to dial.
+                continue
+            if exchange.is_over or not connection.may_carry(exchange.send, self._loop.time()):
+                break
+            del node.dialling[dialled]
+            exchange.connecting = None
+            self._begin_on(connection, exchange)
+            return
+        (node.idle_long if was_long else node.idle).append(connection)
 
     def _take_place(self, exchange: Exchange) -> bool:
         if exchange.has_place or exchange.send.is_long:
@@ -330,7 +359,7 @@ class Pool:
             if self.is_closed or not connection.is_idle:  # An abandoned request may go on waiting at the node.
                 connection.close()
             elif connection.is_open:
-                self._reuse(connection, node)
+                self._reuse(connection, node, exchange.send.is_long)
         if exchange.has_place:
             exchange.has_place = False
             while self._place_waiters:
@@ -400,22 +429,25 @@ class Pool:
             connection.fail(not_connected(error).reason)
 
     async def close(self) -> None:
-        """Close all connections, also those in use. Idempotent."""
+        """Close all connections, also those in use, and end the pauses of the calls. Idempotent."""
         self.is_closed = True
         if not self._loop.is_closed():
-            idle = [each for node in self._nodes.values() for each in node.idle]
+            idle = [each for node in self._nodes.values() for each in (*node.idle, *node.idle_long)]
             for connection in [*self._busy, *self._shared, *idle]:
                 connection.close()
+            for tick in list(self._ticks):
+                self._wake(tick)
             dialling = [task for task in [*self._shared.values(), *self._connecting] if task.cancel()]
             await asyncio.gather(asyncio.sleep(0), *dialling, return_exceptions=True)  # Sockets close in the next pass.
         self._nodes.clear()
         self._shared = {}
 
     def _take_idle(self, send: Send) -> Connection | None:
-        idle, now = self._nodes[send.node].idle, self._loop.time()
-        while idle and idle[0].idle_since_s < now - IDLE_S_MAX:
-            idle.popleft().close()
-        while idle:
+        node, now = self._nodes[send.node], self._loop.time()
+        for idle in (node.idle, node.idle_long):
+            while idle and idle[0].idle_since_s < now - IDLE_S_MAX:
+                idle.popleft().close()
+        while idle := (node.idle if node.idle and not send.is_long else node.idle_long):
             connection = idle.pop()
             if connection.may_carry(send, now):
                 return connection

@@ -24,6 +24,7 @@ from contextlib import suppress
 from dkv.client import strangers
 from dkv.client.dialling import dial, not_connected
 from dkv.client.http1 import ReplyStream, Target, encoded
+from dkv.client.pacing import Turns, check_spare_files
 from dkv.client.protocol import Reply, Request
 from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
 
@@ -62,6 +63,8 @@ class Connection:
         self._stream = ReplyStream()
         self.made_at = time.monotonic()
         self.reusable = True
+        self.was_long = False
+        """Whether its last request was a long one."""
 
     def send(self, request: Request, deadline: float) -> Failed | None:
         """Send the whole request by ``deadline`` (``time.monotonic``).
@@ -152,6 +155,7 @@ class Pool:
     def __init__(self) -> None:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
+        self._turns: dict[str, Turns] = {}
         self._lock = threading.RLock()
         """Reentrant, because a signal handler may make a call in the thread that holds it."""
         self._closed = False
@@ -163,7 +167,7 @@ class Pool:
         Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
-        self._lock, self._idle, self._busy = threading.RLock(), {}, set()
+        self._lock, self._idle, self._busy, self._turns = threading.RLock(), {}, set(), {}
         for connection in inherited:
             connection.close()
 
@@ -178,12 +182,15 @@ class Pool:
         assert ended is not None, "a wait without a limit has ended"
         return ended[1]
 
+    def turns(self, node: str) -> Turns:
+        return self._turns.get(node) or self._turns.setdefault(node, Turns())
+
     def begin(self, send: Send, exchanges: list[Exchange]) -> None:
         """Start a request, and append it to ``exchanges``, the caller's list for ``next_end`` and ``abandon``."""
         exchange = Exchange(send, self._take(send))
         exchanges.append(exchange)
         may_block = exchange.connection is None or len(send.request.body) > BUFFERED_BYTES
-        if may_block and (len(exchanges) > 1 or send.wake_s < math.inf):
+        if may_block and (len(exchanges) > 1 or send.wake_s < math.inf or send.is_long):
             sending = exchange.sending = threading.Lock()
             sending.acquire()
             thread = threading.Thread(target=self._send_in_thread, args=(exchange,), name="dkv-send", daemon=True)
@@ -242,14 +249,15 @@ class Pool:
             connection = self._connect_and_ping(exchange) if exchange.send.cluster else self._connect(exchange)
         if connection is None or exchange.is_abandoned:
             return
-        if failed := connection.send(exchange.send.request, exchange.deadline):
+        request = exchange.send.request_within(exchange.deadline - time.monotonic())
+        if failed := connection.send(request, exchange.deadline):
             exchange.outcome = failed
 
     def _connect(self, exchange: Exchange) -> Connection | None:
         """Give the exchange a new connection and return that, or give the exchange its outcome."""
         busy = self._busy
         try:
-            connection = exchange.connection = Connection(exchange.send, self.tls)
+            connection = exchange.connection = self._dial(exchange)
         except (OSError, UnicodeError) as error:  # The latter means an invalid host name.
             exchange.outcome = not_connected(error)
             return None
@@ -259,6 +267,16 @@ class Pool:
             return None
         busy.add(connection)
         return connection
+
+    def _dial(self, exchange: Exchange) -> Connection:
+        send = exchange.send
+        if not send.is_long:
+            return Connection(send, self.tls)
+        with self.turns(send.node).taken(send.timeout_s):
+            if exchange.is_abandoned:
+                raise ConnectionAbortedError("the caller has stopped waiting")
+            check_spare_files()
+            return Connection(send, self.tls)
 
     def _connect_and_ping(self, exchange: Exchange) -> Connection | None:
         connection = self._connect(exchange)
@@ -298,6 +316,7 @@ class Pool:
             self._busy.discard(connection)
             idle = self._idle.setdefault(exchange.send.node, [])
             if is_ours and connection.reusable and not self._closed:
+                connection.was_long = exchange.send.is_long
                 idle.append(connection)
                 connection = self._take_surplus() if len(idle) > IDLE_PER_NODE_MAX else None
         if connection is not None:
@@ -324,7 +343,10 @@ class Pool:
         for _ in range(IDLE_MAX):
             with self._lock:
                 try:
-                    connection = self._idle[send.node].pop()
+                    idle = self._idle[send.node]
+                    if send.is_long and len(idle) == 1 and not idle[0].was_long:
+                        return None  # The last one stays for short calls, lest those have to dial in a burst of waits.
+                    connection = idle.pop()
                 except LookupError:
                     return None
                 self._busy.add(connection)

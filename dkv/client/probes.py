@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -39,7 +40,9 @@ TRIAL_INTERVAL_S: Final = 0.5
 """The interval between test reads at a node that gets are avoiding."""
 
 MEMBERS_INTERVAL_S: Final = 10.0
-"""The interval between probes for the members. The first one waits this long too, so a short program sends none."""
+"""The interval between probes for the members. The first one waits this long too, so a short program sends none.
+An address that stops answering causes one at once, but only once in this time.
+"""
 
 LAST_ON_CONNECTION: Final = {"Connection": "close"}
 """The headers for the client's own requests, such as probes. After a request for such a route, a node serves the
@@ -98,6 +101,8 @@ class Probes:
         self._leader_pace, self._table_pace = _Pace(), _Pace()
         self._busy_until: dict[str, float] = {}
         """The deadline of the open probe at each node."""
+        self._missed_at: dict[str, float] = {}
+        """When each address has last caused a probe for the members."""
         self._turn = 0
         self._waiter_probe_at = -math.inf
 
@@ -129,11 +134,34 @@ class Probes:
             self.want_leader(now, None, silent)
 
     def want_members(self, now: float) -> None:
-        is_first, self.members_at = self.members_at == -math.inf, now + MEMBERS_INTERVAL_S
-        if not is_first and self._nodes.has_met_member:
-            self._turn += 1
-            quick = self._nodes.latencies.quickest(list(self._nodes.known), now)
-            self._ask(quick[self._turn % len(quick)], "/nodes", self._on_members, now)
+        """Schedule a probe for the members. Until a member has answered the client, the probe stays due."""
+        if self.members_at == -math.inf:
+            self.members_at = now + MEMBERS_INTERVAL_S
+        elif self._nodes.has_met_member:
+            self.members_at = now + MEMBERS_INTERVAL_S
+            self._ask_for_members([], now)
+
+    def miss(self, node: str, now: float) -> None:
+        """Ask for the members, because ``node`` has stopped answering. It may have been replaced."""
+        if now >= self._missed_at.get(node, -math.inf) + MEMBERS_INTERVAL_S and len(self._nodes) > 1:
+            self._missed_at = {each: at for each, at in self._missed_at.items() if now < at + MEMBERS_INTERVAL_S}
+            self._missed_at[node] = self.members_at = now
+            self.want_members(now)
+
+    def _ask_for_members(self, asked: list[str], now: float) -> None:
+        """Ask one address after the other, each once at most, until a node answers that knows the leader."""
+        nodes = self._nodes
+        others = [node for node in nodes.known if node not in asked]
+        if not others:
+            return
+        self._turn += 1
+        quick = nodes.latencies.quickest([node for node in others if node not in self._missed_at] or others, now)
+        node = quick[self._turn % len(quick)]
+
+        def ask_next(ended_at: float) -> None:
+            self._ask_for_members([*asked, node], ended_at)
+
+        self._ask(node, "/nodes", self._on_members, now, ask_next)
 
     def want_trial(self, node: str, request: Request, now: float) -> None:
         """Schedule a copy of a get's ``request`` to ``node``, which the get has avoided, to measure its latency again.
@@ -163,14 +191,25 @@ class Probes:
         headers = {**request.headers, "X-DKV-Timeout": f"{TIMEOUT_S:.3f}"}
         self.due.append(Probe(Send(node, msgspec.structs.replace(request, headers=headers), TIMEOUT_S), report))
 
-    def _ask(self, node: str, path: str, on_reply: Callable[[Reply], None], now: float) -> None:
+    def _ask(
+        self,
+        node: str,
+        path: str,
+        on_reply: Callable[[Reply], None],
+        now: float,
+        on_no_news: Callable[[float], None] | None = None,
+    ) -> None:
+        """Schedule a probe. ``on_no_news`` is called unless a node answers that is up to date."""
+
         def report(outcome: Reply | Failed, ended_at: float) -> None:
             self._busy_until.pop(node, None)
             if isinstance(outcome, Reply) and outcome.status == 200 and self._nodes.is_of_own_cluster(outcome.headers):
-                try:
+                with suppress(msgspec.DecodeError, UnicodeDecodeError):  # Not a node's reply, but perhaps a proxy's.
                     on_reply(outcome)
-                except (msgspec.DecodeError, UnicodeDecodeError):
-                    return  # Not a node's reply, but perhaps a proxy's page.
+                    if on_no_news is None or self._is_current(outcome):
+                        return
+            if on_no_news is not None:
+                on_no_news(ended_at)
 
         self._busy_until[node] = now + TIMEOUT_S
         headers = {**self._credentials, **self._nodes.cluster_header(), **LAST_ON_CONNECTION}
@@ -184,4 +223,8 @@ class Probes:
 
     def _on_members(self, reply: Reply) -> None:
         members = msgspec.json.decode(reply.body, type=_Members).members
-        self._nodes.hear_members({member.rest: member.voter for member in members})
+        self._nodes.hear_members({member.rest: member.voter for member in members}, is_current=self._is_current(reply))
+
+    def _is_current(self, reply: Reply) -> bool:
+        """Whether the sender knows the newest leader. A node that is cut off or was removed has an old list."""
+        return self._nodes.hear_term(reply.headers) and "x-dkv-leader" in reply.headers

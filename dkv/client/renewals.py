@@ -4,6 +4,9 @@ One thread finds what is due, and puts it into a queue. Each queue has its own w
 delays another renewal: one queue for each Raft group's keys, one for the locks, and one for the programs' ``on_lost``.
 A group's keys are renewed in batches. The asyncio client uses these threads too, because a task would be late whenever
 another one blocks the event loop. No thread runs while there is nothing to renew.
+
+A renewal that is *late* is sent a second time, by other workers: its connection may be dead, or a node in a storm of
+connections slow to accept a new one. The asyncio client sends that copy by the connections of the lease's event loop.
 """
 
 from __future__ import annotations
@@ -28,6 +31,12 @@ learns within this time that its lock has expired.
 WORKERS_MAX: Final = 8
 """The threads that renew locks, each with one request at a time, and likewise those that call ``on_lost``. With commits
 of 5 ms they renew 1,600 locks a second.
+"""
+
+LATE_SHARE: Final = 1 / 6
+LATE_S_MIN: Final = 0.25
+"""A renewal is late after this part of the time to live, when half of that is left. Further copies follow at the same
+interval. ``LATE_S_MIN`` keeps a short stall from doubling the renewals of short leases.
 """
 
 BATCH_COMMANDS_MAX: Final = 1000
@@ -58,6 +67,9 @@ class Lease(Protocol):
     """A lock or an ephemeral key. ``key`` is None for a lock. All times are on the clock of ``Renewals``."""
 
     key: str | None
+    ttl_s: float
+    late_run: Run
+    """Sends the copy of a late renewal. Keys share a batch if theirs are equal."""
 
     def renewing(self) -> Steps: ...
 
@@ -93,12 +105,12 @@ class Renewals:
         self._lock = threading.RLock()
         self._alarm = threading.Lock()
         """Released to wake the scheduler. An ``Event`` can deadlock in a signal handler."""
-        self.hedges = threading.Semaphore(WORKERS_MAX)
-        """Limits the late renewals that event loops send a second time."""
         self._wake_at = math.inf
         self._runner: Runner | None = None
         self._due: dict[Lease, float] = {}
         self._renewing: set[Lease] = set()
+        self._late_at: dict[Lease, float] = {}
+        """When to send a copy of each renewal that has not succeeded yet; never while a copy is under way."""
         self._refused: set[Lease] = set()
         """The keys that a node has refused. They have queues of their own, lest they split the others' batches."""
         self._queues: dict[Hashable, _Queue] = {}
@@ -117,12 +129,20 @@ class Renewals:
         """Stop renewing the lease and reporting its loss. This does not wait for a renewal that is under way."""
         with self._lock:
             self._due.pop(lease, None)
+            self._late_at.pop(lease, None)
             self._refused.discard(lease)
             if not self._due:
                 self._wake()
 
     def _set_due(self, lease: Lease, at: float) -> None:
         self._due[lease] = at
+        self._wake_by(at)
+
+    def _set_late(self, lease: Lease, since: float) -> None:
+        self._late_at[lease] = at = since + max(lease.ttl_s * LATE_SHARE, LATE_S_MIN)
+        self._wake_by(at)
+
+    def _wake_by(self, at: float) -> None:
         if at < self._wake_at:
             self._wake_at = at
             self._wake()
@@ -143,21 +163,33 @@ class Renewals:
                 now = self._clock()
                 for lease in [lease for lease, at in self._due.items() if at <= now]:
                     self._enqueue(lease, runner, now)
+                for lease in [lease for lease, at in self._late_at.items() if at <= now]:
+                    self._enqueue_late(lease, runner)
+                self._queues = {name: queue for name, queue in self._queues.items() if queue.leases or queue.workers}
                 self._start_workers()
-                self._wake_at = min(now + CLOCK_POLL_S, *self._due.values())
+                self._wake_at = min(now + CLOCK_POLL_S, *self._due.values(), *self._late_at.values())
             self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self._clock(), CLOCK_POLL_S)))
         runner.close()
 
     def _enqueue(self, lease: Lease, runner: Runner, now: float) -> None:
+        due_at = self._due[lease]
         self._due[lease] = ends_at = lease.ends_at()  # So a loss is noticed on time, however long the renewal takes.
         if ends_at <= now:
             self._due[lease] = math.inf
             self._renewing.discard(lease)
+            self._late_at.pop(lease, None)
             self._queue("losses", self._report, is_batched=False).leases.append(lease)
         elif lease not in self._renewing:
             self._renewing.add(lease)
             name = "locks" if lease.key is None else (runner.group_of(lease.key), lease in self._refused)
             self._queue(name, self._renew, is_batched=lease.key is not None).leases.append(lease)
+            if lease not in self._late_at and lease not in self._refused:
+                self._set_late(lease, due_at)
+
+    def _enqueue_late(self, lease: Lease, runner: Runner) -> None:
+        self._late_at[lease] = math.inf
+        name = (lease.late_run, "locks" if lease.key is None else runner.group_of(lease.key))
+        self._queue(name, self._renew_late, is_batched=lease.key is not None).leases.append(lease)
 
     def _queue(self, name: Hashable, work: Callable[[list[Lease]], None], *, is_batched: bool) -> _Queue:
         if name not in self._queues:
@@ -200,7 +232,17 @@ class Renewals:
                 if lease in self._renewing and lease in self._due:
                     (self._refused.add if isinstance(error, _OF_ONE_COMMAND) else self._refused.discard)(lease)
                     self._set_due(lease, min(lease.next_at(self._clock(), error), lease.ends_at()))
+                if error is None or lease in self._refused:
+                    self._late_at.pop(lease, None)
                 self._renewing.discard(lease)
+
+    def _renew_late(self, leases: list[Lease]) -> None:
+        """Send copies of renewals. Their errors are ignored, since the first renewal meets and judges them too."""
+        leases = [lease for lease in leases if lease in self._late_at]
+        for lease, _ in renew_together(leases, leases[0].late_run) if leases else ():
+            with self._lock:
+                if lease in self._late_at:
+                    self._set_late(lease, self._clock())
 
 
 def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvError | None]]:

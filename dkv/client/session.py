@@ -7,6 +7,7 @@ Invariant: with ``read_your_writes``, every read asks for a state at least as ne
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -28,6 +29,7 @@ from dkv.client.retry import Retry
 from dkv.client.scans import OpenScans, Page, Paging
 from dkv.client.steps import Done
 from dkv.client.txn import Txn
+from dkv.client.waits import GRACE_S
 from dkv.client.watching import Watching
 from dkv.errors import DkvError, MembershipRefused
 from dkv.slots import HOME, slot_of
@@ -194,8 +196,8 @@ class Session:
         routes = self.nodes.routes
         return routes.group_of(slot_of(key)) if routes.is_sharded else HOME
 
-    def watching(self, prefix: str, token: str | None, key: str | None = None) -> Watching:
-        """Return the state machine of a watch, which a node must accept within the session's timeout."""
+    def watching(self, prefix: str, token: str | None, key: str | None = None, timeout_s: float = math.inf) -> Watching:
+        """Return the state machine of a watch, which a node must accept within the session's timeout and its own."""
         now = self._clock()
         return Watching(
             prefix,
@@ -204,9 +206,10 @@ class Session:
             self._retry,
             self._rng,
             now=now,
-            first_s=self.timeout_s,
+            first_s=min(self.timeout_s, timeout_s + GRACE_S),
             headers=self._credentials,
             key=key,
+            probes=self.probes,
         )
 
     def recording(self, call: Call[Any]) -> Recording | None:

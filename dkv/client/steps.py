@@ -16,6 +16,12 @@ T = TypeVar("T")
 CONNECT_TIMEOUT_S = 1.0
 """The timeout for connecting: a host that is switched off must not use up the time that the others need."""
 
+REPLY_S = 0.3
+"""The time that a poll needs beyond its wait, for the node's last read and the way back."""
+
+LATE_POLL_SHARE = 0.6
+"""The part of its remaining time that a poll gives the node if it has less than that."""
+
 
 class Failure(StrEnum):
     """How a request can end without a reply."""
@@ -60,9 +66,22 @@ class Send(msgspec.Struct, frozen=True):
     connection_age_s_max: float = math.inf
     """Use no connection older than this. Behind a load balancer, it may lead to the node that has just failed."""
     is_long: bool = False
-    """The request waits for a lock, so it does not count towards the client's limit of connections."""
+    """The request waits for a lock or a key. Its connection is paced (``pacing``), and counts towards no limit."""
     cluster: str = ""
     """If given, send the request only on a connection whose node has named this cluster (``strangers``)."""
+    wait_s: float = 0.0
+    """How long the request asks the node to wait."""
+
+    def request_within(self, left_s: float) -> Request:
+        """Return the request to write when ``left_s`` of the timeout is left.
+
+        A poll that is a retry, or has waited for its connection, may lack the time for its whole wait. The node must
+        then answer sooner, or it would seem silent.
+        """
+        if not self.wait_s or left_s >= self.wait_s + REPLY_S:
+            return self.request
+        headers = {**self.request.headers, "X-DKV-Timeout": f"{max(left_s * LATE_POLL_SHARE, 0.01):.3f}"}
+        return msgspec.structs.replace(self.request, headers=headers)
 
     @property
     def connect_timeout_s(self) -> float:

@@ -33,14 +33,15 @@ from dkv.client.locks import (
     new_renewals,
     revoke,
 )
+from dkv.client.open_waits import Waits
 from dkv.client.pool_sync import Exchange, Pool
 from dkv.client.probes import Probe
-from dkv.client.protocol import Answer, Value
+from dkv.client.protocol import Answer, Reply, Value
 from dkv.client.renewals import Renewals, Runner
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Raise, Send
+from dkv.client.steps import Done, Failed, Raise, Send
 from dkv.client.tokens import Prefixes, TokenInfo
 from dkv.client.txn import Incr, Txn, TxnResult
 from dkv.client.waits import KeyWait
@@ -49,6 +50,12 @@ from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
 
 T = TypeVar("T")
+
+CLOSE_CHECK_S_MIN = 0.1
+CLOSE_CHECK_S_MAX = 0.5
+"""How often a waiting thread looks whether the client was closed; less often if many wait. To be woken instead, each
+would need a second descriptor.
+"""
 
 
 class Client(Forkable):
@@ -90,7 +97,7 @@ class Client(Forkable):
         ca: Trust = None,
     ) -> None:
         self._clock = clock
-        self._pool, self._admission = Pool(), Admission()
+        self._pool, self._admission, self._waits = Pool(), Admission(), Waits()
         super().__init__(
             Session(
                 nodes,
@@ -166,7 +173,7 @@ class Client(Forkable):
         Returns the key's row, or None if it is gone. Raises ``WaitTimeout`` after ``timeout`` seconds (None: never).
         """
         wait = KeyWait(key, until, revision, timeout)
-        drive(wait.waiting(self._clock, self._session.timeout_s), self._ask)
+        drive(wait.waiting(self._waits, self._clock, self._session.timeout_s), self._ask)
         return row_of(wait.answer)
 
     def set(
@@ -248,8 +255,8 @@ class Client(Forkable):
         """
         session, timeout_s = self._session, math.inf if timeout is None else arguments.timeout("timeout", timeout)
         with self._lock:
-            watching = session.watching(prefix, token, key)
-        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s)
+            watching = session.watching(prefix, token, key, timeout_s)
+        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s, self._pool.turns)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -276,7 +283,7 @@ class Client(Forkable):
         If a renewal comes too late, ``on_lost`` is called from another thread, and both ``lock.check()`` and leaving
         the block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
         """
-        return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost, self._renewals)
+        return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost, self._renewals, lambda: self._waits)
 
     def ephemeral(
         self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
@@ -401,7 +408,12 @@ class Client(Forkable):
         self._session.process = process
 
     def close(self) -> None:
-        """Close the connections, and end unfinished snapshot scans. Idempotent."""
+        """Close the connections, end unfinished snapshot scans, and end the open waits with ``ClientClosed``.
+
+        Watches, held locks and ephemeral keys go on, and later calls work. Idempotent.
+        """
+        waits, self._waits = self._waits, Waits()
+        waits.is_closed = True
         try:
             self._close_scans(only_dropped=False)
         finally:
@@ -417,7 +429,7 @@ class Client(Forkable):
 
     def _reset_after_fork(self) -> None:
         self._pool.reset_after_fork()
-        self._admission = Admission()
+        self._admission, self._waits = Admission(), Waits()
 
     @cached_property
     def _renewals(self) -> Renewals:
@@ -468,6 +480,8 @@ class Client(Forkable):
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
         pool, clock, timeout_s, ticket = self._pool, self._clock, session.timeout_of(timeout_s), None
         exchanges: list[Exchange] = []
+        if (waits := call.waits) is not None:
+            waits.check()
         with self._lock:
             began_at, queue = clock(), session.queue(self._admission, call)
             operation = session.operation(call, only, began_at + timeout_s)
@@ -487,9 +501,11 @@ class Client(Forkable):
                     self._send_probes(session)
                 if isinstance(step, Send):
                     pool.begin(step, exchanges)
-                    ended = pool.next_end(exchanges, step.wake_s)
+                wake_s = step.wake_s if isinstance(step, Send) else min(step.seconds, step.wake_s)
+                if waits is None:
+                    ended = pool.next_end(exchanges, wake_s)
                 else:
-                    ended = pool.next_end(exchanges, min(step.seconds, step.wake_s))
+                    ended = self._next_end(exchanges, waits.sleep_s(wake_s, began_at + timeout_s - clock()), waits)
                 with self._lock:
                     step = operation.wake(clock()) if ended is None else operation.advance(ended[1], clock(), ended[0])
                     if isinstance(step, Done):
@@ -504,6 +520,18 @@ class Client(Forkable):
                     queue.leave(clock())
             if exchanges:
                 pool.abandon(exchanges)
+
+    def _next_end(
+        self, exchanges: list[Exchange], timeout_s: float, waits: Waits
+    ) -> tuple[Send, Reply | Failed] | None:
+        """Like ``Pool.next_end``, for a call of a wait. Raises ``ClientClosed``."""
+        while True:
+            slice_s = min(waits.sleep_s(CLOSE_CHECK_S_MIN), CLOSE_CHECK_S_MAX, timeout_s)
+            ended = self._pool.next_end(exchanges, slice_s)
+            waits.check()
+            timeout_s -= slice_s
+            if ended is not None or timeout_s <= 0:
+                return ended
 
     def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
         """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
@@ -535,3 +563,4 @@ class Client(Forkable):
         outcome = self._pool.exchange(probe.send)
         with self._lock:
             probe.report(outcome, self._clock())
+        self._send_probes(self._session)  # The outcome may call for a probe of another node.

@@ -1,23 +1,112 @@
-"""A client's wait for one key, as a series of requests of ``GET /v1/wait/{key}``. Does no I/O."""
+"""The life of a wait, for a key or for a lock: how it is counted, asks again and ends. Does no I/O.
+
+A wait is a series of *polls*: calls that a node holds until the answer comes, or for some seconds. Invariants:
+
+- No call of a wait lasts beyond the wait's timeout plus ``GRACE_S``. A timeout of 0 gets one full call instead.
+- Once its client is closed, a wait sends no further poll, and raises ``ClientClosed``.
+"""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from dkv.client import arguments, calls
-from dkv.client.locks import PAUSE_S, is_outage, log_warning
+from dkv.client.calls import Call
+from dkv.client.open_waits import Waits
 from dkv.client.protocol import ABSENT, Answer
 from dkv.client.renewals import Steps
-from dkv.errors import BadArgument, DkvError, WaitTimeout
+from dkv.errors import (
+    BadArgument,
+    DkvError,
+    InternalError,
+    Locked,
+    UnknownOutcome,
+    WaitTimeout,
+    WrongCluster,
+)
 
-POLL_S: Final = 5.0
-"""How long one request waits. A node that is paused meanwhile delays the answer by little more than this."""
+GRACE_S: Final = 0.8
+"""How long after its timeout a wait still expects the answer to its last poll. The manual promises one second."""
+
+PAUSE_S: Final = 0.25
+"""The pause before a wait asks again after no node has served it."""
+
+LEAST_S: Final = 0.001
+"""The shortest poll and the shortest timeout of a call. It is the resolution of the times in a request."""
+
+CROWD: Final = 256
+"""Beside more waits than this, a new one first lets other tasks run. So a burst of waits does not block its event loop,
+and is counted whole before the length of its polls is chosen.
+"""
+
+
+def is_outage(error: DkvError) -> bool:
+    """Return whether the error may be temporary, so that a waiter should keep trying.
+
+    ``WrongCluster`` does not count, because the other cluster knows none of this client's fencing tokens.
+    """
+    if isinstance(error, UnknownOutcome | InternalError):  # The latter is also a proxy's page that no node answers.
+        return True
+    return error.retryable and not isinstance(error, WrongCluster)
+
+
+def log_warning(sentence: str) -> None:
+    import logging  # Imported late: it is rarely needed, and adds a tenth to a command's start-up time.
+
+    logging.getLogger("dkv.client").warning("%s", sentence)
+
+
+class Waiting:
+    """One wait, which begins now. ``timeout_s`` is None to wait for ever, and 0 to ask once."""
+
+    def __init__(self, waits: Waits, timeout_s: float | None, clock: Callable[[], float]) -> None:
+        self._waits, self._clock, self._asks_once = waits, clock, timeout_s == 0
+        self._until = math.inf if timeout_s is None else clock() + timeout_s
+
+    def within(self, seconds: float) -> float:
+        """Shorten a poll or a pause to the time that the wait has left."""
+        return 0.0 if self._asks_once else max(LEAST_S, min(seconds, self._until - self._clock()))
+
+    def step(self, call: Call[Any], timeout_s: float) -> tuple[Call[Any], float]:
+        """Return the step for a call that ends with this wait at the latest."""
+        if not self._asks_once:
+            timeout_s = max(LEAST_S, min(timeout_s, self._until + GRACE_S - self._clock()))
+        return replace(call, waits=self._waits), timeout_s
+
+    def polling(self, poll: Callable[[], Steps], subject: str, warn: Callable[[str], None] = log_warning) -> Steps:
+        """Repeat ``poll`` until it succeeds, and ``warn`` once of each outage. At the timeout, raise its last error."""
+        is_warned = False
+        self._waits.open.add(self)
+        try:
+            if len(self._waits.open) > CROWD:
+                yield None, 0.0
+            while True:
+                try:
+                    yield from poll()
+                except (Locked, WaitTimeout):
+                    if self._clock() >= self._until:
+                        raise
+                    is_warned = False
+                except DkvError as error:
+                    if self._clock() >= self._until or not is_outage(error):
+                        raise
+                    if not is_warned:
+                        cause = error.__cause__ if isinstance(error.__cause__, DkvError) else error
+                        warn(f"dkv: no node serves {subject}; still waiting. {cause.message}")
+                    is_warned = True
+                    yield None, self.within(PAUSE_S)
+                else:
+                    return
+        finally:
+            self._waits.open.discard(self)
 
 
 class KeyWait:
-    """One wait. Once ``waiting`` has ended, ``answer`` has the awaited state. Raises ``BadArgument``."""
+    """A wait for a key. Once ``waiting`` has ended, ``answer`` has the awaited state. Raises ``BadArgument``."""
 
     def __init__(self, key: str, until: str | None, revision: int | None, timeout: float | None) -> None:
         if until not in ((None, "exists", "gone") if revision is None else (None, "changed")):
@@ -26,26 +115,15 @@ class KeyWait:
         self._condition: dict[str, str | int] = (
             {"until": until or "exists"} if revision is None else {"revision": arguments.revision("revision", revision)}
         )
-        self._timeout_s = math.inf if timeout is None else timeout and arguments.timeout("timeout", timeout)
+        self._timeout_s = arguments.wait_timeout(timeout)
         self.answer: Answer = ABSENT
 
-    def waiting(self, clock: Callable[[], float], answer_s: float) -> Steps:
-        """Wait, also through outages. Each request gets ``answer_s`` on top of the time that it waits."""
-        until, is_warned = clock() + self._timeout_s, False
-        while True:
-            wait_s = min(POLL_S, max(0.0, until - clock()))
-            try:
-                self.answer = yield calls.wait(self._key, self._condition, wait_s), wait_s + answer_s
-            except WaitTimeout:
-                if clock() >= until:
-                    raise
-                is_warned = False
-            except DkvError as error:
-                if clock() >= until or not is_outage(error):
-                    raise
-                if not is_warned:
-                    log_warning(f"dkv: no node serves key {self._key!r}; still waiting. {error.message}")
-                is_warned = True
-                yield None, PAUSE_S
-            else:
-                return
+    def waiting(self, waits: Waits, clock: Callable[[], float], answer_s: float) -> Steps:
+        """Wait, also through outages. Each poll gets ``answer_s`` on top of the time that it waits."""
+        waiting = Waiting(waits, self._timeout_s, clock)
+
+        def poll() -> Steps:
+            wait_s = waiting.within(waits.key_poll_s())
+            self.answer = yield waiting.step(calls.wait(self._key, self._condition, wait_s), wait_s + answer_s)
+
+        return waiting.polling(poll, f"key {self._key!r}")

@@ -18,9 +18,10 @@ from aiohttp.client_proto import ResponseHandler
 
 from dkv.client import lookups
 from dkv.client.dialling import is_refused, url_of
+from dkv.client.pacing import AsyncTurns, NoTurn, check_spare_files
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
-from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.client.watching import ATTEMPT_S, BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import DkvError, WrongCluster
 
 
@@ -78,9 +79,13 @@ class AsyncWatch:
         connected: Callable[[], Awaitable[aiohttp.ClientSession]],
         tls: ssl.SSLContext | None,
         on_data: Callable[[], Awaitable[None]],
+        turns: Callable[[str], Awaitable[AsyncTurns]],
     ) -> None:
-        """``connected`` returns the running loop's HTTP session. ``on_data`` is awaited whenever data has arrived."""
-        self._on_data = on_data
+        """``connected`` returns the running loop's HTTP session, and ``turns`` that loop's turns to dial a node.
+
+        ``on_data`` is awaited whenever data has arrived.
+        """
+        self._on_data, self._turns = on_data, turns
         self._step: asyncio.Task[None] | None = None
         self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
         self._response: aiohttp.ClientResponse | None = None
@@ -165,7 +170,7 @@ class AsyncWatch:
             if isinstance(step, Wait):
                 await self._take_step(asyncio.sleep(step.seconds))
             else:
-                await self._take_step(self._ask(step))
+                await self._take_step(self._ask_in_turn(step))
             if self._is_closed:  # Another task closed it meanwhile.
                 self._drop()
             # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
@@ -174,8 +179,22 @@ class AsyncWatch:
         if self._received and self._received[0][1] is None:
             self._watching.token = self._received.popleft()[0]
 
+    async def _ask_in_turn(self, connect: Connect) -> None:
+        turns = await self._turns(connect.node)
+        began_at = await turns.take(max(connect.timeout_s, ATTEMPT_S))
+        is_moving = self._watching.queued(self._clock())
+        if began_at is None:
+            if not is_moving:
+                self._break(NoTurn())
+            return
+        try:
+            await self._ask(connect)
+        finally:
+            turns.give_back(began_at)
+
     async def _ask(self, connect: Connect) -> None:
         try:
+            check_spare_files()
             async with asyncio.timeout(connect.timeout_s):
                 http = await self._connected()
                 response = await http.get(

@@ -16,8 +16,10 @@ from types import TracebackType
 
 from dkv.client.dialling import dial, is_refused
 from dkv.client.http1 import Target, encoded
+from dkv.client.pacing import Turns, check_spare_files
 from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
 from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
+from dkv.client.waits import GRACE_S
 from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import DkvError, WrongCluster
 from dkv.runtime.certificates import explain
@@ -44,12 +46,13 @@ class Watch:
         tls: ssl.SSLContext | None = None,
         on_data: Callable[[], None] = lambda: None,
         timeout_s: float = math.inf,
+        turns: Callable[[str], Turns] = lambda node: Turns(),
     ) -> None:
         """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived.
 
-        The watch closes itself after ``timeout_s``.
+        The watch closes itself after ``timeout_s``. ``turns`` returns the turns to dial a node.
         """
-        self._on_data, self._heard_at = on_data, 0.0
+        self._on_data, self._heard_at, self._turns = on_data, 0.0, turns
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
         self._pause = threading.Lock()
@@ -61,9 +64,12 @@ class Watch:
         self._response: HTTPResponse | None = None
         self._reader = StreamReader()
         self._received: deque[tuple[str, WatchEvent | None]] = deque()
-        self._ends_at, began_at = math.inf, time.monotonic()
+        began_at = time.monotonic()
+        self._ends_at = began_at + timeout_s + GRACE_S
         try:
             self._connect()
+            if self._response is None:
+                raise self._watching.unserved()
         except BaseException:  # The caller gets no object to close.
             self._drop()
             raise
@@ -166,10 +172,8 @@ class Watch:
     def _ask(self, connect: Connect) -> None:
         self._drop()  # An earlier attempt may have been interrupted.
         try:
-            timeout_s = self._within(connect.timeout_s)
-            sock = dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
-            self._sock = sock
-            sock.settimeout(timeout_s)
+            sock = self._sock = self._dial(connect)
+            sock.settimeout(self._within(connect.timeout_s))
             target = Target(connect.node, self._tls is not None)
             sock.sendall(encoded(target, Request("GET", connect.path, headers=connect.headers)))
             with ExitStack() as unless_streaming:  # The socket stays open as long as its response does.
@@ -195,6 +199,16 @@ class Watch:
             refusal = self._watching.refused(reply, self._clock())
         if refusal is not None:
             raise refusal
+
+    def _dial(self, connect: Connect) -> socket.socket:
+        with ExitStack() as turn:
+            try:
+                turn.enter_context(self._turns(connect.node).taken(self._within(connect.timeout_s)))
+            finally:
+                self._watching.queued(self._clock())
+            check_spare_files()
+            timeout_s = self._within(connect.timeout_s)
+            return dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
 
     def _read(self, response: HTTPResponse) -> None:
         """Read from the stream once.

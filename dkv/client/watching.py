@@ -17,7 +17,8 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 
 from dkv.client import arguments
-from dkv.client.nodes import Nodes, parse_address
+from dkv.client.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes, parse_address
+from dkv.client.probes import Probes
 from dkv.client.protocol import Reply, parse_refusal
 from dkv.client.retry import Retry
 from dkv.client.steps import Failed, Failure, Raise, Wait
@@ -211,6 +212,7 @@ class Watching:
         first_s: float,
         headers: Mapping[str, str] | None = None,
         key: str | None = None,
+        probes: Probes | None = None,
     ) -> None:
         """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request."""
         self._headers = headers or {}
@@ -222,7 +224,9 @@ class Watching:
         if token is not None and not token:
             raise BadArgument("The token is empty; leave it out to watch from now on. Nothing was sent.")
         self._nodes, self._retry, self._rng = nodes, retry, rng
+        self._probes = probes or Probes(nodes)
         self._deadline = now + first_s
+        self._asked_at, self._opened_before = now, nodes.watches_opened
         self._sent_to: str | None = None
         self._opened_at: float | None = None
         self._hops = self._pauses = 0
@@ -256,14 +260,28 @@ class Watching:
             pause_s = max(self._retry.pause_s(self._pauses, self._rng), self._retry_after_s)
             self._pauses, self._retry_after_s = self._pauses + 1, 0.0
             return Wait(min(pause_s, max(self._deadline - now, 0.0)))
-        node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False), None
-        self._asked = node
+        node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False, slot=LONG_REQUESTS), None
+        self._asked, self._asked_at, self._opened_before = node, now, self._nodes.watches_opened
         asked = {"prefix": self._prefix, "key": self._key, "from": self.token}
         query = urlencode({name: text for name, text in asked.items() if text})
         left_s = max(self._deadline - now, LEAST_S)
         timeout_s = min(left_s / 2 if len(self._nodes) > 1 else left_s, ATTEMPT_S)
         headers = {"X-DKV-Timeout": f"{timeout_s:.3f}", **self._headers, **self._nodes.cluster_header()}
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
+
+    def unserved(self) -> DkvError:
+        """Return the error of a watch whose own timeout was over before a node accepted it."""
+        return self._error or Unreachable("No node has accepted this watch within its timeout.")
+
+    def queued(self, now: float) -> bool:
+        """Record a wait for a turn to dial. Returns whether other watches have opened meanwhile.
+
+        The queue is moving then, so the time does not count, and a watch that got no turn may wait again.
+        """
+        is_moving = self._nodes.watches_opened != self._opened_before
+        if is_moving:
+            self._deadline += now - self._asked_at
+        return is_moving
 
     def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
         """Record that the node has accepted the watch. Raises ``WrongCluster``.
@@ -277,14 +295,16 @@ class Watching:
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
-        self._nodes.answered(self._asked, at_leader=False)
+        self._nodes.answered(self._asked, at_leader=False, slot=LONG_REQUESTS)
+        self._nodes.watches_opened += 1
         self._error, self._opened_at, self._hops = None, now, 0
 
     def broke(self, reason: str, now: float, *, is_refused: bool = False) -> None:
         """Record that no answer came, or that the stream ended. ``is_refused``: nothing listens at the address."""
         if is_refused:
             self._note(Failed(Failure.NOT_SENT, reason, is_refused=True))
-        self._nodes.exclude(self._asked, now)
+        self._nodes.exclude(self._asked, now, EXCLUSION_S, LONG_REQUESTS)
+        self._probes.miss(self._asked, now)
         self._clusters_seen.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
         opened_at, self._opened_at, self._must_wait = self._opened_at, None, True
@@ -312,7 +332,7 @@ class Watching:
             if error.code == "COMPACTED":
                 error.details.setdefault("oldest", None)
             return error
-        self._nodes.exclude(self._asked, now)
+        self._nodes.exclude(self._asked, now, EXCLUSION_S, LONG_REQUESTS)
         self._retry_after_s = min(error.retry_after_s or 0.0, 1.0) if len(self._nodes) == 1 else 0.0
         self._fail(error, now)
         self._must_wait = True

@@ -15,7 +15,7 @@ from typing import Any
 from dkv.client.calls import Call
 from dkv.client.core import Operation
 from dkv.client.nodes import Nodes
-from dkv.client.probes import Probes
+from dkv.client.probes import Probe, Probes
 from dkv.client.protocol import ERRORS, Reply
 from dkv.client.retry import Retry
 from dkv.client.steps import Done, Failed, Failure, Raise, Send, Step
@@ -82,8 +82,7 @@ class Run:
     def _take(self, trace: Trace, step: Step[Any]) -> None:
         trace.steps += 1
         assert trace.steps < 20_000, "a call spins"
-        for probe in self.probes.take():
-            self._send(probe.send, None, lambda outcome, probe=probe: probe.report(outcome, self.now))
+        self._send_probes()
         if isinstance(step, Done | Raise):
             trace.end, trace.took_s = step, self.now - trace.began_at
             trace.operation.close()
@@ -93,6 +92,14 @@ class Run:
             trace.open.append(step)
         wake_s = step.wake_s if isinstance(step, Send) else min(step.seconds, step.wake_s)
         self.after(wake_s + 1e-9, partial(self._wake, trace, trace.steps))
+
+    def _send_probes(self) -> None:
+        for probe in self.probes.take():
+            self._send(probe.send, None, partial(self._report, probe))
+
+    def _report(self, probe: Probe, outcome: Reply | Failed) -> None:
+        probe.report(outcome, self.now)
+        self._send_probes()
 
     def _send(self, send: Send, trace: Trace | None, report: Callable[[Reply | Failed], None]) -> None:
         pending = [report]

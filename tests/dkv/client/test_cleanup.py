@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, Client, cleanup
 
 from .conftest import Answer
 
@@ -165,3 +165,19 @@ async def test_a_watch_that_ends_while_it_connects_hangs_up(ended_by: str) -> No
             assert await reader.read() == b""
         finally:
             writer.close()
+
+
+def test_a_backlog_takes_few_threads_and_drops_what_is_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
+    backlog, resume, threads = cleanup.Backlog(), threading.Event(), []
+
+    def work() -> None:
+        threads.append(threading.current_thread())
+        resume.wait(60)
+
+    for kept_s in [600] * 100 + [0] * 100:
+        monkeypatch.setattr(cleanup, "BACKLOG_S_MAX", kept_s)
+        backlog.add(work)
+    resume.set()
+    finish_cleanups()
+    assert len(threads) == 100
+    assert len(set(threads)) <= cleanup.BACKLOG_THREADS_MAX

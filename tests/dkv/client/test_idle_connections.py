@@ -23,6 +23,8 @@ def test_a_burst_keeps_its_connections_and_a_former_leader_makes_room(returned, 
     for number, connections in enumerate(nodes):
         for connection in connections:
             pool._busy.add(connection)
-            pool._release(SimpleNamespace(connection=connection, sending=None, send=SimpleNamespace(node=number)))
+            pool._release(
+                SimpleNamespace(connection=connection, sending=None, send=SimpleNamespace(node=number, is_long=False))
+            )
     still_open = [sum(each.is_open for each in connections) for connections in nodes]
     assert still_open == kept

@@ -14,6 +14,7 @@ import pytest
 from dkv.client import AsyncClient, BadArgument, Client, Locked, LockLost, Unreachable, locks
 from dkv.client.calls import Call
 from dkv.client.locks import GrantReply, Tenure, Terms
+from dkv.client.waits import GRACE_S
 from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
 
 from .conftest import Answer
@@ -136,7 +137,7 @@ def test_with_a_limit_an_outage_is_waited_out_until_then(clock: Clock) -> None:
     with pytest.raises(Unreachable):
         locks.drive(Tenure(terms(12), warn=len).taking(), cluster, lambda seconds: None)
     assert cluster.asked == ["PUT 10", "PUT 8", "PUT 4", "DELETE 0"]
-    assert cluster.patience[:3] == [left_s + locks.ANSWER_TIMEOUT_S for left_s in (12, 8, 4)]
+    assert cluster.patience[:3] == pytest.approx([left_s + GRACE_S for left_s in (12, 8, 4)])
 
 
 def test_a_lock_whose_first_renewal_fails_is_not_entered(clock: Clock) -> None:

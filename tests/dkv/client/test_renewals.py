@@ -8,15 +8,17 @@ import time
 
 import pytest
 
-from dkv.client import calls
-from dkv.client.locks import AsyncLock, GrantReply, Terms
+from dkv.client import AsyncClient, Client, calls
 from dkv.client.protocol import Answer
 from dkv.client.renewals import BATCH_COMMANDS_MAX, WORKERS_MAX, Renewals, Runner, renew_together
-from dkv.errors import Forbidden
+from dkv.errors import Forbidden, Unreachable
+from tests.dkv.client import conftest
 from tests.system.processes import PATIENCE_S, eventually
 
 
 class Lease:
+    ttl_s = math.inf
+
     def __init__(self, name, *, is_lock=False, end=math.inf, on_lost=None):
         self.name, self.key, self.renewals = name, None if is_lock else name, 0
         self.ends_at, self.report_loss = lambda: end, on_lost
@@ -92,23 +94,71 @@ def test_keys_share_batches_and_a_forbidden_one_fails_alone():
     assert max(cluster.sizes) <= BATCH_COMMANDS_MAX
 
 
+def test_late_renewals_share_batches_and_end_with_the_stall(cluster):
+    other_way, leases = Cluster(), [Lease(f"s{number}") for number in range(100)]
+    other_way.resume.set()
+    for lease in leases:
+        lease.ttl_s, lease.late_run = 1.0, other_way.run
+        cluster.keep(lease)
+    eventually(lambda: min(lease.renewals for lease in leases) >= 2, True)
+    assert (len(cluster.stalled), max(other_way.sizes) > 1) == (1, True)
+    cluster.resume.set()
+    eventually(lambda: len(cluster.renewals._late_at), 0)
+
+
+KEPT = conftest.Answer(body={"token": 7, "ttl": 600.0, "waited": 0.0, "val": "v", "revision": 7})
+BLOCKS = {
+    "lock": lambda client: client.lock("a", ttl=600, timeout=0),
+    "ephemeral key": lambda client: client.ephemeral("a", "v", ttl=600),
+}
+
+
+@pytest.fixture
+def pass_time(monkeypatch):
+    """Sets the clock of renewals, which stands still otherwise."""
+    monkeypatch.setattr("dkv.client.renewals.CLOCK_POLL_S", 0.01)
+    times = [0.0]
+    monkeypatch.setattr("dkv.client.locks.now", lambda: times[-1])
+    return times.append
+
+
+@pytest.mark.parametrize("block", BLOCKS)
+def test_a_renewal_that_hangs_is_sent_again_at_half_of_the_time(node, block, pass_time, monkeypatch):
+    node.script, hangs, resume = [KEPT], threading.Event(), threading.Event()
+    ask = Client._ask
+
+    def hang_once(client, call, timeout_s):
+        if node.seen and not hangs.is_set():
+            hangs.set()
+            resume.wait(PATIENCE_S)
+            raise Unreachable("No connection.")
+        return ask(client, call, timeout_s)
+
+    monkeypatch.setattr(Client, "_ask", hang_once)
+    with Client(node.address) as client, BLOCKS[block](client):
+        pass_time(200.0)
+        assert hangs.wait(PATIENCE_S)
+        pass_time(300.0)
+        node.wait_for_requests(2)
+    resume.set()
+    assert "token=7" in node.seen[1].path or node.seen[1].command["cmd"] == "renew"
+
+
 @pytest.mark.asyncio
-async def test_the_event_loop_keeps_a_lock_whose_thread_gets_no_connection(monkeypatch):
-    now, asked, connected = [0.0], asyncio.Queue(), threading.Event()
-    monkeypatch.setattr("dkv.client.locks.now", lambda: now[0])
+@pytest.mark.parametrize("block", BLOCKS)
+async def test_the_event_loop_renews_while_the_thread_gets_no_connection(node, block, pass_time, monkeypatch):
+    node.script, has_failed = [KEPT], threading.Event()
 
-    async def run(call, timeout_s):
-        asked.put_nowait(call)
-        return GrantReply(1, 1.0, 0.0)
+    def fail(client, call, timeout_s):
+        has_failed.set()
+        raise Unreachable("No connection.")
 
-    def run_in_thread(call, timeout_s):
-        connected.wait(PATIENCE_S)
-        return GrantReply(1, 1.0, 0.0)
-
-    async with AsyncLock(Terms.of("a", 1.0, None, None), run, lambda: (run_in_thread, int), None) as lock:
-        asked.get_nowait()
-        for _ in range(3):
-            now[0] += 0.6
-            await asyncio.wait_for(asked.get(), PATIENCE_S)
-            lock.check()
-    connected.set()
+    monkeypatch.setattr(Client, "_ask", fail)
+    async with AsyncClient(node.address) as client, BLOCKS[block](client) as held:
+        pass_time(200.0)
+        assert await asyncio.to_thread(has_failed.wait, PATIENCE_S)
+        for now in (300.0, 700.0, 1100.0):
+            pass_time(now)
+            await asyncio.to_thread(eventually, lambda: [*client._renewals._late_at.values()], [now + 100])
+            held.check()
+        assert len(node.seen) == 4

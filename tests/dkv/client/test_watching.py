@@ -254,7 +254,8 @@ def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool, poll_s:
 def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_path, monkeypatch, reply: bytes) -> None:
     pki, client_ended, sockets = Pki(tmp_path), threading.Event(), []
     monkeypatch.setattr(
-        "dkv.client.aio._LoopResources._make_socket", lambda *_: sockets.append(socket.socket()) or sockets[-1]
+        "dkv.client.loop_resources.LoopResources._make_socket",
+        lambda *_: sockets.append(socket.socket()) or sockets[-1],
     )
     monkeypatch.setattr("dkv.client.watch_aio.CONNECT_TIMEOUT_S", 60)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

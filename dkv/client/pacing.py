@@ -1,0 +1,96 @@
+"""Limits how fast a client opens connections for its *long requests*: waits and watches.
+
+Each has a connection to itself. Thousands that dialled at once would overflow the node's queue of new connections, time
+out, and all dial again. So a long request needs one of a few *turns* to dial a node. A turn lasts as long as the
+dialling, so a slow node is dialled less often. Other calls need no turn, since ``admission`` limits their number.
+"""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import resource
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+TURNS: Final = 32
+TURN_S_MIN: Final = 0.032
+"""The turns for each node, and the least time between two uses of one. That makes 1,000 connections a second at most,
+which a node's queue holds even if the node stalls for that second.
+"""
+
+TURN_WAIT_SHARE: Final = 0.75
+"""The part of its timeout for which a request waits for a turn. The remainder is for connecting and the answer."""
+
+SPARE_FILES_SHARE: Final = 0.125
+SPARE_FILES_MAX: Final = 256
+"""The part of the process's limit of open files that long requests leave for other calls and renewals."""
+
+
+class NoTurn(OSError):
+    """A long request got no turn in time. The node is not at fault."""
+
+    def __init__(self) -> None:
+        super().__init__("too many of its waits and watches are connecting")
+
+
+def check_spare_files() -> None:
+    """Raise ``OSError`` if only the spare files are left. A new descriptor shows that, as it is the lowest free one."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    with socket.socket() as lowest:
+        if limit > 0 and lowest.fileno() >= limit - min(limit * SPARE_FILES_SHARE, SPARE_FILES_MAX):
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+
+class Turns:
+    """One node's turns, for threads. Each turn is a plain lock, because a semaphore can deadlock a signal handler."""
+
+    def __init__(self) -> None:
+        self._locks = [threading.Lock() for _ in range(TURNS)]
+        self._free_at = [0.0] * TURNS
+        self._requests = itertools.count()
+
+    @contextmanager
+    def taken(self, timeout_s: float) -> Iterator[None]:
+        """Have a turn during the block, for a request with this timeout. Raises ``NoTurn``."""
+        turn = next(self._requests) % TURNS
+        if not self._locks[turn].acquire(timeout=min(timeout_s * TURN_WAIT_SHARE, threading.TIMEOUT_MAX)):
+            raise NoTurn
+        try:
+            time.sleep(min(max(self._free_at[turn] - time.monotonic(), 0.0), TURN_S_MIN))
+            self._free_at[turn] = time.monotonic() + TURN_S_MIN
+            yield
+        finally:
+            self._locks[turn].release()
+
+
+class AsyncTurns:
+    """One node's turns, for the tasks of one event loop."""
+
+    def __init__(self, loop: AbstractEventLoop) -> None:
+        import asyncio  # Imported here to keep the blocking client's import fast.
+
+        self._free, self._loop = asyncio.Semaphore(TURNS), loop
+
+    async def take(self, timeout_s: float) -> float | None:
+        """Wait for a turn, for a request with this timeout. Returns when the turn began, or None if none came."""
+        import asyncio
+
+        try:
+            async with asyncio.timeout(timeout_s * TURN_WAIT_SHARE):
+                await self._free.acquire()
+        except TimeoutError:
+            return None
+        return self._loop.time()
+
+    def give_back(self, began_at: float, *, has_dialled: bool = True) -> None:
+        if not self._loop.is_closed():
+            self._loop.call_at(began_at + (TURN_S_MIN if has_dialled else 0.0), self._free.release)

@@ -1,0 +1,99 @@
+"""A client keeps up with the members of its cluster while it can reach any of them."""
+
+from functools import partial
+
+import pytest
+
+from dkv.client import calls
+from dkv.client.probes import MEMBERS_INTERVAL_S
+from dkv.client.steps import Done, Failed, Failure
+from tests.dkv.client.model import NODES, A, B, C, Run, refusal, reply
+
+SET = calls.put("k", "v", cas=None, ttl_s=None, id="one")
+REFUSED = Failed(Failure.NOT_SENT, "refused", is_refused=True)
+
+
+def listing(*members):
+    return {"members": [{"rest": member, "voter": True} for member in members]}
+
+
+class Changing:
+    """A cluster whose oldest member leads. Any other address answers with ``gone``, or is silent if that is None."""
+
+    def __init__(self, seed, gone):
+        self.run, self.members, self.term, self.gone = Run(self.serve, seed), [*NODES], 1, gone
+        self.run.nodes.cluster = "own"
+
+    def replace_oldest(self):
+        self.term += 1
+        self.members = [*self.members[1:], f"127.0.0.1:{5000 + self.term}"]
+
+    def serve(self, send, trace, deliver):
+        leader = self.members[0]
+        if send.request.path == "/nodes":
+            answer = listing(*self.members), 200
+        elif trace is None or send.node == leader:
+            answer = {"rest": leader, "val": "v", "revision": 7}, 200
+        else:
+            answer = refusal("NOT_LEADER", leader)
+        outcome = of_cluster("own", *answer, term=self.term, leader=leader) if send.node in self.members else self.gone
+        if outcome is not None:
+            self.run.after(0.002, partial(deliver, outcome))
+
+    def probed(self):
+        return [send.node for send in self.run.sent if send.request.path == "/nodes"]
+
+
+def of_cluster(name, *answer, **more):
+    made = reply(*answer, **more)
+    made.headers["x-dkv-cluster"] = name
+    return made
+
+
+@pytest.mark.parametrize(("gone", "every_s"), [(REFUSED, 1), (REFUSED, 6), (None, 6)])
+@pytest.mark.parametrize("seed", range(3))
+def test_all_members_are_replaced_one_by_one(seed, gone, every_s):
+    cluster = Changing(seed, gone)
+    for number in range(1, 13):
+        cluster.run.after(number * every_s + 0.1, cluster.replace_oldest)
+    for number in range(28 * every_s):
+        cluster.run.after(number / 2, partial(cluster.run.call, SET))
+    cluster.run.finish()
+    assert all(isinstance(trace.end, Done) for trace in cluster.run.traces)
+    assert set(cluster.run.nodes.known) >= set(cluster.members[:2])
+
+
+GONE = {
+    "refuses": REFUSED,
+    "is silent": None,
+    "is a stranger": of_cluster("other", listing(A, "127.0.0.1:9"), term=99),
+    "was removed": of_cluster("own", listing(A, B), leader=None),
+}
+
+
+@pytest.mark.parametrize("gone", GONE)
+@pytest.mark.parametrize("order", range(3))
+def test_addresses_are_asked_until_a_member_answers(gone, order):
+    cluster = Changing(1, GONE[gone])
+    run = cluster.run
+    run.call(SET)
+    run.finish()
+    for _ in range(3):
+        cluster.replace_oldest()
+    run.nodes.admit(cluster.members[0])
+    run.nodes.leader, run.probes._turn = cluster.members[0], order
+    run.after(MEMBERS_INTERVAL_S, partial(run.call, SET))
+    run.finish()
+    assert set(run.nodes.known) == {A, B, C, *cluster.members}
+    assert len(cluster.probed()) == len(set(cluster.probed()))
+
+
+def test_an_outage_causes_few_probes():
+    cluster = Changing(1, REFUSED)
+    cluster.run.call(SET)
+    cluster.run.finish()
+    cluster.members = ["127.0.0.1:9"]
+    for _ in range(100):
+        cluster.run.call(SET)
+    cluster.run.finish()
+    assert 0 < len(cluster.probed()) <= len(NODES) ** 2

@@ -1,0 +1,241 @@
+"""How waits end, how fast they dial, and that they leave the client's other calls alone."""
+
+import asyncio
+import math
+import resource
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from functools import partial
+
+import pytest
+
+from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, calls, locks, pacing, pool_aio, pool_sync, waits
+from dkv.client.open_waits import Waits
+from dkv.client.protocol import Request
+from dkv.client.retry import Retry
+from dkv.client.steps import Done, Failed, Failure, Raise, Send, Wait
+from dkv.client.waits import KeyWait
+from dkv.client.watching import Watching
+from dkv.errors import DkvError, Locked, WaitTimeout
+from tests.dkv.client.conftest import Answer
+from tests.dkv.client.model import NODES, A, Run, refusal, reply
+from tests.dkv.client.test_cleanup import finish_cleanups
+from tests.system.processes import PATIENCE_S, eventually
+
+SERVED = {"val": "v", "revision": 7, "token": 7, "ttl": 10, "waited": 0}
+KINDS = {
+    "key": lambda timeout, clock: KeyWait("k", None, None, timeout).waiting(Waits(), clock, 5.0),
+    "lock": lambda timeout, clock: locks.Tenure(locks.Terms.of("l", 10, timeout, "me"), clock).taking(),
+}
+TROUBLES = {
+    "down": (0.001, Failed(Failure.NOT_SENT, "refused", is_refused=True)),
+    "frozen": (math.inf, None),
+    "hanging up": (0.7, Failed(Failure.LOST, "reset")),
+    "leaderless": (0.3, reply(*refusal("NO_LEADER", retry_after_s=1.0), leader=None)),
+    "full": (0.001, reply(*refusal("BUSY", retry_after_s=1.0))),
+    "behind a proxy": (0.001, reply("Bad Gateway", 502)),
+}
+
+
+def wait_out(kind, timeout, answer, addresses=NODES, seed=0):
+    """Wait in virtual time → the error, and the time before any release. ``answer(send)`` gives a delay and outcome."""
+
+    def serve(send, trace, deliver):
+        delay_s, outcome = answer(send)
+        run.after(delay_s, partial(deliver, outcome))
+
+    def ask(call, timeout_s):
+        if call.request.method == "DELETE":
+            return False
+        run.call(call, timeout_s)
+        run.finish()
+        trace = run.traces[-1]
+        run.now = trace.began_at + trace.took_s
+        if isinstance(trace.end, Raise):
+            raise trace.end.error
+        return trace.end.value
+
+    def sleep(seconds):
+        run.now += seconds
+
+    run = Run(serve, seed, addresses)
+    try:
+        locks.drive(KINDS[kind](timeout, lambda: run.now), ask, sleep)
+    except DkvError as error:
+        return error, run.now
+    return None, run.now
+
+
+@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_wait_ends_within_a_second_of_its_timeout_whatever_the_nodes_do(kind, trouble):
+    for addresses in (NODES, (A,)):
+        for timeout in (0.01, 1, 5.1, 45):
+            error, took_s = wait_out(kind, timeout, lambda send: TROUBLES[trouble], addresses)
+            assert waits.is_outage(error)
+            assert timeout <= took_s < timeout + 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_timeout_of_zero_has_one_full_attempt(kind):
+    assert wait_out(kind, 0, lambda send: (2.0, reply(SERVED))) == (None, 2.0)
+
+
+@pytest.mark.parametrize(("kind", "expected"), [("key", WaitTimeout), ("lock", Locked)])
+def test_a_slow_node_has_the_whole_grace_for_its_last_answer(kind, expected):
+    error, _ = wait_out(kind, 1, lambda send: (1.7, reply(*refusal(expected.code))))
+    assert isinstance(error, expected)
+
+
+@pytest.mark.parametrize("frozen", NODES)
+@pytest.mark.parametrize("timeout", [0.1, 3, None])
+def test_one_frozen_node_does_not_hide_a_key(frozen, timeout):
+    assert wait_out("key", timeout, lambda send: (math.inf if send.node == frozen else 0.01, reply(SERVED)))[0] is None
+
+
+@pytest.mark.parametrize(("left_s", "told"), [(7.0, "7.5"), (4.0, "2.400"), (0.0, "0.010")])
+def test_a_delayed_poll_tells_its_node_to_answer_in_time(left_s, told):
+    send = Send(A, Request("GET", "/", headers={"X-DKV-Timeout": "7.5"}), 7.5, wait_s=5.0)
+    assert send.request_within(left_s).headers == {"X-DKV-Timeout": told}
+
+
+@pytest.mark.parametrize("timeout", [timedelta(0), timedelta(1), "", -1, math.nan])
+def test_a_timeout_is_a_number(connect, node, timeout):
+    with pytest.raises(BadArgument, match="number of seconds"):
+        connect(node.address)("wait", "k", timeout=timeout)
+
+
+def test_a_watch_that_no_node_accepts_fails_at_its_own_timeout(node, dead_address):
+    node.script = [Answer(silent=True)]
+    with Client([node.address, dead_address], timeout=10**6) as client, pytest.raises(DkvError, match="watch"):
+        client.watch(timeout=0.01)
+
+
+# Closing
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("answer", [Answer(silent=True), Answer(cut_to=0)], ids=["frozen", "down"])
+@pytest.mark.parametrize("flavour", [Client, AsyncClient])
+@pytest.mark.asyncio
+async def test_closing_ends_a_wait_that_no_node_serves(node, flavour, answer, kind, monkeypatch):
+    monkeypatch.setattr(locks, "POLL_S", 3600.0)
+    monkeypatch.setattr(locks, "RELEASE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(Waits, "key_poll_s", lambda waits: 3600.0)
+    node.script, client = [answer], flavour(node.address)
+    call = asyncio.to_thread if flavour is Client else lambda method: method()
+    enter = getattr(client.lock("l"), "__enter__" if flavour is Client else "__aenter__")
+    wait = asyncio.create_task(call(partial(client.wait, "k") if kind == "key" else enter))
+    await asyncio.to_thread(node.wait_for_requests, 1)
+    await call(client.close)
+    with pytest.raises(ClientClosed):
+        await asyncio.wait_for(wait, PATIENCE_S)
+    await asyncio.to_thread(finish_cleanups)
+    node.script = [Answer(body=SERVED)]
+    assert (await call(partial(client.wait, "k"))).value == "v"
+    await call(client.close)
+
+
+@pytest.mark.asyncio
+async def test_closing_in_another_loop_ends_no_wait(node):
+    node.script = [Answer(409, refusal("WAIT_TIMEOUT")[0])]
+    async with AsyncClient(node.address) as client:
+        wait = asyncio.create_task(client.wait("k"))
+        await asyncio.to_thread(node.wait_for_requests, 1)
+        await asyncio.to_thread(asyncio.run, client.close())
+        node.script = [Answer(body=SERVED)]
+        assert (await wait).value == "v"
+
+
+# Many waits
+
+
+@pytest.mark.parametrize(("count", "poll_s", "sleep_s"), [(1, 5, 0.1), (1000, 5, 0.5), (2000, 10, 1), (10_000, 30, 2)])
+def test_many_waits_ask_and_wake_less_often(count, poll_s, sleep_s):
+    many = Waits()
+    many.open.update(range(count))
+    assert (many.key_poll_s(), many.sleep_s(0.1), many.sleep_s(0.1, left_s=0.2)) == (poll_s, sleep_s, 0.1)
+
+
+@pytest.mark.parametrize("trouble", ["full", "hanging up"])
+@pytest.mark.parametrize("poll", [calls.wait("k", {}, 5), locks.ask("l", "me", 10, 5, "", "id")], ids=KINDS)
+def test_a_leader_that_fails_waits_still_gets_the_sets(poll, trouble):
+    def serve(send, trace, deliver):
+        delay_s, outcome = 0.001, reply(SERVED) if send.node == A else reply(*refusal("NOT_LEADER", A))
+        if send.is_long:
+            delay_s, outcome = TROUBLES[trouble] if send.node == A else (math.inf, None)
+        run.after(delay_s, partial(deliver, outcome))
+
+    run = Run(serve)
+    for number in range(50):
+        run.after(number / 10, partial(run.call, poll, 10))
+        run.after(number / 10, partial(run.call, calls.put("k", "v", cas=None, ttl_s=None, id="one")))
+    run.finish()
+    assert all(isinstance(each.end, Done) and each.took_s < 0.01 for each in run.traces if each.call is not poll)
+
+
+def test_a_refused_watch_excludes_no_node_and_its_time_in_a_moving_queue_is_free():
+    run = Run(None)
+    first, second = (Watching("", None, run.nodes, Retry(), run.rng, now=0, first_s=5) for _ in range(2))
+    first.next_step(0)
+    node = second.next_step(0).node
+    first.opened(1)
+    second.queued(6)
+    second.refused(TROUBLES["full"][1], 6)
+    assert not run.nodes.is_excluded(node, 6)
+    assert isinstance(second.next_step(6), Wait)
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("flavour", [Client, AsyncClient])
+@pytest.mark.asyncio
+async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node, flavour, monkeypatch):
+    monkeypatch.setattr(pacing, "TURNS", 3)
+    monkeypatch.setattr("dkv.client.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
+    dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, pool_aio.start_connection
+
+    def stall():
+        dials.append(time.monotonic())
+        accepts.wait(PATIENCE_S)
+
+    async def start_slowly(*arguments, **options):
+        await in_thread(stall)
+        return await start_connection(*arguments, **options)
+
+    with ThreadPoolExecutor(20) as threads:
+        client, in_thread = (
+            flavour(node.address, PATIENCE_S),
+            partial(asyncio.get_running_loop().run_in_executor, threads),
+        )
+        call = in_thread if flavour is Client else lambda method, *arguments: method(*arguments)
+        await call(client.get, "k")
+        monkeypatch.setattr(pool_sync, "dial", lambda *arguments: stall() or dial(*arguments))
+        monkeypatch.setattr(pool_aio, "start_connection", start_slowly)
+        rows = asyncio.gather(*(call(client.wait, "k") for _ in range(12)))
+        await in_thread(eventually, lambda: len(dials), 3)
+        assert await call(client.get, "k") == "v"
+        assert len(dials) == 3
+        accepts.set()
+        assert {row.value for row in await rows} == {"v"}
+        await call(client.close)
+
+
+@pytest.mark.asyncio
+async def test_quick_connects_keep_to_the_pace():
+    blocking, turns, began = pacing.Turns(), pacing.AsyncTurns(asyncio.get_running_loop()), time.monotonic()
+    for _ in range(3 * pacing.TURNS):
+        with blocking.taken(PATIENCE_S):
+            halfway = time.monotonic()
+    for _ in range(3 * pacing.TURNS):
+        turns.give_back(await turns.take(PATIENCE_S))
+    assert min(halfway - began, time.monotonic() - halfway) > 1.9 * pacing.TURN_S_MIN
+
+
+def test_waits_leave_the_last_files_to_other_calls(connect, node, monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (3, 3))
+    client = connect(node.address, retry=Retry(max_attempts=1))
+    with pytest.raises(DkvError, match="ulimit"):
+        client("wait", "k", timeout=0.01)
+    assert (client("get", "k"), len(node.seen)) == ("v", 1)
