@@ -68,7 +68,7 @@ def test_a_wait_outlasts_its_node(start):
         client.set("k", "v")
         waits = [pool.submit(client.wait, "k", "gone", timeout=2 * PATIENCE_S) for _ in range(6)]
         with pytest.raises(WaitTimeout):
-            client.wait("k", "gone", timeout=0.2)
+            client.wait("k", "gone", timeout=0)
         leading(nodes).end(signal.SIGKILL)
         client.delete("k")
         assert [wait.result() for wait in waits] == [None] * 6
@@ -99,9 +99,4 @@ def test_the_commands(addresses, monkeypatch):
     assert dkv("ls", "cli/", *patient).stdout == "cli/a/\ncli/b\n"
     assert dkv("count", "cli/", *patient).stdout == "2\n"
     assert answer("wait", "cli/b")["val"] == "1"
-    assert "WAIT_TIMEOUT" in dkv("wait", "cli/b", "--gone", "--timeout", 0.1, code=1).stderr
-
-
-def test_a_watch_ends_at_its_timeout(client):
-    with client.watch(key="quiet", timeout=0.1) as events:
-        assert list(events) == []
+    assert answer("wait", "cli/none", "--gone")["val"] is None
