@@ -38,6 +38,20 @@ CALLERS = (
         workload="lock",
     ),
     Mutant(
+        "former-attempt-counts-as-wait",
+        "A follower that comes to lead takes a request's time at the former leader for a wait in the lock's queue: a "
+        "holder that asks again and gives up loses its lock.",
+        (
+            edit(
+                LockRoutes,
+                "_ask_or_renew",
+                ("overlap, until)", "overlap, until) or bool(wait_s and submitted_at - exchange.started > 0.02)"),
+            ),
+        ),
+        faults="rough,pause",
+        workload="lock",
+    ),
+    Mutant(
         "resent-batch-reads-anew",
         "The gets of a batch that is sent again are carried out again, and find the batch's own writes.",
         (edit(KeyValueRoutes, "_allowed", ("batch_reads.identified(plan.commands)", "plan.commands")),),

@@ -2,7 +2,8 @@
 
 An answer promises the lock until the time of sending plus its ``ttl`` and ``waited``, or until its holder sends the
 release. The promise begins with the grant, whose time no client sees. But fencing tokens tell the order of the grants.
-So it is also an overlap if an answer still promises time after a later grant was answered.
+So it is also an overlap if an answer still promises time after a later grant was answered. And a holder that gets
+a new token within its promised time had lost the lock, even if nobody else took it.
 
 Fencing tokens alone do not show this fault: they stay in order when a lock passes on too early.
 """
@@ -57,7 +58,7 @@ class Leases:
         self._count += 1
         holders, newest = self._open.setdefault(lease.lock, {}), self._newest.get(lease.lock, lease)
         for other in holders.values():
-            if other.holder != lease.holder and other.until_s > now_s:
+            if (other.holder != lease.holder or other.token < lease.token) and other.until_s > now_s:
                 self._note(lease, other, f"was promised it for {other.until_s - lease.answered_s:.3f} s more")
         if newest.token <= lease.token:
             self._newest[lease.lock] = lease
@@ -80,9 +81,10 @@ class Leases:
         return Check(name=NAME, validity=Validity.VALID, detail=detail)
 
     def _note(self, lease: Lease, other: Lease, what: str) -> None:
+        who = "the same holder" if other.holder == lease.holder else "another holder"
         sentence = (
             f"{lease.node or 'a node'} promised lock {lease.lock!r} to token {lease.token} for the next "
-            f"{lease.until_s - lease.answered_s:.3f} s, although another holder, with token {other.token}, {what}"
+            f"{lease.until_s - lease.answered_s:.3f} s, although {who}, with token {other.token}, {what}"
         )
         time_s, span_s = self.clock(), lease.answered_s - min(lease.sent_s, other.sent_s)
         self._overlaps.append(Overlap(time_s - span_s, time_s, sentence))

@@ -28,6 +28,9 @@ GRANT_TIMEOUT_S = 5.0
 OUTLASTING_SHARE = 0.01
 """The share of holders that pause until their lock has expired. Each holds up all others for that time."""
 RENEWING_SHARE = 0.3
+ASKING_AGAIN_SHARE = 0.2
+PATIENCE_S = 0.5
+"""The longest that a holder waits when it keeps asking. An election takes longer, so some give up at each stage."""
 
 
 class RoughClient(DkvClient):
@@ -121,6 +124,20 @@ class RoughLockClient(LockClient, RoughClient):
             async with asyncio.timeout(GRANT_TIMEOUT_S):
                 await self._caller.repeat(request, duration_s, lambda result: self._record(name, holder, result))
 
+    async def keep_asking(self, name: str, duration_s: float) -> None:
+        """Take a lock for ``duration_s``, and meanwhile ask for it again and again, at any node."""
+        holder, end_s = locks.random_id(), locks.now() + duration_s
+        await self._ask_as_waiter(name, holder, duration_s, GRANT_TIMEOUT_S)
+        while locks.now() < end_s:
+            await asyncio.sleep(self.rng.uniform(0, PATIENCE_S))
+            await self._ask_as_waiter(name, holder, duration_s, self.rng.uniform(0, PATIENCE_S))
+
+    async def _ask_as_waiter(self, name: str, holder: str, ttl_s: float, patience_s: float) -> None:
+        """Ask with ``wait``, and give up after ``patience_s``. That must not cost a holder its lock."""
+        request = Request("PUT", f"/v1/locks/{quote(name)}?id={holder}&ttl={ttl_s:.3f}&wait={GRANT_TIMEOUT_S}")
+        if result := await self._caller.ask_once(request, patience_s):
+            self._record(name, holder, result)
+
     @asynccontextmanager
     async def _holding(self, name: str) -> AsyncIterator[Callable[[], None]]:
         holder = locks.random_id()
@@ -134,6 +151,8 @@ class RoughLockClient(LockClient, RoughClient):
             lease = await self._lease(name, holder, f"{path}&wait={self._timeout_s}")
             if self.rng.random() < RENEWING_SHARE:
                 lease = await self._lease(name, holder, f"{path}&token={lease.token}")
+            if self.rng.random() < ASKING_AGAIN_SHARE:
+                await self._ask_as_waiter(name, holder, TTL_S, self.rng.uniform(0, MOMENT_S))
             await asyncio.sleep(1.2 * TTL_S if self.rng.random() < OUTLASTING_SHARE else self.rng.uniform(0, MOMENT_S))
             yield check
         finally:

@@ -98,6 +98,14 @@ class RoughCaller:
                 break
         raise Unknown(code, node) if is_in_doubt else NotApplied(code, node)
 
+    async def ask_once(self, request: Request, patience_s: float) -> Result | None:
+        """Have any node see a write through, and hang up after ``patience_s``. Returns a success, or else None."""
+        address, sent_s = self._rng.choice(self._addresses), locks.now()
+        headers = {"Idempotency-Key": locks.random_id()}
+        forwarded = Request(request.method, f"{request.path}&forward=1", request.body, headers)
+        body = await self._attempt(address, forwarded, patience_s, 0.0)
+        return None if "code" in body else Result("", body, self._name_of(address), sent_s)
+
     async def repeat(self, request: Request, duration_s: float, hear: Callable[[Result], object]) -> None:
         """Send a request to the leader again and again on one connection, which is fast enough to keep it busy.
 

@@ -35,6 +35,8 @@ HISTORIES = {
     "released by another": ([ANN, "cat", lease("bob", 2, 11, 14)], "invalid"),
     "another lock": ([ANN, lease("bob", 2, 11, 14, "other")], "valid"),
     "renewed": ([ANN, lease("ann", 1, 12, 15)], "valid"),
+    "granted anew during its own promise": ([ANN, lease("ann", 2, 12, 15)], "invalid"),
+    "granted anew after its own expiry": ([ANN, lease("ann", 2, 13, 16)], "valid"),
     "granted during a renewal": ([ANN, lease("ann", 1, 12, 15), lease("bob", 2, 14, 17)], "invalid"),
     "a shorter answer takes nothing back": ([ANN, lease("ann", 1, 11, 12), lease("bob", 2, 12.5, 17)], "invalid"),
     "a late answer with time left": ([lease("bob", 2, 8, 11), "bob", ANN], "invalid"),
