@@ -7,12 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing
 
 import pytest
+from dkv_harness.checker import counts
 
 from dkv.client import AsyncClient, Client, Set, WaitTimeout
 from dkv.slots import SLOTS, slot_of
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
+from tests.system.test_chaos import chaos
 
 pytestmark = pytest.mark.slow
 
@@ -100,3 +102,16 @@ def test_the_commands(addresses, monkeypatch):
     assert dkv("count", "cli/", *patient).stdout == "2\n"
     assert answer("wait", "cli/b")["val"] == "1"
     assert answer("wait", "cli/none", "--gone")["val"] is None
+    assert "WAIT_TIMEOUT" in dkv("wait", "cli/b", "--gone", "--timeout", 0.1, code=1).stderr
+
+
+def test_a_watch_ends_at_its_timeout(client):
+    with client.watch(key="quiet", timeout=0.1) as events:
+        assert list(events) == []
+
+
+def test_chaos_raises_no_alarm_about_a_sound_node(tmp_path):
+    options = ("--nodes", "1", "--groups", "2", "--time", "6", "--rate", "20", "--seed", "1", "--backups", "0")
+    code, told = chaos(tmp_path / "run", *options, "--faults", "none", "--workload", "count")
+    assert code == 0, told
+    assert counts.NAME in (tmp_path / "run" / "verdict.json").read_text()

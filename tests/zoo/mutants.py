@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.zoo.backups import BACKUPS
 from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
+from tests.zoo.counts import COUNTS
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
@@ -13,5 +14,5 @@ from tests.zoo.watches import WATCHES
 
 MUTANTS = {
     mutant.name: mutant
-    for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS)
+    for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS, *COUNTS)
 }

@@ -30,7 +30,7 @@ RARE = {
     "Waiter.expire",
     "PartialCheckpoint.finish",
     "LogBuffer.truncate_from",
-    "LockRoutes._claim",
+    "LockRoutes._pass_on",
     "Forwarder.forward",
 }
 """Not met in so short a life: a time-out, a checkpoint, logs that differ, a wait for a lock, a follower. That they
@@ -42,6 +42,7 @@ REQUESTS = (
     ("PUT", "/v1/kv/k", '"v"'),
     ("GET", "/v1/kv/k", None),
     ("GET", "/v1/kv", None),
+    ("GET", "/v1/count", None),
     ("POST", "/v1/txn", '{"then": [{"cmd": "get", "key": "k"}]}'),
     ("PUT", "/v1/locks/l?id=a&ttl=5", None),
     ("GET", "/v1/backup", None),

@@ -26,7 +26,7 @@ seconds, so backups make a run at most a tenth longer.
 """
 AGAIN_S = 0.2
 """The pause after a node has refused a backup, before the next node is asked."""
-PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client")
+PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client", "count")
 """The workloads whose histories show what each key of the store holds. With any other workload, an extra client writes
 a few keys (*marks*), and the backups are checked against those writes.
 """

@@ -38,6 +38,7 @@ from dkv_harness.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown
 from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.workloads.clients import Clients
+from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.large_writes import press
 from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.node_reads import LastWrite
@@ -147,6 +148,7 @@ class Run:
         if plan.workload == "pipeline":
             assert target.pipeliner is not None, "the pipeline workload was planned for a system without pipelining"
             self._pipelines = Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s)
+        self._counts = Counts(target.shards, plan, clock) if plan.workload == "count" and target.shards else None
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
         if target.shards and (target.shards.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
@@ -200,6 +202,8 @@ class Run:
         finally:
             await client.close()
         self._assumptions.append(assumptions.empty(found))
+        if self._counts is not None:
+            await self._counts.prepare()
         if self._controller is not None:
             self._nemesis.own_kinds, self._nemesis.prolong = self._controller.kinds, self._controller.prolong
             await self._controller.begin()
@@ -218,7 +222,7 @@ class Run:
         )
         async with asyncio.TaskGroup() as group:
             nemesis = group.create_task(self._inject_faults())
-            beside = (self._renewals, self._backups, self._audit, self._pipelines, self._late_grants())
+            beside = (self._renewals, self._backups, self._audit, self._pipelines, self._counts, self._late_grants())
             chores = [chore.run() for chore in beside if chore is not None]
             tasks = [*map(group.create_task, (reading, *chores, self._run_clients(nemesis)))]
             await asyncio.wait((nemesis,))
@@ -238,12 +242,12 @@ class Run:
         return LateGrants(self._target.rough_client, self._plan, self._experiment.clock)
 
     def _own_violations(self) -> list[Check]:
-        return [*(self._audit.violations if self._audit else ()), *self._lease_checks()]
+        return [*(self._audit.violations if self._audit else ()), *self._workload_checks()]
 
-    def _lease_checks(self) -> list[Check]:
-        if self._target.leases is None:
-            return []
-        return [self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults))]
+    def _workload_checks(self) -> list[Check]:
+        if self._target.leases is not None:
+            return [self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults))]
+        return [] if self._counts is None else [self._counts.answers.check()]
 
     def _own_client(self, number: int) -> Client | None:
         if self._target.rough_client is not None and self._plan.is_rough(number):
@@ -293,7 +297,7 @@ class Run:
             self._assumptions.append(assumptions.pace(planned, len(due)))
         for record in assumptions.not_begun(due):
             experiment.record_fault(record)
-        own = [*(self._audit.checks() if self._audit else ()), *self._lease_checks()]
+        own = [*(self._audit.checks() if self._audit else ()), *self._workload_checks()]
         if self._pipelines is not None:
             own.append(self._pipelines.check())
         # A stopped run has found a violation already, and was too short to inject all its faults.

@@ -35,7 +35,7 @@ PLANNED = (
 """The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
 WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
-    *("watch", "pipeline", "client", "lock", "append", "set", "counter", "incr"),
+    *("watch", "pipeline", "client", "lock", "append", "set", "counter", "incr", "count"),
 )
 LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
 EVERY_S_MIN = 0.1
@@ -143,6 +143,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "list-append: transactions that read and append to lists, which show every isolation anomaly; "
     "watch: with watchers beside the clients; "
     "pipeline: with clients that send many requests on one connection; "
+    "count: with clients that count keys, list folders and wait for keys; "
     "client: by dkv's Python clients, shared and with their default settings.",
 )
 @click.option(

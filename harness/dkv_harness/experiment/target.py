@@ -52,7 +52,7 @@ BY_TRANSACTIONS = ("txn", "bank", "list-append")
 NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
 NEEDS |= {"watch": "watch", "lock": "lock"}
 """For each workload, the operation that an adapter must support in addition to read and write."""
-DKV_ONLY = ("store", "pipeline", "client", "incr")
+DKV_ONLY = ("store", "pipeline", "client", "incr", "count")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 

@@ -87,6 +87,8 @@ WORKLOADS["incr"] = WORKLOADS["counter"]
 """The counter workload, by dkv's own command instead of cas."""
 WORKLOADS["watch"] = WORKLOADS["register"]
 """The register workload, to which the run adds watchers."""
+WORKLOADS["count"] = WORKLOADS["register"]
+"""The register workload, to which the run adds clients that count, list and wait."""
 WORKLOADS["pipeline"] = WORKLOADS["register"]
 """The register workload, beside clients that send requests ahead of their replies."""
 WORKLOADS["client"] = WORKLOADS["register"]

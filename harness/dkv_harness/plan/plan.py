@@ -84,7 +84,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             return "transactions"
         if self.workload == "incr":
             return "counter"
-        on_registers = ("write", "txn", "lock", "watch", "pipeline", "client")
+        on_registers = ("write", "txn", "lock", "watch", "pipeline", "client", "count")
         return "register" if self.workload in on_registers else self.workload
 
     def has_defaults(self, client: int) -> bool:

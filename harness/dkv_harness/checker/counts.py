@@ -1,0 +1,58 @@
+"""Checks counts, lists of folders and waits by invariants, without a search for an order.
+
+Some answers must always be the same. The others show the *step*: how many transactions of a numbered series have taken
+effect. No answer may show an earlier step than was known when its request began, or a step that was never sent.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from dkv_harness.history.records import Check, Validity
+
+NAME = "counts, lists and waits"
+KINDS = ("transaction", "get", "count", "list", "wait")
+
+
+class Answers:
+    """Judges each answer when it arrives. A ``kind`` is one of ``KINDS``, and ``clock`` only dates a violation."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self.known_step = self._sent_step = 0
+        self._judged = Counter[str]()
+        self._violation: Check | None = None
+
+    def begin_step(self) -> int:
+        """Return the step to send next. A step of unknown outcome is sent again."""
+        self._sent_step = self.known_step + 1
+        return self._sent_step
+
+    def expect(self, kind: str, key: str, answer: object, right: object) -> None:
+        self._judged[kind] += 1
+        if answer != right:
+            self._note(kind, key, f"answered {answer!s:.200}, although only {right} can be right")
+
+    def hear_step(self, kind: str, key: str, step: int, known_before: int) -> None:
+        """Judge an answer that shows ``step``. ``known_before`` was the ``known_step`` when its request began."""
+        self._judged[kind] += 1
+        if step < known_before:
+            self._note(kind, key, f"missed transaction {known_before}, which had taken effect before it began")
+        elif step > self._sent_step:
+            self._note(kind, key, f"showed transaction {step}, although only {self._sent_step} had been sent")
+        else:
+            self.known_step = max(self.known_step, step)
+
+    def check(self) -> Check:
+        """Return the result so far."""
+        if self._violation is not None:
+            return self._violation
+        if missing := [kind for kind in KINDS if not self._judged[kind]]:
+            return Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"no {missing[0]} was answered")
+        return Check(name=NAME, validity=Validity.VALID, detail={f"{kind}s": self._judged[kind] for kind in KINDS})
+
+    def _note(self, kind: str, key: str, what: str) -> None:
+        if self._violation is None:
+            sentence = f"a {kind} for {key!r} {what}"
+            self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())

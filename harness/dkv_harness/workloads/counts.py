@@ -1,0 +1,181 @@
+"""``Counts`` are the clients of ``chaos --workload count``. They count, list and wait beside transactions and expiries.
+
+Transaction number n moves the one job from one end of ``JOBS`` to the other, adds a key to ``DONE``, and sets ``STEP``
+to n. Each of the three has a slot of its own. So the transaction spans groups, and yet a read of one is of one state.
+``dkv_harness.checker.counts`` judges the answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from http import HTTPStatus
+from itertools import count
+from typing import Any
+from urllib.parse import quote
+
+from dkv.client import AsyncClient, Delete, DkvError, Get, Set
+from dkv_harness.checker.counts import Answers
+from dkv_harness.cluster.exchange import Unanswered, exchange
+from dkv_harness.errors import Undecided
+from dkv_harness.plan.plan import Plan
+from dkv_harness.systems.dkv import DkvSystem
+
+JOBS, DONE, STEP, TREE = "count/{jobs}/", "count/{done}/", "count/step", "count/tree/"
+IDLE, IDLE_KEYS = f"{JOBS}idle/", 10_100
+"""The keys between the two ends of ``JOBS``. A node examines 10,000 keys at once, so a count may need two pages."""
+MOVERS = 3
+"""Each moves a key from end to end of ``IDLE``. That takes one group, and so is quick enough to fall between pages."""
+TREE_FOLDERS, FOLDER_KEYS = [f"{TREE}{number}/" for number in range(7)], 100
+"""The keys of ``TREE`` never change. They lie in nearly all slots, so every move takes some along."""
+CACHE, CACHE_KEYS, CACHE_S = "count/cache{jobs}/", 20_000, 4.0
+"""So many keys expire together in the group of ``JOBS``, so long after the first is set. While over 10,000 expired keys
+are left, a count cannot use the index.
+"""
+CACHE_PAUSE_S = 8.0
+BATCH_KEYS = 1000
+PREPARE_S, TIMEOUT_S = 30.0, 3.0
+"""The timeouts before the faults and during them. A plan's own may be too short for a transaction over three groups."""
+WAIT_S = 0.2
+"""A wait's timeout, and a short time to live. It is the time of a few transactions."""
+PAUSE_S = 0.04
+"""The mean pause after a request. The clients together then make about 200 requests a second."""
+LEVELS = ("linearizable", "linearizable", "strong")
+
+
+def folder_at(step: int) -> str:
+    """The folder that has the job after this step. It sorts before ``IDLE`` and after it in turn."""
+    return f"{JOBS}{'az'[step % 2]}{step}/"
+
+
+def _ends(mover: int) -> tuple[str, str]:
+    return f"{IDLE}!{mover}", f"{IDLE}~{mover}"
+
+
+class Counts:
+    """Runs the clients for the plan's duration. ``clock`` is the history's clock."""
+
+    def __init__(self, system: DkvSystem, plan: Plan, clock: Callable[[], float]) -> None:
+        self._system, self._plan, self._clock = system, plan, clock
+        self._rng, self._numbers = random.Random(f"dkv-counts {plan.seed}"), count()
+        self.answers = Answers(clock)
+
+    async def prepare(self) -> None:
+        """Write the state of step 0, before any fault. Raises ``Undecided``."""
+        keys = [STEP, f"{folder_at(0)}job", *(f"{IDLE}{number}" for number in range(IDLE_KEYS))]
+        keys += [_ends(mover)[0] for mover in range(MOVERS)]
+        keys += [f"{folder}{number}" for folder in TREE_FOLDERS for number in range(FOLDER_KEYS)]
+        try:
+            async with self._system.session(self._system.nodes, PREPARE_S) as client:
+                for first in range(0, len(keys), BATCH_KEYS):
+                    await client.batch([Set(key, "0") for key in keys[first : first + BATCH_KEYS]])
+        except DkvError as error:
+            raise Undecided(f"the keys that are to be counted could not be written: {error}") from error
+
+    async def run(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._plan.duration_s - self._clock()), asyncio.TaskGroup() as group:
+                group.create_task(self._repeat(self._move_job))
+                for mover in range(MOVERS):
+                    group.create_task(self._repeat(partial(self._move_to_and_fro, *_ends(mover))))
+                group.create_task(self._repeat(self._fill_cache))
+                group.create_task(self._repeat(self._count_jobs))
+                group.create_task(self._repeat(self._list_jobs, self._read_tree))
+                group.create_task(self._repeat(self._get_step))
+                group.create_task(self._repeat(self._await_step, self._await_change, self._await_expiry))
+
+    async def _repeat(self, *requests: Callable[[AsyncClient], Awaitable[None]]) -> None:
+        async with self._system.session(self._system.nodes, TIMEOUT_S) as client:
+            while self._clock() < self._plan.duration_s:
+                with suppress(DkvError, Unanswered):
+                    await self._rng.choice(requests)(client)
+                await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
+
+    async def _move_job(self, client: AsyncClient) -> None:
+        step = self.answers.begin_step()
+        sets = [Set(key, str(step)) for key in (f"{folder_at(step)}job", f"{DONE}{step}", STEP)]
+        txn = client.txn().compare(STEP, value=str(step - 1)).then(Delete(f"{folder_at(step - 1)}job"), *sets)
+        await txn.otherwise(Get(STEP)).commit()  # Only an earlier attempt at this step can fail the comparison.
+        self.answers.hear_step("transaction", STEP, step, step - 1)
+
+    async def _move_to_and_fro(self, first: str, last: str, client: AsyncClient) -> None:
+        """Exactly one of the two keys exists, whichever of these transactions take effect."""
+        await client.txn().then(Delete(first), Set(last, "")).commit()
+        await client.txn().then(Delete(last), Set(first, "")).commit()
+
+    async def _fill_cache(self, client: AsyncClient) -> None:
+        await asyncio.sleep(CACHE_PAUSE_S)
+        end_s = self._clock() + CACHE_S
+        for first in range(0, CACHE_KEYS, BATCH_KEYS):
+            if (ttl_s := end_s - self._clock()) > WAIT_S:
+                sets = [Set(f"{CACHE}{first + number}", "", ttl=ttl_s) for number in range(BATCH_KEYS)]
+                with suppress(DkvError):
+                    await client.batch(sets, idempotent=False)
+
+    async def _count_jobs(self, client: AsyncClient) -> None:
+        self.answers.expect("count", JOBS, await client.count(JOBS, self._rng.choice(LEVELS)), IDLE_KEYS + MOVERS + 1)
+
+    async def _get_step(self, client: AsyncClient) -> None:
+        """A get returns as soon as its own group has finished a transaction, which that of ``DONE`` may not have."""
+        known = self.answers.known_step
+        self.answers.hear_step("get", STEP, int(await client.get(STEP) or 0), known)
+        await self._count_done(client)
+
+    async def _count_done(self, client: AsyncClient) -> None:
+        known = self.answers.known_step
+        self.answers.hear_step("count", DONE, await client.count(DONE, self._rng.choice(LEVELS)), known)
+
+    async def _list_jobs(self, client: AsyncClient) -> None:
+        known = self.answers.known_step
+        folders = await self._folders(client, JOBS, snapshot=True)
+        numbers = [folder[len(JOBS) + 1 : -1] for folder in folders]
+        step = max((int(number) for number in numbers if number.isdecimal()), default=known)
+        self.answers.expect("list", JOBS, folders, sorted([IDLE, folder_at(step)]))
+        self.answers.hear_step("list", JOBS, step, known)
+
+    async def _read_tree(self, client: AsyncClient) -> None:
+        self.answers.expect("count", TREE, await client.count(TREE), len(TREE_FOLDERS) * FOLDER_KEYS)
+        self.answers.expect("list", TREE, await self._folders(client, TREE), TREE_FOLDERS)
+
+    async def _folders(self, client: AsyncClient, prefix: str, *, snapshot: bool = False) -> list[str]:
+        size, level = self._rng.randint(1, 9), self._rng.choice(LEVELS)
+        return [key async for key in client.keys(prefix, delimiter="/", level=level, page_size=size, snapshot=snapshot)]
+
+    async def _await_step(self, client: AsyncClient) -> None:
+        """Wait for the last step or the next. A count that follows must show it, whatever its group."""
+        known = self.answers.known_step
+        step = max(1, known + self._rng.randrange(2))
+        key, until = self._rng.choice([(f"{DONE}{step}", "exists"), (f"{folder_at(step - 1)}job", "gone")])
+        has_come = await self._wait(key, f"until={until}") is not None
+        self.answers.hear_step("wait", key, step if has_come else step - 1, known)
+        await self._count_done(client)
+
+    async def _await_change(self, client: AsyncClient) -> None:
+        if before := await client.get_row(STEP):
+            known, step = self.answers.known_step, int(before.value)
+            if changed := await self._wait(STEP, f"revision={before.revision}"):
+                known, step = max(known, step + 1), int(changed["val"] or 0)
+            self.answers.hear_step("wait", STEP, step, known)
+            await self._count_done(client)
+
+    async def _await_expiry(self, client: AsyncClient) -> None:
+        prefix = f"count/expired/{next(self._numbers)}/"
+        await client.set(f"{prefix}folder/key", "", ttl=WAIT_S / 4)
+        if await self._wait(f"{prefix}folder/key", "until=gone"):
+            self.answers.expect("count", prefix, await client.count(prefix), 0)
+            self.answers.expect("list", prefix, await self._folders(client, prefix), [])
+
+    async def _wait(self, key: str, condition: str) -> Any:
+        """Return any node's answer to a wait, or None if that node says that the time is over. Raises ``Unanswered``.
+
+        A client's own wait would ask again, and so hide a false ``WAIT_TIMEOUT``.
+        """
+        address, user = self._rng.choice(self._system.roster.nodes).rest, self._system.user
+        path, timeout_s = f"/v1/wait/{quote(key)}?{condition}&timeout={WAIT_S}", WAIT_S + self._plan.timeout_s
+        reply = await asyncio.to_thread(exchange, address, "GET", path, timeout_s=timeout_s, credentials=user)
+        if reply.status not in (HTTPStatus.OK, HTTPStatus.CONFLICT):
+            raise Unanswered(reply.error, sent=True)
+        return reply.body if reply.status == HTTPStatus.OK else None

@@ -1,0 +1,45 @@
+"""Which answers of counts, lists and waits can be right."""
+
+import pytest
+from dkv_harness.checker.counts import KINDS, Answers
+
+
+def with_step_2_in_doubt():
+    answers = Answers(float)
+    answers.begin_step()
+    for kind in KINDS:
+        answers.hear_step(kind, "k", 1, 0)
+    assert answers.begin_step() == answers.begin_step() == 2
+    return answers
+
+
+@pytest.mark.parametrize(
+    ("steps", "validity"), [([1, 1, 2, 2], "valid"), ([0, 1], "invalid"), ([3], "invalid"), ([2, 1], "invalid")]
+)
+def test_reads_in_a_row_never_go_back_and_show_nothing_unsent(steps, validity):
+    answers = with_step_2_in_doubt()
+    for step in steps:
+        answers.hear_step("count", "k", step, answers.known_step)
+    assert answers.check().validity == validity
+
+
+def test_a_slow_read_may_show_what_was_known_when_it_began():
+    answers = with_step_2_in_doubt()
+    answers.hear_step("wait", "k", 2, 1)
+    answers.hear_step("count", "k", 1, 1)
+    assert (answers.check().validity, answers.known_step) == ("valid", 2)
+
+
+def test_the_first_wrong_answer_is_told():
+    answers = with_step_2_in_doubt()
+    for count in (7, 8, 6, 7):
+        answers.expect("count", "jobs/", count, 7)
+    assert answers.check().sentence == "a count for 'jobs/' answered 8, although only 7 can be right"
+
+
+@pytest.mark.parametrize("missing", KINDS)
+def test_a_kind_without_an_answer_leaves_the_check_undecided(missing):
+    answers = Answers(float)
+    for kind in set(KINDS) - {missing}:
+        answers.hear_step(kind, "k", 0, 0)
+    assert (answers.check().validity, answers.check().sentence) == ("unknown", f"no {missing} was answered")
