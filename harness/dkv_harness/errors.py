@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dkv.errors import VerbExit
+from dkv_harness.masking import masked
 
 
 class HarnessError(Exception):
@@ -73,7 +74,7 @@ class NodeDied(Refused):
 
     def __init__(self, name: str, exit_code: int | None, log_lines: list[str]) -> None:
         self.name, self.exit_code_of_node, self.log_lines = name, exit_code, log_lines
-        log = "\n".join(f"  {line}" for line in log_lines) or "  (it logged nothing)"
+        log = "\n".join(f"  {masked(line)}" for line in log_lines) or "  (it logged nothing)"
         super().__init__(f"{name} ended {describe_exit(exit_code)} while it was waited for; its last log lines:\n{log}")
 
 

@@ -19,6 +19,7 @@ import click
 from dkv.errors import VerdictExit
 from dkv_harness.errors import AdapterBug, AdapterCode, HarnessError, UsageError, explained
 from dkv_harness.history.records import Validity
+from dkv_harness.masking import hide_arguments, masked
 
 VERDICTS = {
     Validity.VALID: VerdictExit.VALID,
@@ -58,6 +59,7 @@ def wants_json(context: click.Context, output: str | None) -> bool:
 
 def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
     """Run ``work`` and exit with the code that it returns. Any exception becomes a message and a code other than 1."""
+    hide_arguments(sys.argv[1:])
     try:
         code = work(as_json)
         sys.stdout.flush()  # A failure to write the printed output must be caught here too.
@@ -70,9 +72,9 @@ def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
         found, sentence = VerdictExit.TROUBLE, _unexpected(error)
     with suppress(OSError):  # If the message cannot be written either, only the exit code reports the failure.
         if as_json:
-            print(json.dumps({"ok": False, "error": sentence, "exit_code": found}), flush=True)
+            print(json.dumps({"ok": False, "error": masked(sentence), "exit_code": found}), flush=True)
         else:
-            print(f"dkv-harness: {sentence}", file=sys.stderr)
+            print(f"dkv-harness: {masked(sentence)}", file=sys.stderr)
     sys.exit(found)
 
 
@@ -81,7 +83,7 @@ def _unexpected(error: Exception) -> str:
     in_adapter = str(error) if isinstance(error, AdapterBug) else _raised_in_adapter(error)
     if not in_adapter and isinstance(error, OSError):
         return f"something could not be written or read: {explained(error)}"
-    traceback.print_exception(error)
+    print(masked("".join(traceback.format_exception(error))), end="", file=sys.stderr)
     if in_adapter:
         return f"the adapter broke, which says nothing of the nodes: {in_adapter}"
     return f"the testbed itself broke, which says nothing of the nodes: {error!r}"

@@ -11,9 +11,9 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.load import quiet as quiet_window
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.hiccups import Hiccups
+from dkv_harness.load.judging import Happened, judge
 from dkv_harness.load.requirement import parse_requirement
 from dkv_harness.load.verdict import Verdict
-from dkv_harness.load.window import Window
 from dkv_harness.measures.event_costs import (
     Cost,
     EventWindow,
@@ -22,15 +22,19 @@ from dkv_harness.measures.event_costs import (
     costs,
     lines,
     numbered,
-    with_outside,
 )
+
+from tests.loadtests.ledgers import ledger_of
 
 USUAL = (0.002, "")
 Write = Callable[[float], tuple[float, str]]
 """When a write begins → how long it takes, and the code of its failure."""
 
 
-def rows(write: Write, *more: EventWindow) -> list[Cost]:
+Measured = tuple[list[Request], list[EventWindow]]
+
+
+def measured(write: Write, *more: EventWindow) -> Measured:
     """100 writes and 100 reads a second, as a worker reports them. The event comes at 5 s."""
     worker, master = RequestLog(), RequestLog()
     for step in range(1_000):
@@ -38,7 +42,11 @@ def rows(write: Write, *more: EventWindow) -> list[Cost]:
         worker.note(step / 100, took_s, True, code)
         worker.note(step / 100, USUAL[0], False, "")
     master.add(json.loads(json.dumps(worker.take())))
-    return costs(master.requests(), [EventWindow("quiet", 0, 0, 4), EventWindow("kill leader", 4, 5, 9), *more])
+    return master.requests(), [EventWindow("quiet", 0, 0, 4), EventWindow("kill leader", 4, 5, 9), *more]
+
+
+def rows(write: Write, *more: EventWindow) -> list[Cost]:
+    return costs(*measured(write, *more))
 
 
 def waits(at_s: float) -> tuple[float, str]:
@@ -68,8 +76,9 @@ def test_what_lasts(after: tuple[float, str], stall_ms: float, recovery_ms: floa
     assert ("never" in list(lines([event]))[2]) is math.isinf(recovery_ms)
 
 
-def verdict(required: str, table: list[Cost]) -> Verdict:
-    return Verdict(Plan(terms=parse_requirement(required), events=(Event("add"),)), Window(0), costs=table)
+def verdict(required: str, table: Measured) -> Verdict:
+    plan = Plan(terms=parse_requirement(required), events=(Event("kill leader"),))
+    return judge(ledger_of(table[0]), Happened(table[1], first_s=4), plan)
 
 
 @pytest.mark.parametrize(
@@ -85,17 +94,17 @@ def verdict(required: str, table: list[Cost]) -> Verdict:
     ],
 )
 def test_a_requirement_of_each_event_or_of_one(held: str, missed: str) -> None:
-    table = rows(refuses, EventWindow("start all", 9, 9, 10))
+    table = measured(refuses, EventWindow("start all", 9, 9, 10))
     assert [verdict(text, table).exit_code for text in (held, missed)] == [0, 1]
 
 
 def test_the_worst_event_is_named() -> None:
-    assert verdict("stall<1s", rows(waits)).missed[0] == "requirement MISSED: stall<1s (was 1.20s in event 1)"
+    assert verdict("stall<1s", measured(waits)).missed[0] == "requirement MISSED: stall<1s (was 1.20s in event 1)"
 
 
 @pytest.mark.parametrize("window", [EventWindow("add", 9, 9), EventWindow("add", 9, 9, 10, "no room")])
 def test_an_event_that_did_not_happen_fails_the_run(window: EventWindow) -> None:
-    found = verdict("1.stall<9s", rows(waits, window))
+    found = verdict("1.stall<9s", measured(waits, window))
     assert found.exit_code == 1
     assert any(line.startswith("event 2 MISSED: ") for line in found.missed)
 
@@ -110,18 +119,18 @@ def test_a_kind_of_request_that_was_not_made_has_no_stall() -> None:
     [("stall<9s", False), ("events.failures<1%", False), ("events.failures<3%", True), ("1.failures<50", False)],
 )
 def test_failures_before_the_first_event_need_a_term_that_allows_them(required: str, held: bool) -> None:
-    assert verdict(required, rows(lambda at_s: (0.001, "TOO_LARGE") if 1 <= at_s < 1.2 else USUAL)).held is held
+    assert verdict(required, measured(lambda at_s: (0.001, "TOO_LARGE") if 1 <= at_s < 1.2 else USUAL)).held is held
 
 
-def with_one_failure(step: int, *more: EventWindow) -> list[Cost]:
+def with_one_failure(step: int, *more: EventWindow) -> Measured:
     """Ten writes a second for 10 s, of which the first and the last second are in no window."""
     requests = [Request(each / 10, 0.002, True, "BUSY" if each == step else "") for each in range(100)]
     windows = [EventWindow("quiet", 1, 1, 4), EventWindow("kill leader", 4, 5, 9), *more]
-    return with_outside(costs(requests, windows), requests)
+    return requests, windows
 
 
 def test_each_request_is_in_one_row_even_if_its_event_did_not_happen() -> None:
-    table = with_one_failure(0, EventWindow("add", 9, 9, 9.5, "no room"))
+    table = verdict("stall<1s", with_one_failure(0, EventWindow("add", 9, 9, 9.5, "no room"))).costs
     counts = [(row.command, row.requests) for _, row in numbered(table)]
     assert counts == [("warm-up", 10), ("quiet", 30), ("kill leader", 50), ("add", 0), ("rest", 10)]
     assert "failures in the warm-up: 1 BUSY" in lines(table)
@@ -166,13 +175,6 @@ def test_a_generator_that_delays_most_requests_excuses_none() -> None:
 @pytest.mark.parametrize(("ended", "rate_per_s"), [(2_000, None), (1_760, None), (1_500, 200), (0, 0)])
 def test_a_rate_that_is_not_held_gives_one_to_try(ended: int, rate_per_s: float | None) -> None:
     assert quiet_window.rate_to_try(500, ended, 4) == rate_per_s
-
-
-@pytest.mark.parametrize(("ended_s", "stall_ms"), [(5.5, 2), (10, math.inf)])
-def test_users_that_wait_until_the_end_are_a_stall(ended_s: float, stall_ms: float) -> None:
-    requests = [Request(step / 10, 0.002, True, "") for step in range(50)]
-    requests += quiet_window.unanswered(requests, 4, ended_s)
-    assert costs(requests, [EventWindow("pause all", 4, 5, 9)])[0].stall_ms == stall_ms
 
 
 def test_long_titles_and_codes_fit_120_columns() -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+from pathlib import Path
 
 import pytest
 from dkv_harness.load.flags import Plan, add_flags, completed, plan_of
+from dkv_harness.load.page import forbidden
 from dkv_harness.workloads.ycsb import WORKLOADS
 
 
@@ -61,3 +63,28 @@ def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
 )
 def test_a_record_has_a_thousand_bytes_unless_a_size_is_given(flags: str, size: int) -> None:
     assert plan(flags).value_bytes == size
+
+
+@pytest.mark.parametrize("first", ["kill leader # x; add", "@~/drill #1.txt", "# a drill\nkill leader\n"])
+def test_each_list_of_events_is_read_alone(first: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "drill #1.txt").write_text("# a drill\r\nkill leader # now", "utf-16")
+    add_flags(parser := argparse.ArgumentParser())
+    options = parser.parse_args([f"--dkv-events={each}" for each in (first, "start all", first)])
+    assert plan_of(options).listed == "kill leader; start all; kill leader"
+
+
+@pytest.mark.parametrize(
+    ("field", "taken", "refused"),
+    [
+        ("dkv_events", ["@drill", "heal", ""], ["@token", " @token", "@drill; @token", "heal\n@token"]),
+        ("dkv_out", ["/kept", "runs/a", ""], ["/other", "../a", ".", "a/../..", "link/a", "/kept/../a"]),
+        ("html_file", [""], ["a.html"]),
+        ("dkv_run_dir", [""], ["other"]),
+        ("dkv_system", ["dkv"], ["mine:Store"]),
+    ],
+)
+def test_a_visitor_names_no_file_of_its_own(field: str, taken: list, refused: list, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(tmp_path.parent)
+    given = {"dkv_events": "@drill", "dkv_out": "/kept", "dkv_system": "dkv"}
+    assert [value for value in taken + refused if forbidden({field: value}, given, tmp_path)] == refused

@@ -8,8 +8,9 @@ from dkv_harness.load.flags import Plan
 from dkv_harness.load.limit import Step
 from dkv_harness.load.requirement import parse_requirement
 from dkv_harness.load.schedule import RATE_PER_S_MAX
-from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
+
+from tests.loadtests.ledgers import verdict_of
 
 TERMS = parse_requirement("p99<20ms")
 
@@ -17,7 +18,7 @@ TERMS = parse_requirement("p99<20ms")
 def second(answered: int, micros: int) -> Window:
     window = Window(0)
     window.ended_s = 1
-    window.latencies.add({"counts": {"kv:get": [(micros, answered)]}, "failures": []})
+    window.latencies.add({"counts": [("kv:get", "", [(micros, answered)])], "failures": []})
     return window
 
 
@@ -50,7 +51,7 @@ def test_it_ends_at_the_highest_rate_that_can_be_asked_for() -> None:
     ("capacity", "text", "code"), [(0, "p99<20ms", 1), (2_600, "rate>2000", 0), (2_600, "rate>3000", 1)]
 )
 def test_the_exit_code_is_of_the_limit(capacity: int, text: str, code: int) -> None:
-    verdict = Verdict(Plan(500, parse_requirement(text), finds_limit=True), Window(0), searched(capacity))
+    verdict = verdict_of(Plan(500, parse_requirement(text), finds_limit=True), Window(0), steps=searched(capacity))
     assert verdict.exit_code == code
 
 

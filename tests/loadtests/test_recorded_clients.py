@@ -7,9 +7,10 @@ import pytest
 from dkv_harness.history.records import Validity
 from dkv_harness.load import recorded_clients
 from dkv_harness.load.flags import Plan
-from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
 from dkv_harness.system import NotApplied, Version
+
+from tests.loadtests.ledgers import verdict_of
 
 
 class Store:
@@ -49,6 +50,6 @@ def test_a_run_that_lost_a_write_is_red(
         monkeypatch.setattr(recorded_clients, "UNREAD_S", 0.05)
     store = Store(flaw)
     check = asyncio.run(recorded_clients.record_and_judge(lambda _: store, lambda: store.is_over.wait(60))).check
-    verdict = Verdict(Plan(), Window(0), history=check)
+    verdict = verdict_of(Plan(), Window(0), history=check)
     assert (check.validity, verdict.exit_code) == (validity, code)
     assert ("MISSED" in verdict.conclusion()[0]) is bool(code)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.latency import Latencies
-from dkv_harness.load.requirement import judge, parse_requirement, verdict_lines
-from dkv_harness.load.verdict import Verdict
+from dkv_harness.load.requirement import check_names, judge, parse_requirement, verdict_lines
 from dkv_harness.load.window import Window
+
+from tests.loadtests.ledgers import verdict_of
 
 
 def measured() -> Window:
@@ -18,7 +19,9 @@ def measured() -> Window:
         window.latencies.succeeded("kv:get", micros / 1e6)
     for _ in range(8):
         window.latencies.succeeded("kv:set", 0.030)
-    window.latencies.failures["kv:set", "NO_LEADER"] = 2
+    for _ in range(2):
+        window.latencies.failed("kv:set", "NO_LEADER")
+    window.failed_at[5, True] = 2
     return window
 
 
@@ -77,7 +80,7 @@ def test_a_run_without_requests_misses_everything(text: str) -> None:
 )
 def test_what_cannot_be_read_or_can_never_hold_is_refused(text: str, told: str) -> None:
     with pytest.raises(ValueError, match=told):
-        parse_requirement(text)
+        check_names(parse_requirement(text))
 
 
 @pytest.mark.parametrize(
@@ -92,5 +95,5 @@ def test_what_cannot_be_read_or_can_never_hold_is_refused(text: str, told: str) 
     ],
 )
 def test_failed_requests_need_a_term_on_all_or_the_exit_code_0(text: str, on_error: int, code: int) -> None:
-    verdict = Verdict(Plan(terms=parse_requirement(text)), measured(), failed=1, code_on_error=on_error)
+    verdict = verdict_of(Plan(terms=parse_requirement(text)), measured(), code_on_error=on_error)
     assert (verdict.exit_code, verdict.conclusion()[-1]) == (code, "verdict: FAILED" if code else "verdict: PASSED")

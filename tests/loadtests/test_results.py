@@ -12,7 +12,7 @@ from dkv_harness.bench import comparison, index
 from dkv_harness.errors import Refused
 from dkv_harness.load import flags, results
 from dkv_harness.load.timeline import Condition, Timeline, Usage
-from dkv_harness.load.verdict import Verdict
+from dkv_harness.load.verdict import Cause, Reason, Verdict
 from dkv_harness.load.window import Window
 from dkv_harness.measures import recording
 from dkv_harness.report import files as reports
@@ -20,7 +20,7 @@ from dkv_harness.report import files as reports
 HOST = {"system": "Linux", "processors": 2, "load_average_before": 0.1}
 
 
-def outcome(took_ms: float, *troubles: str, **options: object) -> results.Outcome:
+def outcome(took_ms: float, *troubles: Reason, **options: object) -> results.Outcome:
     """Twelve seconds of 20 requests, with one that fails, on a node that uses half a core."""
     window, timeline, given = Window(100), Timeline(), flags.completed(None)
     window.ended_s = 112
@@ -34,9 +34,9 @@ def outcome(took_ms: float, *troubles: str, **options: object) -> results.Outcom
     timeline.request(105, 0, failed=True)
     manifest = {"kind": "locust", "command": "<script>", "host": HOST, "versions": {}, "began": "today"}
     cell = results.cell_of(given, flags.plan_of(given), ["MixedUser"], 5, 1)
-    manifest["load"] = results.load_of(given)
+    manifest["load"] = results.load_of(given, flags.Plan())
     return results.Outcome(
-        "dkv", cell, manifest, Verdict(flags.Plan(), window, troubles=troubles), timeline, window.latencies.lines(12)
+        "dkv", cell, manifest, Verdict(flags.Plan(), window, troubles), timeline, window.latencies.lines(12)
     )
 
 
@@ -51,7 +51,7 @@ def test_stretches_have_each_whole_second_once(began_s: float, ended_s: float, l
 
 @pytest.mark.slow
 def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path) -> None:
-    results.write(tmp_path / "a", outcome(2, "<script> MISSED"))
+    results.write(tmp_path / "a", outcome(2, Reason(Cause.CRASH, "n1", "<script> MISSED")))
     results.write(tmp_path / "b", outcome(4, dkv_zipf=0.5))
     a, b = recording.read(tmp_path / "a"), recording.read(tmp_path / "b")
     assert (sum(sample.completed for sample in a.samples), {sample.server_cores for sample in a.samples}) == (

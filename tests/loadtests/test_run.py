@@ -13,6 +13,7 @@ import gevent
 import pytest
 from dkv_harness.load.targets import OPEN, Target
 from dkv_harness.load.timeline import Condition
+from dkv_harness.load.verdict import Cause
 from gevent import GreenletExit
 
 Make = Callable[..., Any]
@@ -41,7 +42,7 @@ def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
         given = SimpleNamespace(**OPTIONS | options)
         users = users or (type("Ours", (KvUser,), {}),)
         environment = Environment(user_classes=list(users), host=host, parsed_options=given)
-        environment.told = []
+        environment.told, environment.runner = [], SimpleNamespace(user_count=0)
         environment.events.request.add_listener(lambda exception, **_: environment.told.append(str(exception)))
         return attach(environment)
 
@@ -92,7 +93,7 @@ def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> Non
     from dkv_harness.load.sending import WorkerRun
 
     environment = make().environment
-    environment.runner = SimpleNamespace(register_message=lambda *_: None)
+    environment.runner = SimpleNamespace(register_message=lambda *_: None, user_count=0)
     worker, master, report = WorkerRun(environment), MasterRun(environment), dict[str, Any]()
     master.receive(report)
     worker.record("kv:get", 1.5, None)
@@ -164,6 +165,8 @@ SHOP, NODE = "http://127.0.0.1:8", "http://127.0.0.1:1"
     ("flag", "own", "with_ours", "used"),
     [
         (SHOP, None, False, SHOP),
+        ("127.0.0.1:8", None, False, "127.0.0.1:8"),
+        ("127.0.0.1:8,127.0.0.1:9", None, False, "127.0.0.1:8,127.0.0.1:9"),
         (None, SHOP, False, SHOP),
         (None, None, False, NODE),
         (None, SHOP, True, SHOP),
@@ -196,7 +199,7 @@ def test_an_ordinary_user_keeps_its_host(
 )
 def test_a_test_with_a_requirement_must_reach_its_planned_end(make: Make, options: dict, held: bool) -> None:
     run = make(**{"dkv_require": "failures=0"} | options)
-    run.environment.runner = SimpleNamespace(exceptions={}, target_user_count=1)
+    run.environment.runner = SimpleNamespace(exceptions={}, target_user_count=1, user_count=1)
     run.begin()
     run.record("kv:get", 1.5)
     run.end()
@@ -210,3 +213,31 @@ def test_a_failure_without_a_message_is_a_failure(make: Make, exception: Excepti
     run = make()
     run.record("/cart", 1.5, exception)
     assert run.latencies.failures == {("/cart", code): 1}
+
+
+def test_the_run_time_counts_from_before_a_slow_listener(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    run, now_s = make(dkv_require="failures=0", run_time=600), [0.0]
+    monkeypatch.setattr("time.monotonic", lambda: now_s[-1])
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    run.environment.events.test_start._handlers.insert(-1, lambda: now_s.append(300))
+    run.environment.events.test_start.fire()
+    run.record("kv:get", 1.5)
+    now_s.append(600)
+    run.end()
+    run.decide()
+    assert run.verdict.reasons == []
+
+
+@pytest.mark.parametrize(("resets", "causes"), [(False, {Cause.UNCOUNTED, Cause.FAILURES}), (True, set())])
+def test_a_locustfile_may_count_and_reset_without_events(make: Make, resets: bool, causes: set[Cause]) -> None:
+    run = make()
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    run.begin()
+    run.record("/cart", 1.5, "lost")
+    for _ in range(2):
+        run.environment.stats.log_error("GET", "/cart", "lost")
+    if resets:
+        run.environment.stats.reset_all()
+    run.end()
+    run.decide()
+    assert run.verdict.causes == causes

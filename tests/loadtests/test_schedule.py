@@ -7,8 +7,9 @@ import json
 import pytest
 from dkv_harness.load.flags import Plan
 from dkv_harness.load.schedule import Schedule
-from dkv_harness.load.verdict import Verdict
 from dkv_harness.load.window import Window
+
+from tests.loadtests.ledgers import verdict_of
 
 
 def test_a_late_caller_gets_the_times_that_were_intended() -> None:
@@ -67,18 +68,14 @@ def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms
 def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int, code: int) -> None:
     window = Window(0)
     window.ended_s, window.due, window.late_micros[1], window.counts["queued"] = 20, due, sent, queued
-    verdict = Verdict(Plan(100), window)
+    verdict = verdict_of(Plan(100), window)
     assert verdict.exit_code == code
     assert verdict.conclusion()[0].startswith(f"load MISSED: only {sent:,} of the 2,000 ") is bool(code)
 
 
-def test_so_does_a_closed_loop_that_lost_its_last_worker() -> None:
-    assert Verdict(Plan(), Window(0), lost_workers=True).exit_code == 1
-
-
 def test_the_table_tells_a_workers_reads_that_found_nothing() -> None:
     master, worker = Window(0), Window(0)
-    worker.latencies.add({"counts": {"kv:get": [(100, 8)]}, "failures": []})
+    worker.latencies.add({"counts": [("kv:get", "", [(100, 8)])], "failures": []})
     worker.empty["get"] = 2
     master.add(worker.encode())
-    assert "2 of 8 gets (25.0%) found no value, and count as successes" in Verdict(Plan(), master).figures("", ())
+    assert "2 of 8 gets (25.0%) found no value, and count as successes" in verdict_of(Plan(), master).figures("", ())

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from tests.loadtests.ledgers import verdict_of
+
 
 def test_only_workers_that_can_send_have_a_share(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
@@ -60,7 +62,6 @@ def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load import workers
     from dkv_harness.load.flags import Plan
-    from dkv_harness.load.verdict import Verdict
     from dkv_harness.load.window import Window
 
     a, b = (SimpleNamespace(id=name, user_count=5, heartbeat=3) for name in "ab")
@@ -74,6 +75,6 @@ def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPa
         for name in names:
             listeners[workers.REPORT](SimpleNamespace(node_id=name, data={}))
         master._give_up_silent()
-        held = Verdict(Plan(), Window(0), lost_users_s=master.lost_users_s).held
+        held = verdict_of(Plan(), Window(0), lost_users_s=master.lost_users_s).held
         found.append((master.lost_users_s, a.heartbeat, b.heartbeat, held))
     assert found == [(0, 3, 3, True), (0, 3, 3, True), (1, 3, -1, True), (2, 3, -1, False)]

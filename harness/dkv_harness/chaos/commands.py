@@ -56,6 +56,7 @@ from dkv_harness.experiment.target import (
 )
 from dkv_harness.faults.catalog import EVERYTHING, KINDS, needs_disks
 from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.masking import MASK
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
 from dkv_harness.plan.plan import Pair, Plan, to_json
@@ -283,6 +284,8 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
     if options.get("flood") is not None:
         flood.parse(options["flood"])
+    if former and MASK in (former.node_command or "") and not options["node_command"]:
+        raise UsageError("the run has not kept the secret of its command: give --node-command once more")
     fuse = bool(options.get("fuse") or (former and former.fuse))
     writeback_s = _writeback_s(options.get("writeback_s"), system, former, fuse)
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0

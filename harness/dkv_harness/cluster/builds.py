@@ -21,6 +21,7 @@ from typing import Any
 
 import dkv
 from dkv_harness.errors import UsageError
+from dkv_harness.masking import masked_command
 
 GIT_S = 5.0
 ASKED_S = 60.0
@@ -101,12 +102,12 @@ def _version(version: str, commit: str) -> str:
 def part(program: Sequence[str]) -> dict[str, Any]:
     """Return the manifest's fields for a run, or a part of one, that begins now.
 
-    The recorded command is ``program`` followed by this process's arguments.
+    The recorded command is ``program`` followed by this process's arguments, without their secrets.
     """
     return {
         "began": datetime.now(UTC).isoformat(timespec="seconds"),
         "git": git(),
-        "command": shlex.join([*program, *sys.argv[1:]]),
+        "command": masked_command(*program, *sys.argv[1:]),
         "host": {
             "system": platform.platform(),
             "processors": os.cpu_count(),

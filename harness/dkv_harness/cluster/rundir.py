@@ -23,11 +23,14 @@ import re
 import secrets
 import shutil
 import time
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from dkv_harness.cluster import roster as rosters
 from dkv_harness.cluster.roster import Roster
-from dkv_harness.errors import Refused, UsageError
+from dkv_harness.errors import HarnessError, Refused, UsageError
+from dkv_harness.masking import hide_arguments, masked
 
 ENVIRONMENT = "DKV_RUN_DIR"
 DEFAULT = ".dkv"
@@ -144,6 +147,14 @@ class RunDir:
         draft.write_text(rosters.encode(roster))
         os.replace(draft, self.path / "cluster.json")
 
+    def mask_commands(self) -> None:
+        """Take the secrets out of the nodes' commands, once the cluster is only kept as the record of a run."""
+        with suppress(OSError, HarnessError):
+            if roster := self.load():
+                nodes = [replace(node, commands=tuple(map(_masked, node.commands))) for node in roster.nodes]
+                if (public := replace(roster, command=_masked(roster.command), nodes=tuple(nodes))) != roster:
+                    self.save(public)
+
     def make_gossip_key(self) -> None:
         """Write a new gossip key that only the file's owner can read."""
         self.path.mkdir(parents=True, exist_ok=True)
@@ -187,13 +198,13 @@ class RunDir:
             os.close(descriptor)
         return None
 
-    def log_tail(self, name: str, count: int, start: int = 0) -> list[str]:
-        """Return the last ``count`` lines of the node's log, leaving out everything before byte ``start``."""
+    def log_tail(self, name: str, count: int, start: int = 0, end: int | None = None) -> list[str]:
+        """Return the last ``count`` lines of the node's log between the bytes ``start`` and ``end``."""
         try:
             with self.log(name).open("rb") as file:
-                end = file.seek(0, os.SEEK_END)
-                file.seek(max(start, end - count * LOG_LINE_BYTES_MAX))
-                return file.read().decode(errors="replace").splitlines()[-count:]
+                end = file.seek(0, os.SEEK_END) if end is None else end
+                start = file.seek(max(start, end - count * LOG_LINE_BYTES_MAX))
+                return file.read(max(0, end - start)).decode(errors="replace").splitlines()[-count:]
         except FileNotFoundError:
             return []
 
@@ -231,3 +242,8 @@ def find(given: str | None) -> RunDir:
     if not (there := next(place for place in (found.path, *found.path.parents) if place.exists())).is_dir():
         raise Refused(f"{there} is not a folder, so no cluster can lie in it: --dir names another place")
     return found
+
+
+def _masked(command: tuple[str, ...]) -> tuple[str, ...]:
+    hide_arguments(command)
+    return tuple(map(masked, command))

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
+from dkv.runtime.user_files import expand_home
 from dkv_harness.cluster import flood, partitions, selectors
 from dkv_harness.cluster.commands import FAULT_NAMES
 from dkv_harness.errors import UsageError
+from dkv_harness.history.text import NoText, decoded
 
 EVENTS_MAX, AT_S_MAX, FILE_BYTES_MAX = 200, 3_600, 64 * 1024
 """The limits on a list: its number of events, the latest time of an event, and the size of its file. A test with events
@@ -87,12 +88,12 @@ class Event(NamedTuple):
 def parse_events(text: str) -> tuple[Event, ...]:
     """Parse a list of events. Raises ValueError.
 
-    ``text`` holds commands and names of built-in lists (``NAMED``), separated by semicolons or newlines. Or it is
-    ``@FILE``, for a file with such text.
+    ``text`` holds commands, names of built-in lists (``NAMED``) and ``@FILE`` for a file with those two, separated by
+    semicolons or newlines.
     """
-    lines = (_read(text.strip()[1:]) if text.strip().startswith("@") else text).splitlines()
-    parts = [" ".join(part.split()) for line in lines for part in line.partition("#")[0].split(";")]
-    events = tuple(_event(each) for part in parts if part for each in NAMED.get(part, [part]))
+    given = [each for part in parts_of(text) for each in (parts_of(_read(part[1:])) if part[0] == "@" else [part])]
+    parts = [" ".join(part.split()) for part in given]
+    events = tuple(_event(each) for part in parts for each in NAMED.get(part, [part]))
     if not 1 <= len(events) <= EVENTS_MAX:
         raise ValueError(f"expected 1 to {EVENTS_MAX} events, such as 'kill leader; start all' or churn")
     times_s = [event.at_s for event in events if event.at_s is not None]
@@ -101,13 +102,19 @@ def parse_events(text: str) -> tuple[Event, ...]:
     return events
 
 
+def parts_of(text: str) -> list[str]:
+    """Split a list at semicolons and line ends, and drop its comments. A file's name may contain a ``#``."""
+    found = (part for line in text.splitlines() for part in re.findall(r"#.*|(\s*@[^;]*|[^;#]+)", line))
+    return [part.strip() for part in found if part.strip()]
+
+
 def _read(name: str) -> str:
     try:
-        with Path(name).open("rb") as file:
+        with expand_home(name).open("rb") as file:
             if len(content := file.read(FILE_BYTES_MAX + 1)) > FILE_BYTES_MAX:
                 raise ValueError(f"{name} is too long for a list of events")
-        return content.decode("utf-8-sig")
-    except (OSError, UnicodeError) as error:
+        return decoded(content)
+    except (OSError, NoText) as error:
         raise ValueError(f"{name} cannot be read: {error}") from error
 
 

@@ -20,6 +20,7 @@ from dkv_harness.history.events import Event, Header
 from dkv_harness.history.files import Writer
 from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Verdict
 from dkv_harness.history.text import NoText, clean
+from dkv_harness.masking import hide_arguments, masked
 from dkv_harness.plan import plan as plans
 from dkv_harness.plan.plan import Plan, PlannedOperation
 
@@ -70,12 +71,16 @@ class Manifest:
 
 def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:
     """Return the manifest of a run that begins now. ``versions`` and ``fields`` are added to the defaults."""
+    fields = {"network": "hook", **part(["dkv-harness"]), **fields}
+    commands = {name: fields[name] for name in ("node_command", "command", "again") if fields.get(name)}
+    hide_arguments(commands.values())
+    fields |= {name: masked(command) for name, command in commands.items()}
     return Manifest(
         versions={"dkv": dkv.BUILD, "python": platform.python_version(), **(versions or {})},
         seed=plan.seed,
         system=plan.system,
         nodes=tuple(f"n{number}" for number in range(1, plan.nodes + 1)),
-        **{"network": "hook", **part(["dkv-harness"]), **fields},
+        **fields,
     )
 
 

@@ -12,10 +12,11 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from dkv_harness.cluster.acts import Act
+from dkv_harness.cluster.operator import DISK_VERBS
 from dkv_harness.cluster.survey import State
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import ENDED_BY, Event
-from dkv_harness.load.timeline import JOINS, LEADS, LEAVES, SILENT, Span
+from dkv_harness.load.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
 from dkv_harness.measures.event_costs import EventWindow
 from dkv_harness.systems.crashes import Crash
 
@@ -23,6 +24,15 @@ POLLED_LEAD_S = 0.5
 """A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""
 UNSEEN_S = 2.0
 """The delay with which a poll may notice a change: it waits 1 s for a silent node's faults, and 1 s for its status."""
+START_S = 2.0
+"""About how long a node takes from its start until it serves. It is assumed if the cluster is not polled."""
+_ENDED_BY = {
+    **{verb: (end,) for verb, end in ENDED_BY.items()},
+    **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
+    "pause": ("resume", "kill", "stop"),
+    "throttle": ("heal", "resume", "kill", "stop"),
+}
+"""The acts that end each fault of a node, besides that node's leaving."""
 _POLLED: dict[str, tuple[str, str]] = {
     State.PAUSED: ("pause {}, by hand", "resume {}, by hand"),
     SILENT: ("{} falls silent", "{} answers again"),
@@ -68,6 +78,30 @@ def windows(
     return [replace(window, to_s=window.to_s and min(window.to_s, now_s)) for window in every]
 
 
+def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float) -> tuple[float, float]:
+    """Return when the first event began that was listed or made by hand, and since when the cluster is whole again.
+
+    Either may be never. A crash, a silence or an election that nobody asked for is no such event, and excuses nothing.
+    """
+    done = [act for act in seen.acts if act.began_s < now_s]
+    periods = [(act.began_s - LEAD_S, ended_s(act, done)) for act in done]
+    periods += [(window.at_s - LEAD_S, window.done_s or math.inf) for window in listed if window.at_s]
+    for span in seen.spans:
+        if span.condition.state in (State.PAUSED, JOINS, LEAVES) and span.from_s > began_s + POLLED_LEAD_S:
+            periods.append((span.from_s - POLLED_LEAD_S, span.to_s))
+    begins_s, ends_s = zip(*periods or [(math.inf, math.inf)], strict=True)
+    return min(begins_s), max(*ends_s, _serving_s(done, seen.spans))
+
+
+def _serving_s(acts: Sequence[Act], spans: Sequence[Span]) -> float:
+    """Return when the last start of a node or election was over. An election that never ends is not waited for."""
+    if not spans:
+        return max((act.done_s + START_S for act in acts if act.verb == "start"), default=0)
+    polled_s = max(span.to_s for span in spans)
+    elected_s = [span.to_s for span in spans if span.condition.label == LEADERLESS and span.to_s < polled_s]
+    return max([0, *elected_s, *(span.to_s for span in spans if span.condition.state == STARTING)])
+
+
 def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindow:
     return EventWindow(command, at_s - lead_s, at_s, to_s, done_s=at_s)
 
@@ -88,11 +122,12 @@ def _commands(seen: Seen, window_s: float) -> Iterator[EventWindow]:
 
 def ended_s(act: Act, acts: Sequence[Act]) -> float:
     """Return when the fault that ``act`` made was ended, which may be never. Any other act ends when it is done."""
-    if act.verb not in ENDED_BY:
+    if act.verb not in _ENDED_BY:
         return act.done_s
     left = set(act.nodes)
     for later in acts:
-        if later.began_s > act.began_s and later.verb == ENDED_BY[act.verb]:
+        has_left = later.verb in ("leave", "remove") and act.nodes
+        if later.done_s > act.done_s and (later.verb in _ENDED_BY[act.verb] or has_left):
             left -= set(later.nodes or act.nodes)
             if not left:
                 return later.done_s
@@ -123,6 +158,6 @@ def _polled(seen: Seen, listed: Sequence[EventWindow], window_s: float) -> Itera
 
 def _causes(cause: Span, effect: Span) -> bool:
     """Whether one polled condition explains another: any fault a new leader, and an injected fault a silence."""
-    if cause.condition.state == LEADS or cause.condition.label == "no leader":
+    if cause.condition.state == LEADS or cause.condition.label == LEADERLESS:
         return False
     return effect.condition.state == LEADS or (effect.condition.state == SILENT and cause.condition.state != SILENT)

@@ -21,7 +21,7 @@ from dkv_harness.cluster.status import NO_LEADER
 from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.targets import Access
-from dkv_harness.load.timeline import LEADS, SILENT, Condition, Poll, Usage
+from dkv_harness.load.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
 
 STATUS_S = 1.0
 """The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
@@ -59,7 +59,7 @@ def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
     known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:
         if member.pid and member.pid not in known_pids:
-            faults.append(Condition.of(member.name, "starting"))
+            faults.append(Condition.of(member.name, STARTING))
             continue
         if member.name not in survey.voters or member.state not in _NORMAL_STATES:
             continue  # It is joining or has left, or ``of_processes`` reports it.
@@ -96,7 +96,7 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
 
 
 def _leading(name: str | None) -> Condition:
-    return Condition("no leader") if name is None else Condition.of(name, LEADS)
+    return Condition(LEADERLESS) if name is None else Condition.of(name, LEADS)
 
 
 def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 import time
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -22,12 +22,14 @@ from dkv_harness.load import choices, flags, page, polling, recorded_clients, re
 from dkv_harness.load.course import Course
 from dkv_harness.load.edits import Edits
 from dkv_harness.load.event_run import EventRun
-from dkv_harness.load.requirement import missed_so_far, verdict_lines
+from dkv_harness.load.judging import Happened, judge
+from dkv_harness.load.requirement import check_names, missed_so_far, verdict_lines
 from dkv_harness.load.run_state import Run
 from dkv_harness.load.sending import SendingRun
-from dkv_harness.load.verdict import Verdict
-from dkv_harness.load.window import Window
-from dkv_harness.load.workers import Workers
+from dkv_harness.load.verdict import Cause, Reason, Verdict
+from dkv_harness.load.window import BY_LOCUST, Window
+from dkv_harness.load.workers import BRIEFING, LEDGER, Briefing, Workers
+from dkv_harness.masking import masked
 from dkv_harness.measures import wording
 from dkv_harness.terminal import clean
 from dkv_harness.workloads import ycsb
@@ -35,10 +37,9 @@ from dkv_harness.workloads import ycsb
 EARLY_S = 1.0
 """A test that ends within this time of ``--run-time`` is complete. Locust starts that timer just before the test."""
 LOG_LINES = 5
-UNHANDLED = "locustfile MISSED: a listener or a greenlet raised an exception; the log has its traceback"
 
 
-class CoordinatingRun(Run, ABC):
+class CoordinatingRun(Run):
     """Checks the flags, leads each test to its end, and gives its verdict."""
 
     def __init__(self, environment: Any) -> None:
@@ -53,11 +54,10 @@ class CoordinatingRun(Run, ABC):
         self._unprinted: list[str] = []
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
-        self._needs_verdict = False
-        self._started_s = 0.0
+        self._needs_verdict = self._is_starting = False
+        self._started_s = time.monotonic()
 
     def listen(self, hooks: Any) -> None:
-        hooks.reset_stats.add_listener(self.reset)
         hooks.quitting.add_listener(self.quitting)
         # Locust calls these in reverse. The verdict comes last, so that a locustfile's own exit code is a part of it.
         hooks.quitting._handlers.insert(0, self.decide)
@@ -78,15 +78,26 @@ class CoordinatingRun(Run, ABC):
 
     # Starting a test.
 
-    def begin(self, **_: Any) -> None:
+    def starting(self, **_: Any) -> None:
         self.refusal, self._started_s = "", time.monotonic()
+        with self._ending:
+            self._is_starting = True
+            super().starting()
+
+    def begin(self, **_: Any) -> None:
+        self._is_starting = False
         with self._ending:
             super().begin()
 
+    @property
+    def _has_our_users(self) -> bool:
+        return any(map(choices.is_ours, self.environment.user_classes))
+
     def prepare(self, *, may_start: bool = True) -> None:
         options = self.options
-        options.dkv_has_our_users = any(map(choices.is_ours, self.environment.user_classes))
-        super().prepare()
+        self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
+        if all(user.__module__.endswith("dkv_users") for user in self.environment.user_classes):
+            check_names(self.plan.terms)
         plan, out = self.plan, Path(options.dkv_out).absolute() if options.dkv_out else None
         if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
             results.reserve(out)
@@ -98,21 +109,21 @@ class CoordinatingRun(Run, ABC):
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
-            options.dkv_events = "; ".join(map(str, plan.events))  # A worker may not have the @FILE.
         wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
         if plan.workload and self._preloaded != wanted:
             self.say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
             self.cluster.fill(self.value)
             self._preloaded = wanted
 
-    def _refuse(self, error: Exception) -> None:
+    def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
         super()._refuse(error)
-        self.refusal, self.verdict, self._needs_verdict = str(error), None, False
+        self.refusal, self.verdict, self._needs_verdict = error, None, False
         self.end()
         raise GreenletExit
 
     def _on_form(self, form: Mapping[str, str]) -> str:
+        self.hide_secrets()
         if not form.get("run_time"):
             self.options.run_time = None  # Locust keeps that of an earlier test, but does not apply it.
         return self.refusal
@@ -121,19 +132,18 @@ class CoordinatingRun(Run, ABC):
         super()._clear()
         self._users_max = self._added_before = 0
         self._warnings: list[str] = []
-        self._troubles: list[str] = []
+        self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
-        self._events = EventRun(self.cluster, self.timeline, self.log, self.options.dkv_event_time)
+        self._events = EventRun(self.cluster, self.timeline, self.ledger.log, self.options.dkv_event_time)
         self._course = Course(self, self._events, self._edits)
 
     def _start(self) -> None:
         plan, options = self.plan, self.options
         self.verdict, self._needs_verdict, self._nodes_at_start = None, True, len(self.cluster.addresses)
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
-        self._is_observed = may_be_kept or bool(getattr(options, "html_file", None) or self.environment.web_ui)
-        options.dkv_warm_users = None
-        options.dkv_keeps_requests = self._is_observed and not plan.finds_limit  # Locust sends it to the workers.
-        self._warn(unused.in_flags(options, plan, has_our_users=options.dkv_has_our_users))
+        self.ledger.keeps_seconds = may_be_kept or bool(getattr(options, "html_file", None) or self.environment.web_ui)
+        self.ledger.keeps_requests = self.ledger.keeps_seconds and not plan.finds_limit
+        self._warn(unused.in_flags(options, plan, has_our_users=self._has_our_users))
         if may_be_kept:
             versions = {"locust": f"Locust {locust.__version__}"}
             self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
@@ -147,7 +157,7 @@ class CoordinatingRun(Run, ABC):
         self.window.began_s = time.time()
         super()._start()
         self.tasks.spawn(self._supervise)
-        if self._is_observed:
+        if self.ledger.keeps_seconds:
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
             self.tasks.spawn(polling.usage, self.cluster, self.timeline)
         if plan.rate_per_s or plan.events:
@@ -156,7 +166,7 @@ class CoordinatingRun(Run, ABC):
     # While a test runs.
 
     def _warn(self, sentences: Iterable[str]) -> None:
-        for sentence in sentences:
+        for sentence in map(masked, sentences):
             logging.getLogger(__name__).warning("dkv: %s", sentence)
             self._warnings.append(sentence)
 
@@ -166,8 +176,8 @@ class CoordinatingRun(Run, ABC):
             sleep(polling.POLL_S)
             self._warn(self._edits.follow())
             is_bounded = self.plan.events and self.plan.rate_per_s  # ``flags`` has refused what would be too many.
-            if self.options.dkv_keeps_requests and not is_bounded and len(self.log) >= flags.EVENT_REQUESTS_MAX:
-                self.options.dkv_keeps_requests = False
+            if self.ledger.keeps_requests and not is_bounded and len(self.ledger.log) >= flags.EVENT_REQUESTS_MAX:
+                self.ledger.keeps_requests = False
                 self._events.stop_clock()
                 self._warn([f"the table of events ends here: it keeps {flags.EVENT_REQUESTS_MAX:,} requests at most"])
 
@@ -186,8 +196,7 @@ class CoordinatingRun(Run, ABC):
     def cut(self) -> Window:
         """End the current measurement window, begin the next, and return the one that ended."""
         self.collect()
-        window, self.window = self.window, Window(self.window.ended_s)
-        self._events.counted_from_s = window.ended_s
+        window = self.ledger.cut()
         self._added_before += window.counts["added"]
         return window
 
@@ -215,7 +224,8 @@ class CoordinatingRun(Run, ABC):
     def _stop(self) -> None:
         self._preloaded, ran_s = None, time.monotonic() - self._started_s
         if self.options.dkv_require.strip() and self._is_cut_short(ran_s):
-            self._troubles.append(f"test MISSED its planned end: it was stopped after {ran_s:.1f} s")
+            stopped = f"it was stopped after {ran_s:.1f} s"
+            self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
         super()._stop()
 
     def _is_cut_short(self, ran_s: float) -> bool:
@@ -255,59 +265,52 @@ class CoordinatingRun(Run, ABC):
         if self.environment.process_exit_code:
             return
         if self.verdict is not None:
-            is_defect = self.verdict.missed == [UNHANDLED] and self.verdict.exit_code == 1
-            self.environment.process_exit_code = 2 if is_defect else self.verdict.exit_code  # 2 is Locust's own.
+            self.environment.process_exit_code = self.verdict.exit_code
+        elif self._is_starting and (self.plan.terms or self.plan.events):
+            self.say("dkv: the test ended within a test_start listener, so nothing was measured")
+            self.environment.process_exit_code = 1
         elif self.refusal:
             self.environment.process_exit_code = 1
 
-    def _crashes(self) -> list[str]:
-        return [f"cluster MISSED: {crash.node} crashed: it {crash.how}" for crash in self._events.seen().crashes]
+    def _crashes(self) -> list[Reason]:
+        return [Reason(Cause.CRASH, f"{crash.node} crashed: it {crash.how}") for crash in self._events.seen().crashes]
 
-    def _all_troubles(self) -> Iterator[str]:
+    def _all_troubles(self) -> Iterator[Reason]:
         yield from (*self._crashes(), *self._troubles)
         if self._course.trouble:
-            yield f"load MISSED: {self._course.trouble}"
+            yield Reason(Cause.NO_LOAD, self._course.trouble)
         if self._events.error:
-            yield f"events MISSED: {self._events.error}"
+            yield Reason(Cause.EVENT, masked(self._events.error))
         if raised := list(self.environment.runner.exceptions.values()):
-            yield f"locustfile MISSED: a task raised an exception: {raised[0]['msg']}"
+            yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(raised[0]['msg'])}")
         if locust.log.unhandled_greenlet_exception:
-            yield UNHANDLED
-        if code := self.environment.process_exit_code:
-            yield f"locustfile MISSED: it has set the exit code {code}"
+            yield Reason(
+                Cause.LISTENER_RAISED, "a listener or a greenlet raised an exception; the log has its traceback"
+            )
 
-    def _verdict(self) -> Verdict:
-        is_excused = self.environment.process_exit_code == 0
-        return Verdict(
-            self.plan,
-            self.window,
-            self._course.steps,
-            rate_varies=self._edits.rate_varies,
-            costs=self._events.rows(is_closed_loop=not self.plan.rate_per_s),
-            history=self._events.judged.check if self._events.judged else None,
-            troubles=list(self._all_troubles()),
-            failed=0 if is_excused else self.environment.stats.total.num_failures,
-            code_on_error=getattr(self.options, "exit_code_on_error", 1),
-        )
+    def _happened(self) -> Happened:
+        events, code = self._events.happened(self.window.ended_s), self.environment.process_exit_code
+        return replace(events, steps=self._course.steps, troubles=[*self._all_troubles()], own_exit_code=code)
 
     def _judge(self) -> None:
         """Give the verdict and write the files, once for each test."""
         if not self._needs_verdict:
             return
-        self._needs_verdict, verdict = False, self._verdict()
+        self._needs_verdict = False
+        verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
         cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
-        shares = self.timeline.shares.lines(() if self.foreign else self.nodes.known, self.cluster.names())
-        figures = verdict.figures(cluster, shares)
+        shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
+        figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
         self._unprinted = ["", *figures, *verdict.table(self.timeline.zero_s)]
         for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
-            log = self.cluster.owned().log_tail(crash.node, LOG_LINES)
-            self._unprinted += [f"the log of {crash.node} ends with:", *(f"  {clean(line)}" for line in log)]
+            log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
+            self._unprinted += [f"the log of {crash.node} ends with:", *(f"  {clean(masked(line))}" for line in log)]
         if self._out or self.plan.finds_limit or (self._events.judged and self._events.judged.events):
             try:
                 self._keep(verdict, figures)
             except (HarnessError, OSError) as error:
-                unsaved = f"files MISSED: the run could not be saved: {error}"
-                verdict = replace(verdict, troubles=[*verdict.troubles, unsaved])
+                unsaved = Reason(Cause.UNSAVED, f"the run could not be saved: {error}")
+                verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
         self.verdict = verdict
 
     def _keep(self, verdict: Verdict, figures: list[str]) -> None:
@@ -315,16 +318,16 @@ class CoordinatingRun(Run, ABC):
         names = [user.__name__ for user in environment.user_classes]
         users = self._users_max or environment.runner.target_user_count
         cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
-        manifest = {**self._manifest, "load": results.load_of(options)}
+        manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
         manifest["definition"] = results.definition_of(
-            options, self.plan, self._edits.rates if verdict.rate_varies else ()
+            options, self.plan, self._edits.rates if self._edits.rate_varies else ()
         )
         name = time.strftime(f"%Y-%m-%d-%H%M%S-{'limit' if self.plan.finds_limit else 'events'}")
         path, system = results.free_place(self._out or Path("runs", name)), options.dkv_system
         if (judged := self._events.judged) and judged.events:
             history = recorded_clients.keep(path / results.HISTORY, judged, system, self._events.seen().acts)
             self._unprinted.append(f"history: {history}")
-        listed = self._events.listed(options.dkv_events, verdict.costs)
+        listed = self._events.listed(self.plan.listed, verdict.costs)
         results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed))
         self._unprinted.append(f"plots: {path / results.PAGE}")
 
@@ -351,7 +354,8 @@ class CoordinatingRun(Run, ABC):
             rows, top = self.verdict.costs, page.verdict_banner(self.verdict)
         else:
             rows = self._events.rows_so_far()
-            top = page.banner("Failing", [*self._crashes(), *verdict_lines(missed_so_far(self.plan.terms, rows))])
+            missed = verdict_lines(missed_so_far(self.plan.terms, rows))
+            top = page.banner("Failing", [*map(str, self._crashes()), *missed])
         top += page.banner("Not applied", self._warnings, page.AMBER)
         return top + page.section(self.timeline, rows, is_closed_loop=not self.plan.rate_per_s)
 
@@ -373,23 +377,29 @@ class MasterRun(CoordinatingRun):
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
         hooks.worker_report.add_listener(self.receive)
+        hooks.worker_connect.add_listener(self._brief)
 
     def _start(self) -> None:
         super()._start()
+        self._brief()
         self.tasks.spawn(self._workers.follow)
+
+    def _brief(self, client_id: str | None = None, **_: Any) -> None:
+        """Tell one worker or all about the test, before Locust has them start it."""
+        if self.is_running:
+            cluster, keeps_requests = self.cluster.description, self.ledger.keeps_requests
+            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, self._warm_users)
+            self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         return self._workers.share(rate_per_s, users)
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
-        """Add a worker's report. Reports sent before the worker had a ``Run`` have no dkv data."""
-        if measured := data.get("dkv"):
-            self.window.add(measured)
-            self.timeline.shares.add(measured["nodes"])
-            if self.options.dkv_keeps_requests:
-                self.log.add(measured.get("requests", ((), ())))
-            if self._is_observed:
-                self.timeline.add(measured["seconds"])
+        """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""
+        if LEDGER in data:
+            self.ledger.add(data[LEDGER])
+        elif "stats_total" in data:
+            self.window.counts[BY_LOCUST] += data["stats_total"]["num_failures"]
 
     def collect(self) -> None:
         super().collect()
@@ -397,6 +407,8 @@ class MasterRun(CoordinatingRun):
 
     def _stop(self) -> None:
         self._lost_workers = self._workers.are_gone
+        if self._lost_workers:
+            self._troubles.append(Reason(Cause.NO_LOAD, "the last worker was lost, which ended the test early"))
         self._workers.share(0, {})
         super()._stop()
         if not self.plan.rate_per_s:
@@ -410,5 +422,5 @@ class MasterRun(CoordinatingRun):
             self.environment.runner.quit()
         super().quitting()
 
-    def _verdict(self) -> Verdict:
-        return replace(super()._verdict(), lost_workers=self._lost_workers, lost_users_s=self._workers.lost_users_s)
+    def _happened(self) -> Happened:
+        return replace(super()._happened(), lost_users_s=self._workers.lost_users_s)

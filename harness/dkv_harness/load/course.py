@@ -17,12 +17,12 @@ from dkv_harness.load import flags, limit, quiet
 from dkv_harness.load.edits import Edits
 from dkv_harness.load.event_process import Order
 from dkv_harness.load.event_run import EventRun
+from dkv_harness.load.ledger import Ledger
 from dkv_harness.load.limit import Step
-from dkv_harness.load.rates import READY_S, Rates
+from dkv_harness.load.rates import READY_S, SHARE_S, Rates
 from dkv_harness.load.schedule import RATE_PER_S_MIN
-from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.window import Window
-from dkv_harness.measures.event_costs import Request, RequestLog
+from dkv_harness.measures.event_costs import Request
 
 LOWERINGS_MAX = 3
 """How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""
@@ -38,9 +38,7 @@ class Steered(Protocol):
     environment: Any
     options: Any
     plan: flags.Plan
-    window: Window
-    timeline: Timeline
-    log: RequestLog
+    ledger: Ledger
     tasks: Group
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool: ...
@@ -57,7 +55,7 @@ class Course:
 
     def __init__(self, run: Steered, events: EventRun, edits: Edits) -> None:
         self._run, self._events, self._edits = run, events, edits
-        self._rates = Rates(run.environment, run.offer, lambda: run.window)
+        self._rates = Rates(run.environment, run.offer, lambda: run.ledger.window)
         self.steps: list[Step] = []
         self.all_spawned = gevent.event.Event()
         self.trouble = ""
@@ -68,7 +66,7 @@ class Course:
         run, plan = self._run, self._run.plan
         if not plan.rate_per_s:
             run.say("dkv: the events begin when all users run; -r starts them sooner")
-            self.all_spawned.wait()
+            self._wait_spawned()
             self._wait_quiet(began_s := self._begin())
             self._carry_out(began_s)
         elif not self._rates.wait_until_ready():
@@ -86,6 +84,13 @@ class Course:
             self._rates.follow(self._edits.rate_at)
         self.is_over = True
 
+    def _wait_spawned(self) -> None:
+        """Wait until all users run. A master says so after a second, even if its workers still prepare their data."""
+        self.all_spawned.wait()
+        workers, until_s = getattr(self._run.environment.runner, "clients", None), time.monotonic() + READY_S
+        while workers and workers.spawning and time.monotonic() < until_s:
+            sleep(SHARE_S)
+
     def _may_lower(self) -> bool:
         """Whether the rate is the default, and nobody relies on it: the run is neither gated nor kept."""
         options = self._run.options
@@ -94,14 +99,14 @@ class Course:
     def _measure_from_now(self) -> None:
         """Leave the time in which no user could send out of the measurement."""
         self._run.collect()
-        self._run.window.cpu_s.clear()
-        self._run.window.began_s = time.time()
+        self._run.ledger.window.cpu_s.clear()
+        self._run.ledger.window.began_s = time.time()
 
     def _begin(self) -> int:
         """Wait for the next whole second, from which the list, the table and the chart count, and return it."""
         began_s = math.ceil(time.time())
         sleep(began_s - time.time())
-        self._run.timeline.begin_at(began_s)
+        self._run.ledger.timeline.begin_at(began_s)
         self._events.windows = planned_windows(self._run.plan.events, began_s)
         return began_s
 
@@ -118,7 +123,7 @@ class Course:
         if (lower := self._rate_to_try(rate_per_s, began_s)) is not None:
             sleep(CATCH_UP_S)
             lower = self._rate_to_try(rate_per_s, began_s)
-        if lower is None and lowerings and quiet.is_strained(self._quiet_requests(), run.window.generator_share):
+        if lower is None and lowerings and quiet.is_strained(self._quiet_requests(), run.ledger.window.generator_share):
             lower = rate_per_s // 2
         if lower is None:
             self._carry_out(began_s)
@@ -131,9 +136,7 @@ class Course:
             offering.kill()
             run.offer(0, {})
             sleep(min(run.options.dkv_timeout, run.options.dkv_event_time))  # The requests under way end.
-            run.cut()
             run.environment.stats.reset_all()
-            run.timeline.shares.take()
             run.plan = replace(run.plan, rate_per_s=lower)
             self._events_at(lower, lowerings - 1)
 
@@ -145,7 +148,7 @@ class Course:
         return quiet.rate_to_try(rate_per_s, len(self._quiet_requests()), now_s - from_s)
 
     def _quiet_requests(self) -> list[Request]:
-        return self._run.log.ended_between(self._events.windows[0].from_s, math.inf)
+        return self._run.ledger.log.ended_between(self._events.windows[0].from_s, math.inf)
 
     def _carry_out(self, began_s: int) -> None:
         run = self._run

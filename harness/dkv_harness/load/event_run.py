@@ -15,8 +15,9 @@ import gevent.event
 from dkv_harness.cluster import acts
 from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load import by_hand, quiet, recorded_clients
+from dkv_harness.load import by_hand, recorded_clients
 from dkv_harness.load.event_process import END_S, EventProcess, Order, Setup
+from dkv_harness.load.judging import Happened
 from dkv_harness.load.recorded_clients import RecordedClients
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.under_load import UnderLoad
@@ -39,8 +40,6 @@ class EventRun:
         """Why the listed events broke off, if they did."""
         self.judged: recorded_clients.Judged | None = None
         """The recorded clients' history and its verdict; final after ``finish``."""
-        self.counted_from_s = 0.0
-        """When the statistics were last reset. Requests that ended earlier count only in an event's window."""
         self._began_s, self._ended_s = time.time(), 0.0
         self._process: EventProcess | None = None
         self._listed_by = 0
@@ -104,14 +103,11 @@ class EventRun:
         done = acts.read(run_dir, self._began_s) if (run_dir := self._cluster.run_dir) else []
         return by_hand.Seen(self._timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
 
-    def rows(self, *, is_closed_loop: bool) -> list[Cost]:
-        """Return the table of a finished test; empty if it had no event, or did not keep its requests."""
+    def happened(self, ended_s: float) -> Happened:
+        """Return the events of a test whose load ended at ``ended_s``. They have windows if it kept its requests."""
         windows = self._windows(self._ended_s) if self.windows or len(self._log) else []
-        requests = self._log.requests() if windows else []
-        if is_closed_loop and self.windows and (quiet_to_s := self.windows[0].to_s):
-            requests += quiet.unanswered(requests, quiet_to_s, self._ended_s)
-        counted = [each for each in requests if each.began_s + each.took_s >= self.counted_from_s]
-        return event_costs.with_outside(costs(requests, windows), counted)
+        first_s, whole_s = by_hand.disturbed(self.seen(), self.windows[1:], self._began_s, ended_s)
+        return Happened(windows, first_s, whole_s, self.judged.check if self.judged else None)
 
     def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
         """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""

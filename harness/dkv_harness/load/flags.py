@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dkv_harness.experiment.event_driver import WINDOW_S
-from dkv_harness.experiment.event_list import Event, parse_events
+from dkv_harness.experiment.event_list import Event, parse_events, parts_of
 from dkv_harness.load import limit
 from dkv_harness.load.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
@@ -50,6 +50,11 @@ class _Joined(argparse.Action):
         setattr(namespace, self.dest, f"{before}{self.const}{value}" if before and value else value)
 
 
+def _one_line(events: str) -> str:
+    """Drop a list's comments and line ends, which would affect a list after it, and which the page's field lacks."""
+    return ("; ".join(parts_of(events)) or ";") if {"#", "\n"} & set(events) else events
+
+
 def add_flags(parser: Any) -> None:
     """Add dkv's flags to Locust's parser.
 
@@ -69,7 +74,7 @@ def add_flags(parser: Any) -> None:
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
     events = "churn, slow, all, busy, @FILE, or the testbed's commands, such as 'kill leader; start all'"
-    add("--dkv-events", events, default="", metavar="LIST", action=_Joined, const="; ")
+    add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
     add("--dkv-event-time", "seconds of a window after its command", type=float, default=WINDOW_S)
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
@@ -122,18 +127,24 @@ class Plan:
     events: tuple[Event, ...] = ()
     client: str = RAW
 
+    @property
+    def listed(self) -> str:
+        """The events as text, with files and named lists spelled out."""
+        return "; ".join(map(str, self.events))
 
-def plan_of(options: Any, *, can_pace: bool = True) -> Plan:
+
+def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -> Plan:
     """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
 
-    ``can_pace`` says that some of the users are dkv's, which alone can keep a rate.
+    ``can_pace`` says that some of the users are dkv's, which alone can keep a rate. ``listed`` replaces
+    ``--dkv-events`` at a worker, which may not have its files.
     """
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
     (rate_per_s, stages), required = parse_rate(options.dkv_rate), options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
-    events = _events(options, rate_per_s or EVENTS_RATE_PER_S, terms)
+    events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):
         raise ValueError(
             "--dkv-rate and --dkv-find-limit need a KvUser, since other users keep their own waits: "
@@ -167,9 +178,9 @@ def _client(options: Any, events: tuple[Event, ...]) -> str:
     return str(options.dkv_client)
 
 
-def _events(options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
+def _events(listed: str, options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
     try:
-        events = parse_events(options.dkv_events) if options.dkv_events.strip() else ()
+        events = parse_events(listed) if listed.strip() else ()
     except ValueError as error:
         raise ValueError(f"--dkv-events: {error}") from error
     if beyond := [term.text for term in terms if term.event is not None and max(term.event, 1) > len(events)]:

@@ -1,12 +1,15 @@
 """Counts latencies in microseconds and failures by error code, in addition to Locust's own statistics. Pure.
 
 Locust rounds latencies below 100 ms to whole milliseconds, which is too coarse for dkv; an HDR histogram keeps three
-significant digits. Only successful requests are timed: a refused connection is quick and says nothing about the store.
+significant digits. Failed requests are not timed: a refused connection is quick and says nothing about the store.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from itertools import accumulate
 from typing import Any
 
 from dkv_harness.measures import statistics, wording
@@ -27,58 +30,103 @@ def rounded(micros: int, bits: int = BITS) -> int:
     return micros if shift <= 0 else (micros >> shift << shift) + (1 << shift - 1)
 
 
+def spellings(name: str, method: str) -> tuple[str, ...]:
+    """Return the ways to name a request: ``kv:get`` is also ``get``, and with its method ``POST kv:get``."""
+    return name, name.removeprefix("kv:"), f"{method} {name}"
+
+
+Counts = defaultdict[tuple[str, str], defaultdict[Any, int]]
+"""For each name and method, the number of requests with each latency or code."""
+
+
 class Latencies:
-    """Latencies and failures by request name. Locust workers ``encode`` theirs, and the master sums them by ``add``."""
+    """Latencies and failures by request. Locust workers ``encode`` theirs, and the master sums them by ``add``.
+
+    A method that reads them takes one of a request's ``spellings``, or None for all requests.
+    """
 
     def __init__(self) -> None:
-        self._counts: defaultdict[str, defaultdict[int, int]] = defaultdict(lambda: defaultdict(int))
-        self.failures: Counter[tuple[str, str]] = Counter()
+        self._answered: Counts = defaultdict(lambda: defaultdict(int))
+        self._failed: Counts = defaultdict(lambda: defaultdict(int))
+        self._open: Counts = defaultdict(lambda: defaultdict(int))
 
-    def succeeded(self, name: str, seconds: float) -> None:
+    def succeeded(self, name: str, seconds: float, method: str = "") -> None:
         """Count a successful request and its latency."""
-        self._counts[name][rounded(round(seconds * 1e6))] += 1
+        self._answered[name, method][rounded(round(seconds * 1e6))] += 1
 
-    def failed(self, name: str, code: str) -> None:
+    def failed(self, name: str, code: str, method: str = "") -> None:
         """Count a failed request by its code."""
-        self.failures[name, code] += 1
+        self._failed[name, method][code] += 1
+
+    def waiting(self, name: str, seconds: float, method: str = "") -> None:
+        """Count an open request's age among the latencies. That request is no success."""
+        self._open[name, method][rounded(round(seconds * 1e6))] += 1
 
     def encode(self) -> dict[str, Any]:
-        """Return the data as plain values, which a worker can send to the master."""
-        return {
-            "counts": {name: list(counts.items()) for name, counts in self._counts.items()},
-            "failures": [[name, code, count] for (name, code), count in self.failures.items()],
-        }
+        """Return the ended requests as plain values, which a worker can send to the master."""
+        parts = {"counts": self._answered, "failures": self._failed}
+        return {part: [(*key, [*counts.items()]) for key, counts in rows.items()] for part, rows in parts.items()}
 
     def add(self, encoded: dict[str, Any]) -> None:
         """Add the measurements that ``encode`` returned in another process."""
-        for name, counts in encoded["counts"].items():
-            for micros, count in counts:
-                self._counts[name][micros] += count
-        for name, code, count in encoded["failures"]:
-            self.failures[name, code] += count
+        for part, rows in (("counts", self._answered), ("failures", self._failed)):
+            for name, method, counts in encoded[part]:
+                for value, count in counts:
+                    rows[name, method][value] += count
+
+    @property
+    def failures(self) -> Counter[tuple[str, str]]:
+        """The number of failures by name and code."""
+        found = Counter[tuple[str, str]]()
+        for (name, _), counts in self._failed.items():
+            found.update({(name, code): count for code, count in counts.items()})
+        return found
 
     def histogram(self, name: str | None = None) -> Any:
-        """Return an HDR histogram of the latencies of the requests called ``name``, or of all requests."""
+        """Return an HDR histogram of the latencies of answered requests, and the ages of open ones."""
+        return statistics.histogram(self._micros(name))
+
+    def _micros(self, name: str | None) -> Counter[int]:
         together: Counter[int] = Counter()
-        for each, counts in self._counts.items():
-            if name in (None, each):
-                together.update(counts)
-        return statistics.histogram(together)
+        for counts in (*_called(name, self._answered), *_called(name, self._open)):
+            together.update(counts)
+        return together
+
+    def slowest_s(self, name: str | None = None) -> float:
+        """Return the longest latency of a success; 0 if there was none."""
+        return float(max(map(max, _called(name, self._answered)), default=0)) / 1e6
 
     def successes(self, name: str | None = None) -> int:
-        """Return the number of successful requests called ``name``, or of any name."""
-        return sum(sum(counts.values()) for each, counts in self._counts.items() if name in (None, each))
+        return sum(sum(counts.values()) for counts in _called(name, self._answered))
 
     def failure_count(self, name: str | None = None) -> int:
-        """Return the number of failed requests called ``name``, or of any name."""
-        return sum(count for (each, _), count in self.failures.items() if name in (None, each))
+        return sum(sum(counts.values()) for counts in _called(name, self._failed))
 
     def lines(self, seconds: float) -> list[str]:
         """Format a table with one row per request name, then the failures by code. ``seconds`` is the time covered."""
         rows = [["succeeded", "requests", "per s", *(f"p{percentile:g}" for percentile in PERCENTILES), "max"]]
-        for name in [*sorted(self._counts), *([None] if len(self._counts) > 1 else [])]:
-            histogram, count = self.histogram(name), self.successes(name)
-            times = (wording.duration(histogram.get_value_at_percentile(at) / 1e3) for at in (*PERCENTILES, 100))
+        names = sorted({name for name, _ in self._answered})
+        for name in [*names, *([None] if len(names) > 1 else [])]:
+            count, times = self.successes(name), map(wording.duration, _percentiles_ms(self._micros(name)))
             rows.append([name or "all", str(count), f"{count / seconds:.1f}", *times])
         failed = [(name, str(count), code) for (name, code), count in sorted(self.failures.items())]
-        return table(rows, 1) + (table([("failed", "requests", "code"), *failed]) if failed else ["no failures"])
+        lines = table(rows, 1)
+        if still := sum(sum(counts.values()) for counts in self._open.values()):
+            oldest = wording.duration(max(map(max, self._open.values())) / 1e3)
+            lines.append(
+                f"still open: {wording.count(still, 'request')}, for up to {oldest}; the latencies contain that"
+            )
+        return lines + (table([("failed", "requests", "code"), *failed]) if failed else ["no failures"])
+
+
+def _percentiles_ms(counts: Mapping[int, int]) -> list[float]:
+    """Return PERCENTILES and the maximum, by the ranks of an HDR histogram. Building one takes 10 ms for each row."""
+    micros = sorted(counts)
+    ranks = [*accumulate(counts[each] for each in micros)]
+    return [micros[bisect_left(ranks, int(ranks[-1] * at / 100 + 0.5))] / 1e3 for at in (*PERCENTILES, 100)]
+
+
+def _called(name: str | None, rows: Counts) -> Iterator[Mapping[Any, int]]:
+    """Yield the counts of the requests that have this very name, or else of those that can be spelled so."""
+    keys = [key for key in rows if name in (None, key[0])] or [key for key in rows if name in spellings(*key)]
+    return (rows[key] for key in keys)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import os
+from collections.abc import Callable, Mapping, Sequence
 from html import escape
+from pathlib import Path
 from typing import Any
 
 import gevent
@@ -11,6 +13,7 @@ import gevent
 from dkv_harness.load import chart
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
+from dkv_harness.masking import masked
 from dkv_harness.measures import event_costs
 from dkv_harness.measures.event_costs import Cost
 
@@ -27,6 +30,11 @@ STYLE = (
 BANNER = "max-width:1118px;margin:12px auto;padding:8px 16px;font:16px/1.5 system-ui,sans-serif;overflow-wrap:anywhere"
 RED, GREEN = "background:#fee2e2;color:#7f1d1d", "background:#dcfce7;color:#14532d"
 AMBER = "background:#fef3c7;color:#78350f"
+PATH_OPTIONS = (
+    *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
+    *("logfile", "tls_cert", "tls_key", "build_path"),
+)
+"""The options that name a file or a module. The form has no field for them, but Locust takes any that is posted."""
 START_S = 0.2
 """How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
 SCRIPT = f"""<style>#root>div{{min-height:0!important}}</style><div id="dkv"></div><script>
@@ -87,6 +95,21 @@ def with_report(document: str, markup: str) -> str:
     return head + markup + root + tail if root and MARK not in document else appended(document, markup)
 
 
+def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> str:
+    """Return why a visitor may not post this form, or "". The page has no login, so a visitor may be anybody.
+
+    ``given`` has the options of the command line, and ``here`` is the working directory.
+    """
+    changed = {name: value for name, value in form.items() if value != str(given.get(name) or "")}
+    if named := [name for name in PATH_OPTIONS if name in changed]:
+        return f"{named[0]} can be set only on the command line"
+    if "@" in changed.get("dkv_events", ""):
+        return "--dkv-events: @FILE is read only on the command line; write the events themselves here"
+    if (out := changed.get("dkv_out")) and here.resolve() not in Path(os.path.realpath(here / out)).parents:
+        return "--dkv-out: the page writes only below the working directory; name another on the command line"
+    return ""
+
+
 def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str]) -> None:
     """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download.
 
@@ -106,15 +129,17 @@ def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], st
         return response
 
     def refused(message: str) -> Any:
-        return flask.jsonify(success=False, message=message, host=web_ui.environment.host)
+        return flask.jsonify(success=False, message=masked(message), host=masked(web_ui.environment.host or ""))
 
     def checked_start() -> Any:
         try:
-            return start()
+            refusal = forbidden(flask.request.form, given, Path.cwd())
+            return refused(refusal) if refusal else start()
         except ValueError as error:  # Locust converts each field to its flag's type.
             return refused(f"a field needs a number: {error}")
 
-    start, web_ui.app.view_functions["locust.swarm"] = web_ui.app.view_functions["locust.swarm"], checked_start
+    views, given = web_ui.app.view_functions, dict(getattr(web_ui.environment.parsed_options, "__dict__", {}))
+    start, views["locust.swarm"] = views["locust.swarm"], web_ui.auth_required_if_enabled(checked_start)
     base = getattr(web_ui.environment.parsed_options, "web_base_path", "") or ""
     web_ui.app.add_url_rule(f"{base}/{ROUTE}", "dkv_section", web_ui.auth_required_if_enabled(lambda: current()))
     web_ui.app.after_request(add_to)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import pairwise
 
 from dkv_harness.experiment.event_driver import LEAD_S
-from dkv_harness.load.replies import UNANSWERED
 from dkv_harness.load.window import GENERATOR_SHARE_MAX
 from dkv_harness.measures.event_costs import SLOW_S, Request
 
@@ -35,17 +33,3 @@ def is_strained(requests: Sequence[Request], generator_share: float) -> bool:
 def lead_s(requests: Sequence[Request]) -> float:
     """Return how long before an event its window must open, to have the requests that are under way when it hits."""
     return min(LEAD_S_MAX, max([LEAD_S, *(each.took_s - each.held_s for each in requests if not each.code)]))
-
-
-def unanswered(requests: Sequence[Request], quiet_to_s: float, ended_s: float) -> list[Request]:
-    """Return a failed request if a closed loop fell silent before its end at ``ended_s``, and else none.
-
-    Locust does not count a request that never ends, so a stall that lasts to the end would look like none at all. The
-    silence must be a second longer than twice the longest one up to ``quiet_to_s``.
-    """
-    ends_s = sorted(each.began_s + each.took_s for each in requests)
-    gaps_s = [later - earlier for earlier, later in pairwise(ends_s) if earlier <= quiet_to_s]
-    if not gaps_s or ended_s - ends_s[-1] <= 1 + 2 * max(gaps_s):
-        return []
-    kinds = {each.is_write for each in requests}
-    return [Request(max(ends_s[-1], quiet_to_s), ended_s - ends_s[-1], is_write, UNANSWERED) for is_write in kinds]

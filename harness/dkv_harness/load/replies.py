@@ -14,6 +14,7 @@ from typing import Any
 from dkv import slots
 from dkv.client.http1 import ReplyReader
 from dkv.errors import DkvError
+from dkv_harness.masking import masked
 
 UNREACHABLE = "UNREACHABLE"
 TIMEOUT = "TIMEOUT"
@@ -113,7 +114,7 @@ def failure(status: int, body: bytes | None, error: BaseException | None, *, mut
 def code_of(exception: object, response: Any) -> str:
     """Return the error code of any request that Locust counts as failed. It is never empty."""
     if isinstance(exception, str) or type(exception).__name__ in ("CatchResponseError", "Exception"):
-        return str(exception)[:CODE_CHARACTERS_MAX] or "FAILED"
+        return masked(str(exception))[:CODE_CHARACTERS_MAX] or "FAILED"
     if isinstance(exception, DkvError):
         return str(exception.code)
     status = getattr(response, "status_code", None)

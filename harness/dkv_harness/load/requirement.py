@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dkv_harness.load.latency import Latencies
-from dkv_harness.load.replies import is_write
+from dkv_harness.masking import masked
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import REST, Cost
 
@@ -29,7 +29,9 @@ EVENT_TIMES = {
 """Maps each time that is measured only for events to its field in ``Cost``."""
 EACH_EVENT = 0
 
-_TERM = re.compile(r"(?:([a-z]+|[1-9]\d{0,3})\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
+_TERM = re.compile(r"(?:(.+)\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
+_COMMA = re.compile(r',(?=[^"]*(?:"[^"]*"[^"]*)*$)')
+"""Matches a comma outside of quotes."""
 _PERCENTILE = re.compile(r"p[1-9]\d?(\.\d+)?")
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq}
 _MICROS = {"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000}
@@ -38,7 +40,7 @@ _MICROS = {"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000}
 class Term(NamedTuple):
     """One comparison, such as ``get.p99<20ms``.
 
-    ``name`` is the Locust name of the requests that it is about, or None for all requests. ``limit`` is in ``unit``.
+    ``name`` is one of the ``spellings`` of the requests that it is about, or None for all. ``limit`` is in ``unit``.
     """
 
     text: str
@@ -83,7 +85,7 @@ class Finding(NamedTuple):
 
 def parse_requirement(text: str) -> tuple[Term, ...]:
     """Parse comma-separated terms. Raises ValueError."""
-    return tuple(_term(part.strip()) for part in text.split(","))
+    return tuple(_term(part.strip()) for part in _COMMA.split(text))
 
 
 def _term(text: str) -> Term:
@@ -91,14 +93,23 @@ def _term(text: str) -> Term:
     if match is None:
         raise ValueError(f"--dkv-require: {text!r} is no comparison; a requirement looks like '{EXAMPLE}'")
     name, measure, sign, limit, unit = match.groups()
-    term = Term(text, name and f"kv:{name}", measure, sign, float(limit), unit)
-    if name == "events" or (name or "").isdigit() or (not name and measure in (*EVENT_TIMES, SLOW)):
-        term = term._replace(name=None, event=int(name) if name and name.isdigit() else EACH_EVENT)
-    elif name and name not in REQUESTS:
-        raise ValueError(f"--dkv-require: {text!r} names no kind of request: there are {', '.join(REQUESTS)}")
+    term = Term(text, None, measure, sign, float(limit), unit)
+    if name == "events" or (not name and measure in (*EVENT_TIMES, SLOW)):
+        term = term._replace(event=EACH_EVENT)
+    elif name and re.fullmatch(r"[1-9]\d{0,3}", name):
+        term = term._replace(event=int(name))
+    elif name:
+        term = term._replace(text=masked(name) + text[len(name) :], name=masked(re.sub(r'^"(.+)"$', r"\1", name)))
     if flaw := _flaw(term):
         raise ValueError(f"--dkv-require: {text!r} {flaw}")
     return term
+
+
+def check_names(terms: Iterable[Term]) -> None:
+    """Raise ValueError if a term names a request that dkv's own users never make."""
+    for term in terms:
+        if term.name and term.name.rpartition("kv:")[2] not in REQUESTS:
+            raise ValueError(f"--dkv-require: {term.text!r} names no kind of request: there are {', '.join(REQUESTS)}")
 
 
 def _flaw(term: Term) -> str:
@@ -121,7 +132,7 @@ def _flaw(term: Term) -> str:
 
 
 def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
-    """Evaluate each term. Latencies and the rate cover only successful requests.
+    """Evaluate each term. The rate covers successes, and latencies also the requests that are still open.
 
     ``costs`` is the table of events, whose first row is the quiet (baseline) window.
     """
@@ -142,26 +153,6 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
     return [finding for finding in found if finding.value is not None and not finding.held]
 
 
-def allows_failures(terms: Sequence[Term], before: Sequence[Cost]) -> bool:
-    """Whether the failures of the rows ``before`` the first event, taken together, are within a term on failures."""
-
-    def allows(term: Term, failed: int, requests: int) -> bool:
-        return Finding(term, 100 * failed / requests if term.unit else failed).held
-
-    def allows_kind(of_writes: bool) -> bool:
-        its = [term for term in general if term.name and is_write("", term.name) == of_writes]
-        kinds = [kind for row in before if (kind := row.writes if of_writes else row.reads)]
-        failed = sum(kind.failed for kind in kinds)
-        return not failed or any(allows(term, failed, sum(kind.requests for kind in kinds)) for term in its)
-
-    general = [term for term in terms if term.measure == FAILURES and not term.event]
-    if allows_kind(True) and allows_kind(False):
-        return True
-    failed, requests = sum(row.failures.total() for row in before), sum(row.requests for row in before)
-    of_all = [allows(term, failed, requests) for term in general if not term.name]
-    return bool(of_all) and all(of_all)
-
-
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST."""
     if term.event != EACH_EVENT:
@@ -177,7 +168,7 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
 
 
 def _of_event(term: Term, cost: Cost) -> float | None:
-    if not cost.requests:
+    if not cost.requests and term.measure not in EVENT_TIMES:
         return None
     if term.measure == FAILURES:
         return cost.failures.total() * (100 / cost.requests if term.unit else 1)
@@ -193,9 +184,8 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
         return succeeded / seconds
     if term.measure == FAILURES:
         return None if not succeeded + failed else 100 * failed / (succeeded + failed) if term.unit else failed
-    if not succeeded:
+    if not (histogram := latencies.histogram(term.name)).get_total_count():
         return None
-    histogram = latencies.histogram(term.name)
     if term.measure == "mean":
         return float(histogram.get_mean_value() / _MICROS[term.unit])
     per_cent = 100 if term.measure == "max" else float(term.measure[1:])

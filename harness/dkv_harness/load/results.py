@@ -27,6 +27,7 @@ from dkv_harness.load.page import section, verdict_banner
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.verdict import FAILED, PASSED, Verdict
 from dkv_harness.load.window import Window
+from dkv_harness.masking import masked
 from dkv_harness.measures import plots, statistics, wording
 from dkv_harness.measures.event_costs import kept_rows
 from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
@@ -70,11 +71,11 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
     )  # fmt: skip
 
 
-def load_of(options: Any) -> dict[str, Any]:
+def load_of(options: Any, plan: Plan) -> dict[str, Any]:
     """Return the flags that shape the load but have no field in ``Cell``. ``compare`` warns if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
-    load |= {"require": options.dkv_require} if options.dkv_find_limit else {}
-    load |= {"events": options.dkv_events, "event_time": options.dkv_event_time} if options.dkv_events else {}
+    load |= {"require": masked(options.dkv_require)} if options.dkv_find_limit else {}
+    load |= {"events": plan.listed, "event_time": options.dkv_event_time} if plan.events else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
 
 

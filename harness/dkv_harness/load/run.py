@@ -13,12 +13,13 @@ from gevent import get_hub, sleep
 from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
-from dkv_harness.load import choices, flags, unused
+from dkv_harness.load import calls, choices, flags, unused
 from dkv_harness.load.coordinating import LocalRun, MasterRun
 from dkv_harness.load.run_state import Run
 from dkv_harness.load.sending import SendingRun, WorkerRun
 from dkv_harness.load.targets import NoCluster
-from dkv_harness.load.workers import end_forked_workers_at_exit
+from dkv_harness.load.workers import end_forked_workers_at_exit, hear_briefings
+from dkv_harness.masking import masked
 
 events: Any = locust.events
 """Locust's events, as ``Any`` because its hooks have no types."""
@@ -41,7 +42,7 @@ def attach(environment: Any, *, waits: bool = False) -> Run:
         except NoCluster as error:
             if not waits:
                 raise
-            leading.say(f"dkv: no cluster yet; the page's Host field can name one ({error})")
+            leading.say(f"dkv: no cluster yet; the page's Host field can name one ({masked(str(error))})")
     environment.dkv = run
     run.listen(environment.events)
     return run
@@ -63,7 +64,7 @@ def _init(environment: Any, **_: Any) -> None:
         if isinstance(runner, MasterRunner):
             sleep(CONNECT_S)
             runner.quit()
-        sys.exit(f"dkv: {error}")
+        sys.exit(masked(f"dkv: {error}"))
     # gevent's clock did not advance during the imports. Update it, or Locust's --run-time would end that much early.
     get_hub().loop.update_now()
 
@@ -99,3 +100,5 @@ def install() -> None:
     """Register dkv's flags and listeners with Locust, once. Every locustfile calls this, so that each works alone."""
     events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(_init)
+    calls.install()
+    hear_briefings()

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 import uuid
 from collections.abc import Mapping
 from typing import Any
 
-import locust
 from gevent import sleep, spawn
 
 from dkv_harness.load import flags
+from dkv_harness.load.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.hiccups import BEAT_S, Hiccups
+from dkv_harness.load.ledger import Users
 from dkv_harness.load.pacer import Pacer
 from dkv_harness.load.python_client import PythonClient
 from dkv_harness.load.records import Records
 from dkv_harness.load.run_state import Run
-from dkv_harness.load.window import Window
-from dkv_harness.load.workers import Master
+from dkv_harness.load.workers import LEDGER, Master
 from dkv_harness.workloads import ycsb
 
 PARENT_S = 1.0
@@ -33,11 +34,12 @@ class SendingRun(Run):
         self.pacer: Pacer | None = None
         self.records: Records | None = None
         self.python_client: PythonClient | None = None
-        self._cpu_s, self._hiccups = time.process_time(), None
+        self._cpu_s = time.process_time()
 
     def _start(self) -> None:
         super()._start()
         plan, options = self.plan, self.options
+        CALLS.on_abandoned = lambda wait: self.ledger.abandoned.append(wait)
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
@@ -45,7 +47,7 @@ class SendingRun(Run):
             self.pacer = Pacer(self.environment, lambda: self.window)
         if plan.client == flags.RAW:
             self.tasks.spawn(self.cluster.follow_health)
-        else:
+        elif self.cluster.addresses:
             self.python_client = PythonClient(
                 self.nodes.known,
                 self.access,
@@ -54,8 +56,7 @@ class SendingRun(Run):
                 is_async=plan.client == flags.ASYNC,
             )
         # Another kind of user may block the process while it waits, and a stall would then pass for a hiccup.
-        by_http = all(issubclass(user, locust.HttpUser | locust.FastHttpUser) for user in self.environment.user_classes)
-        if options.dkv_keeps_requests and by_http:
+        if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
             self.tasks.spawn(self._beat)
 
     def _beat(self) -> None:
@@ -74,7 +75,20 @@ class SendingRun(Run):
     def collect(self) -> None:
         super().collect()
         before_s, self._cpu_s = self._cpu_s, time.process_time()
-        self.window.cpu_s[getattr(self.environment.runner, "client_id", "")] += self._cpu_s - before_s
+        self.window.cpu_s[self._process] += self._cpu_s - before_s
+        self._note_users()
+
+    @property
+    def _process(self) -> str:
+        return getattr(self.environment.runner, "client_id", "")
+
+    def _note_users(self) -> None:
+        """Note what the users wait for. Once Locust stops them, only their open requests can still change."""
+        users = self.ledger.users.get(self._process, Users())
+        if not self.ledger.is_stopping:
+            have_stopped = not self.pacer and not self.environment.runner.user_count
+            users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
+        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
 
     def _stop(self) -> None:
         blocked_s, self._hiccups = self.pacer.stop() if self.pacer else 0, None
@@ -85,6 +99,9 @@ class SendingRun(Run):
         super().end()
         if self.pacer:
             self.pacer.join()
+        self.ledger.abandoned += map(wait_of, CALLS.open.values())  # Those of a locustfile's own greenlets.
+        CALLS.open.clear()
+        self._note_users()
         if self.python_client:
             self.python_client.close()
 
@@ -94,7 +111,7 @@ class WorkerRun(SendingRun):
 
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
-        self._master, self._is_observed = Master(environment.runner, self.send, self.offer), True
+        self._master = Master(environment.runner, self.send, self.offer)
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
 
@@ -103,8 +120,11 @@ class WorkerRun(SendingRun):
         hooks.report_to_master.add_listener(self.send)
 
     def prepare(self) -> None:
-        super().prepare()
-        self.cluster.follow_master()
+        briefing = self._master.briefing
+        self._warm_users = briefing.warm_users
+        self.ledger.keeps_seconds, self.ledger.keeps_requests = True, briefing.keeps_requests
+        self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
+        self.cluster.follow_master(briefing.cluster)
 
     def _start(self) -> None:
         super()._start()
@@ -113,9 +133,7 @@ class WorkerRun(SendingRun):
     def send(self, data: dict[str, Any], **_: Any) -> None:
         """Move the measurements since the last report into ``data``, which is sent to the master."""
         self.collect()
-        window, self.window = self.window, Window(time.time())
-        data["dkv"] = {**window.encode(), "seconds": self.timeline.take(), "nodes": self.timeline.shares.take()}
-        data["dkv"]["requests"] = self.log.take()
+        data[LEDGER] = self.ledger.take()
 
     def end(self, **_: Any) -> None:
         super().end()

@@ -21,6 +21,7 @@ from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.replies import document
+from dkv_harness.masking import hide
 
 ASK_S = 3.0
 VARIABLE = "DKV_NODES"
@@ -88,6 +89,10 @@ class Target:
         return {"addresses": self.addresses, "kind": kind, "scheme": self.access.scheme, "follows": self.follows}
 
 
+NO_NODES = Target((), OPEN, "no cluster")
+"""The target of a test of an application alone."""
+
+
 def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
     """Find the cluster to test. Raises NoneNamed if none is named or running, and NoCluster for other problems."""
     if host:
@@ -108,11 +113,6 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
     return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
 
 
-def is_url(host: str) -> bool:
-    """Whether an ordinary ``HttpUser`` can take ``host`` as it is. Anything else can only name nodes."""
-    return "://" in host and "," not in host
-
-
 def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
     access, addresses = find_access(text, None, environ), _given(text, source)
     if len(addresses) > 1:
@@ -127,7 +127,7 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
     The token in a testbed's run directory is used only if all addresses belong to that directory's nodes.
     """
     addresses = tuple(description["addresses"])
-    if description["kind"] == "temporary":
+    if description["kind"] == "temporary" or not addresses:
         access = OPEN
     else:
         is_here = False
@@ -149,6 +149,7 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
         token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
     try:
         token = None if token_file is None else first_token_in(Path(token_file).read_bytes())
+        hide(token or "")
         credentials(token)
     except (OSError, ValueError) as error:
         raise NoCluster(f"DKV_TOKEN_FILE: no token can be read from {token_file}: {error}") from error

@@ -18,6 +18,7 @@ from dkv_harness.load.shares import Shares
 BITS = 7
 """The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
 LEADS, JOINS, LEAVES, SILENT = "leads", "joins", "leaves", "does not answer"
+STARTING, LEADERLESS = "starting", "no leader"
 
 
 class Second(NamedTuple):

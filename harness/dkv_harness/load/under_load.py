@@ -53,6 +53,8 @@ class UnderLoad:
         self.health = Health(lambda: self.nodes)
         self._host: str | None = None
         """Locust's ``host`` as ``aim`` has left it."""
+        self.description: Any = None
+        """The cluster, as a worker's ``follow_master`` takes it."""
         self._for_application = False
         self._classes = {*environment.user_classes, *(environment.available_user_classes or {}).values()}
         self._with_host = {user for user in self._classes if user.host and not choices.is_ours(user)}
@@ -69,8 +71,10 @@ class UnderLoad:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The nodes' addresses, as they are known now."""
-        return tuple(node.address for node in self.foreign.nodes) if self.foreign else self.nodes.known
+        """The nodes' addresses, as they are known now. An application may be tested without any."""
+        if self.foreign:
+            return tuple(node.address for node in self.foreign.nodes)
+        return self.nodes.known if self._target and self._target.addresses else ()
 
     @property
     def url(self) -> str:
@@ -86,23 +90,25 @@ class UnderLoad:
         users, host = environment.user_classes, environment.host or ""
         is_ordinary = not any(map(choices.is_ours, users))
         has_own_hosts = not self._with_host.isdisjoint(users)
-        if self.has_nodes and (is_ordinary or not self._for_application):
+        if self.has_nodes and (self.addresses or not events) and (is_ordinary or not self._for_application):
             return None
-        self._for_application = is_ordinary and (targets.is_url(host) if host else has_own_hosts)
+        self._for_application = is_ordinary and bool(host or has_own_hosts)
         if options.dkv_system == "dkv":
             source = self._aim_at_dkv(host, may_start)
         else:
             source = self._aim_at_foreign("" if self._for_application else host, events)
         if not self._for_application:  # Locust gives its host to every class, so one's own stays only if it has none.
-            environment.host = None if has_own_hosts else options.dkv_target if self.foreign else self.url
+            environment.host = None if has_own_hosts else self.description if self.foreign else self.url
         self._give_hosts()
+        if not self.addresses:
+            return "dkv: no cluster runs or is named, so only the application's requests are judged"
         nodes, verb = wording.count(len(self.addresses), "node"), "watching" if self._for_application else "loading"
         return f"{options.dkv_system}: {verb} {nodes} of {source}: {', '.join(self.addresses)}"
 
-    def follow_master(self) -> None:
+    def follow_master(self, description: Any) -> None:
         """At a worker: use the cluster that the master has found. Raises NoCluster."""
         self._host, options = None, self._options
-        if not (description := getattr(options, "dkv_target", None)):  # A script's master may have no ``Run``.
+        if not description:  # A script's master may have no ``Run``.
             self.aim((), may_start=False)
         elif options.dkv_system == "dkv":
             self._adopt(targets.of_master(description, options.dkv_run_dir, os.environ))
@@ -113,7 +119,7 @@ class UnderLoad:
     def _give_hosts(self) -> None:
         self._host = self._environment.host or ""
         for user in self._classes - self._with_host:
-            user.host = self._host or self.url
+            user.host = self._host or (self.url if self.addresses else None)
 
     def _aim_at_dkv(self, host: str, may_start: bool) -> str:
         options = self._options
@@ -124,13 +130,13 @@ class UnderLoad:
             is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
             if options.dkv_nodes or is_wanted:
                 target = self._started()
-            elif host and not options.dkv_events:
-                target = targets.find_target(host, None, os.environ)
+            elif self._for_application and not options.dkv_events:
+                target = targets.NO_NODES
             else:
                 raise
         self._adopt(target)
         is_temporary = self._temporary is not None and target is self._temporary.target
-        options.dkv_target = target.for_workers(is_temporary=is_temporary)  # Locust sends its options to workers.
+        self.description = target.for_workers(is_temporary=is_temporary)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
 
@@ -142,7 +148,8 @@ class UnderLoad:
 
     def _adopt(self, target: Target) -> None:
         self._target, self.access = target, target.access
-        self.nodes = Nodes(target.addresses, random.Random())
+        if target.addresses:
+            self.nodes = Nodes(target.addresses, random.Random())
 
     def _aim_at_foreign(self, host: str, events: Sequence[Event]) -> str:
         if isinstance(self._environment.runner, WorkerRunner) and not host:
@@ -152,7 +159,7 @@ class UnderLoad:
             foreign = Foreign(self._options.dkv_system, is_in_namespace=is_in_namespace)
             choices.fit_users(self._environment, foreign.adapter.operations)
             self.foreign = foreign
-        self._options.dkv_target = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES, events)
+        self.description = self.foreign.aim(host, self._options.dkv_nodes or flags.NODES, events)
         return f"a temporary cluster in {started.path}" if (started := self.foreign.run_dir) else "--host"
 
     def _enter_namespace(self, events: Sequence[Event]) -> bool:
@@ -206,7 +213,7 @@ class UnderLoad:
         """Run until killed, and keep users away from nodes that are silent or not ready."""
         if self.foreign is not None:
             self.foreign.follow_health()
-        else:
+        elif self.addresses:
             self.health.watch(self.access)
 
     def follow_members(self) -> None:
@@ -253,11 +260,9 @@ class UnderLoad:
         if self.foreign is not None:
             return self.foreign.conditions()
         self.names()
-        return (
-            conditions.of_testbed(own, self._known_pids)
-            if (own := self.run_dir)
-            else conditions.of_nodes(self.addresses, self.access)
-        )
+        if own := self.run_dir:
+            return conditions.of_testbed(own, self._known_pids)
+        return conditions.of_nodes(self.addresses, self.access) if self.addresses else Poll(())
 
     def harmed(self) -> list[Condition]:
         """Return the paused, stopping or dead processes of a testbed cluster. Unlike ``poll``, it waits for no node."""
@@ -267,7 +272,7 @@ class UnderLoad:
         """Return the CPU time and memory of each node for which they can be read."""
         if own := self.run_dir:
             return conditions.used_by_processes(own)
-        return {} if self.foreign else conditions.used_by_metrics(self.addresses, self.access)
+        return {} if self.foreign or not self.addresses else conditions.used_by_metrics(self.addresses, self.access)
 
     def version(self) -> str:
         """Return the dkv version of the first node that answers, or ""."""

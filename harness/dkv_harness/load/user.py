@@ -13,7 +13,7 @@ from itertools import count
 from typing import Any
 
 import msgspec
-from gevent import GreenletExit
+from gevent import getcurrent
 from locust import FastHttpUser, tag
 from locust.exception import CatchResponseError, StopUser
 
@@ -22,18 +22,15 @@ from dkv.client.choice import HOPS_MAX
 from dkv.client.nodes import Nodes
 from dkv.errors import LeaderHint
 from dkv_harness.load import asyncio_loop, records
+from dkv_harness.load.calls import CALLS
 from dkv_harness.load.connection import Connection
 from dkv_harness.load.pacer import PacedEvent
-from dkv_harness.load.replies import UNANSWERED, Response, document, failure, found_nothing
+from dkv_harness.load.replies import Response, document, failure, found_nothing
 from dkv_harness.load.run import SEED, run_of
 from dkv_harness.workloads import ycsb
 
 PAGE = 100
 """The number of keys that one scan reads."""
-UNANSWERED_S = 1.0
-"""In an open loop, a request that is older than this when its user is stopped counts as failed. Otherwise a stall at
-the end of a test would not show.
-"""
 _EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
 
 _numbers = count()
@@ -233,16 +230,17 @@ class KvUser(FastHttpUser):
         run, began_s = self.run_of, self._begin()
 
         def on_empty() -> None:
-            run.window.empty[command["cmd"]] += 1
+            run.ledger.window.empty[command["cmd"]] += 1
 
+        self._open_call("KV", command["cmd"], began_s)
         try:
             if run.foreign:
                 code = run.foreign.do(self._store, command, on_empty)
             else:
                 assert run.python_client is not None, "the run has neither an adapter nor a Python client"
                 code = run.python_client.do(command, on_empty)
-        except GreenletExit:
-            self._abandoned("KV", command["cmd"], began_s)
+        except BaseException as error:
+            CALLS.close(error)
             raise
         self._fire_request("KV", command["cmd"], began_s, code)
         return code is None
@@ -269,17 +267,18 @@ class KvUser(FastHttpUser):
         nodes = run.nodes
         slot = nodes.slot(key)
         node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=slot)
+        self._open_call(method, name, began_s)
         try:
             response = self._send(node, method, path, body)
             hops = 0
             while response.status_code == 307 and hops < HOPS_MAX and (leader := _redirect(nodes, node, response, key)):
                 node, response, hops = leader, self._send(leader, method, path, body), hops + 1
-        except GreenletExit:
-            self._abandoned(method, name, began_s)
+        except BaseException as error:
+            CALLS.close(error)
             raise
         code = failure(response.status_code, response.content, response.error, mutates=mutates)
         if code is None and not mutates and found_nothing(response):
-            run.window.empty[name] += 1
+            run.ledger.window.empty[name] += 1
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
         self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None
@@ -314,14 +313,14 @@ class KvUser(FastHttpUser):
         nodes = self.run_of.nodes
         if code is None:
             nodes.answered(node, at_leader=at_leader, slot=slot)
-            self.run_of.timeline.shares.answered(node, time.time())
+            self.run_of.ledger.timeline.shares.answered(node, time.time())
             return
         nodes.forget_leader(node, slot)
         self.run_of.cluster.health.failed(node, status, code)
 
-    def _abandoned(self, kind: str, name: str, began_s: float) -> None:
-        if self.run_of.pacer and time.perf_counter() - began_s > UNANSWERED_S:
-            self._fire_request(kind, name, began_s, UNANSWERED)
+    def _open_call(self, kind: str, name: str, began_s: float) -> None:
+        """Note a request as open, until it is reported."""
+        CALLS.open[getcurrent()] = began_s, kind, f"kv:{name}" if self._rmw_began_s is None else "kv:rmw"
 
     def _fire_request(
         self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""

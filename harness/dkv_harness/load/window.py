@@ -13,6 +13,8 @@ from typing import Any
 from dkv_harness.load.latency import Latencies, rounded
 from dkv_harness.measures import statistics, wording
 
+BY_LOCUST = "failures by Locust"
+"""The counter of the failures that Locust's own statistics were given."""
 GENERATOR_SHARE_MAX = 0.8
 """The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
 LATE_MS_MAX = 1.0
@@ -36,12 +38,16 @@ class Window:
     def __init__(self, began_s: float) -> None:
         self.began_s = self.ended_s = began_s
         self.latencies = Latencies()
+        self.failed_at: Counter[tuple[float, bool]] = Counter()
+        """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
+        self.answered_s = [0.0, 0.0]
+        """When the last read and the last write succeeded."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
         self.late_micros: Counter[int] = Counter()
         """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
         self.counts: Counter[str] = Counter()
-        """An open loop's counters: requests ``queued`` for lack of a user, requests ``unsent``, and users ``added``."""
+        """BY_LOCUST, and an open loop's requests ``queued`` for lack of a user or ``unsent``, and users ``added``."""
         self.empty: Counter[str] = Counter()
         """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
         self.due = 0.0
@@ -83,11 +89,14 @@ class Window:
     def encode(self) -> dict[str, Any]:
         """Return the measurements as plain values, for the master's ``add``."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
-        return self.latencies.encode() | own | {"empty": dict(self.empty)}
+        times = {"failed_at": [(*key, count) for key, count in self.failed_at.items()], "answered_s": self.answered_s}
+        return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
 
     def add(self, encoded: dict[str, Any]) -> None:
         """Add the measurements that a worker's ``encode`` returned."""
         self.latencies.add(encoded)
+        self.failed_at.update({(at_s, writes): count for at_s, writes, count in encoded["failed_at"]})
+        self.answered_s = [max(pair) for pair in zip(self.answered_s, encoded["answered_s"], strict=True)]
         for process, cpu_s in encoded["cpu_s"].items():
             self.cpu_s[process] += cpu_s
         self.late_micros.update(dict(encoded["late"]))

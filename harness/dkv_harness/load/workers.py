@@ -1,4 +1,4 @@
-"""dkv's own messages between a Locust master and its workers: shares of the rate, and frequent reports.
+"""dkv's own messages between a Locust master and its workers: a briefing, shares of the rate, and frequent reports.
 
 ``Workers`` runs at the master and represents the workers. ``Master`` runs at each worker and represents the master.
 """
@@ -11,13 +11,16 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import count
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import gevent
 import psutil
-from locust.runners import STATE_RUNNING
+from locust.runners import STATE_RUNNING, WorkerRunner
 
-RATE, ASK, REPORT = "dkv_rate", "dkv_ask", "dkv_report"
+BRIEFING, RATE, ASK, REPORT = "dkv_briefing", "dkv_rate", "dkv_ask", "dkv_report"
+LEDGER = "dkv_ledger"
+"""The field of a report that has the worker's measurements."""
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 QUIT_S = 5.0
@@ -29,6 +32,32 @@ SILENT_S = 1.0
 """A worker counts as silent while its last report is this much older than the newest report of any worker. Its rate and
 users then go to the others. Locust by itself would mark it as missing only after four seconds.
 """
+
+
+class Briefing(NamedTuple):
+    """What a worker must know of a test besides its flags. The defaults serve under a master without a ``Run``."""
+
+    cluster: Any = None
+    listed: str | None = None
+    can_pace: bool = True
+    keeps_requests: bool = False
+    warm_users: int | None = None
+
+
+_briefings = WeakKeyDictionary[Any, Briefing]()
+
+
+def hear_briefings() -> None:
+    """Have each worker keep its briefing. One that joins a running test is briefed before Locust fires ``init``."""
+    runner_class: Any = WorkerRunner
+    connect = runner_class.connect_to_master
+
+    def connect_to_master(runner: Any) -> None:
+        if BRIEFING not in runner.custom_messages:
+            runner.register_message(BRIEFING, lambda msg, **_: _briefings.update({runner: Briefing(*msg.data)}))
+        connect(runner)
+
+    runner_class.connect_to_master = connect_to_master
 
 
 class Workers:
@@ -162,6 +191,10 @@ class Master:
         self._order: Mapping[str, Any] = {}
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
         runner.register_message(RATE, self._take_rate)
+
+    @property
+    def briefing(self) -> Briefing:
+        return _briefings.get(self._runner, Briefing())
 
     def report(self, question: int | None = None, ready: str = "") -> None:
         data = {"question": question, "ready": ready}

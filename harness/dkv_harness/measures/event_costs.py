@@ -54,6 +54,8 @@ class Request(NamedTuple):
     code: str
     held_s: float = 0.0
     """The part of ``took_s`` for which the load generator stood still or caught up, and not the system."""
+    is_open: bool = False
+    """Whether it had not ended when the test did. ``took_s`` is then its age."""
 
 
 class RequestLog:
@@ -140,7 +142,7 @@ class EventWindow:
 
 @dataclass(frozen=True, slots=True)
 class KindCost:
-    """The results for one kind of request (writes or reads) in one window. Percentiles cover only successes."""
+    """The results for one kind of request (writes or reads) in one window. Percentiles leave failures out."""
 
     requests: int
     failed: int
@@ -177,6 +179,8 @@ class Cost:
     """The number of requests that the load generator delayed."""
     outside: Mapping[str, Cost] = field(default_factory=dict)
     """The rows WARM_UP and REST, if they have requests. The quiet row holds them, since they have no numbers."""
+    waiting_ms: Mapping[bool, float] = field(default_factory=dict)
+    """For writes (True) and reads: the longest wait in this window that had not ended when the test did."""
 
     @property
     def command(self) -> str:
@@ -188,23 +192,27 @@ class Cost:
 
     @property
     def write_stall_ms(self) -> float | None:
-        return self.writes.stall_ms if self.writes else None
+        return _longest(self.writes.stall_ms if self.writes else None, self.waiting_ms.get(True))
 
     @property
     def read_stall_ms(self) -> float | None:
-        return self.reads.stall_ms if self.reads else None
+        return _longest(self.reads.stall_ms if self.reads else None, self.waiting_ms.get(False))
 
     @property
     def stall_ms(self) -> float | None:
         """The longer of ``write_stall_ms`` and ``read_stall_ms``."""
-        return max((kind.stall_ms for kind in (self.writes, self.reads) if kind), default=None)
+        return _longest(self.write_stall_ms, self.read_stall_ms)
+
+
+def _longest(*times_ms: float | None) -> float | None:
+    return max((ms for ms in times_ms if ms is not None), default=None)
 
 
 def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Cost | None = None) -> list[Cost]:
     """Compute a table row for each window. The baseline is the row ``quiet``, or by default the first window's row."""
     ordered = sorted(requests)
     stalls_s, rows = _stalls_s(ordered), list[Cost]()
-    ended_s = sorted(each.began_s + each.took_s for each in ordered if not each.code)
+    ended_s = sorted(each.began_s + each.took_s for each in ordered if not each.code and not each.is_open)
     for window in windows:
         if window.left_out:
             rows.append(Cost(window))
@@ -292,7 +300,7 @@ def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usua
 
 
 def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None:
-    took_s = sorted(each.took_s for each in requests if each.took_s and not each.code)
+    took_s = sorted(each.took_s for each in requests if each.took_s and (each.is_open or not each.code))
     return took_s[math.ceil(len(took_s) * per_cent / 100) - 1] * 1e3 if took_s else None
 
 
@@ -301,13 +309,13 @@ def _stalls_s(ordered: Sequence[Request]) -> list[float]:
 
     For a success that is its latency. For a failure it lasts until a request of the same kind (read or write) succeeds
     that began no earlier. So a cluster that refuses requests quickly does not look better than one that makes them
-    wait.
+    wait. For an open request it is the age.
     """
     served_s, stalls_s = {True: math.inf, False: math.inf}, []
-    for began_s, took_s, is_write, code, _ in reversed(ordered):
-        if not code:
+    for began_s, took_s, is_write, code, _, is_open in reversed(ordered):
+        if not code and not is_open:
             served_s[is_write] = min(served_s[is_write], began_s + took_s)
-        stalls_s.append(max(took_s, served_s[is_write] - began_s) if code else took_s)
+        stalls_s.append(max(took_s, served_s[is_write] - began_s) if code and not is_open else took_s)
     return stalls_s[::-1]
 
 

@@ -29,6 +29,7 @@ from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.online_checker import SubprocessChecker
 from dkv_harness.experiment.target import build
 from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.masking import masked
 from dkv_harness.plan.drawing import draw
 from dkv_harness.report import files as reports
 from dkv_harness.sweep import findings
@@ -143,7 +144,7 @@ def _rerun_command(finding: Finding, options: dict[str, Any]) -> str:
     """Return the command that repeats just this crash."""
     command = ["dkv-harness", "sweep", "--only", finding.crash.name, "--nodes", str(options["nodes"])]
     if options["node_command"]:
-        command += ["--node-command", options["node_command"]]
+        command += ["--node-command", masked(options["node_command"])]
     return shlex.join(command)
 
 

@@ -104,12 +104,14 @@ class Crash(NamedTuple):
     node: str
     at_s: float
     how: str
+    log_end: int | None = None
+    """The size of the node's log at the crash."""
 
 
 def since(supervisor_log: str, from_s: float, exits: Exits) -> list[Crash]:
     """Return the crashes after ``from_s`` in a cluster whose nodes are not armed. Their own logs are not read."""
     ended = [life for life in lives(supervisor_log) if life.ended_s >= from_s]
-    return [Crash(life.node, life.ended_s, how) for life in ended if (how := _ending(life, set(), exits))]
+    return [Crash(life.node, life.ended_s, how, life.end) for life in ended if (how := _ending(life, set(), exits))]
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:

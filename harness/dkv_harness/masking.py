@@ -1,0 +1,65 @@
+"""Replaces secrets by ``***`` in text from users and nodes, before the testbed writes or shows that text.
+
+A secret is known by its form, such as the password in a URL, or because ``hide`` was told its value.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable
+from urllib.parse import quote, quote_plus, unquote
+
+MASK = "***"
+SHORT_CHARACTERS = 6
+"""A shorter secret is masked only as a whole word, because it would occur by chance within others."""
+
+_NAME = r"(?i:(?<!cluster-)token|password|passwd|requirepass|secret|api[-_]?key)"
+_FLAG = rf"(?<![\w-])--?[\w-]{{0,40}}{_NAME}"
+_VALUE = r"""("[^"]+"|'[^']+'|[^\s&'"]+)"""
+_CREDENTIALS = (
+    re.compile(r"(://[^\s/:]{0,200}:)([^\s/]+)(?=@)"),
+    re.compile(r"()(\bdkv_(?=[a-z0-9_-]*[A-Z])[\w-]{43}(?![\w-]))"),
+    re.compile(r"(\bBearer )([\w.~+/=-]{8,})"),
+    re.compile(rf"([?&][\w-]{{0,40}}{_NAME}=){_VALUE}"),
+)
+"""The forms of a secret in any text. The first group stands before the secret, which is the second."""
+_ARGUMENTS = (re.compile(rf"({_NAME}=|{_FLAG} +(?!-)){_VALUE}"), re.compile(r"^([\w.-]+:)([^\s/]+)(?=@)"))
+"""Further forms in a command. In a log, ``token=7`` would rather be a lock's fencing token."""
+
+_hidden: dict[str, re.Pattern[str]] = {}
+
+
+def hide(secret: str) -> None:
+    """Have ``masked`` replace this value from now on, also as a URL or ``repr`` would spell it."""
+    for form in {secret, quote(secret), quote_plus(secret), unquote(secret), repr(secret)[1:-1]} - {"", MASK}:
+        is_short = len(form) < SHORT_CHARACTERS
+        _hidden[form] = re.compile(rf"(?<![\w.]){re.escape(form)}(?!\w)" if is_short else re.escape(form))
+
+
+def masked(text: str) -> str:
+    """Return the text without its secrets."""
+    for secret in sorted(filter(text.__contains__, [*_hidden]), key=len, reverse=True):
+        text = _hidden[secret].sub(MASK, text)
+    for form in _CREDENTIALS:
+        text = form.sub(rf"\1{MASK}", text)
+    return text
+
+
+def hide_arguments(words: Iterable[str]) -> None:
+    """Hide the secrets among a command's arguments, since an error or a node's log may repeat them."""
+    before = ""
+    for word in words:
+        if re.fullmatch(_FLAG, before) and not word.startswith("-"):
+            hide(word)
+        for form in (*_CREDENTIALS, *_ARGUMENTS):
+            for _, secret in form.findall(word):
+                if not re.match(r'"?\$[{(A-Z]', secret):  # A shell's variable only names the secret.
+                    hide(secret.strip("'\""))
+        before = word
+
+
+def masked_command(*words: str) -> str:
+    """Return a command line for a shell, without its secrets."""
+    hide_arguments(words)
+    return shlex.join(map(masked, words))

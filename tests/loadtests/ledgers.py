@@ -1,0 +1,25 @@
+"""Ledgers and verdicts for tests that have only a part of what a verdict needs."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from dkv_harness.load.flags import Plan
+from dkv_harness.load.judging import Happened, judge
+from dkv_harness.load.ledger import Ledger
+from dkv_harness.load.verdict import Verdict
+from dkv_harness.load.window import Window
+from dkv_harness.measures.event_costs import Request
+
+
+def verdict_of(plan: Plan, window: Window, code_on_error: int = 1, **happened: Any) -> Verdict:
+    ledger = Ledger(0)
+    ledger.window = window
+    return judge(ledger, Happened(**happened), plan, code_on_error)
+
+
+def ledger_of(requests: Iterable[Request]) -> Ledger:
+    ledger = Ledger(0)
+    for each in requests:
+        ledger.note(each.began_s + each.took_s, each.took_s, "PUT" if each.is_write else "GET", "/", each.code)
+        ledger.log.note(each.began_s, each.took_s, each.is_write, each.code)
+    return ledger
