@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import itertools
 import shlex
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol, overload
@@ -28,8 +28,11 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, overload
 import pytest
 
 if TYPE_CHECKING:
-    from dkv_harness.fixtures.cluster import ForeignCluster, PytestCluster
+    from dkv_harness.fixtures.cluster import ClusterUnderTest, ForeignCluster, PytestCluster
     from dkv_harness.systems import Adapter
+
+_CLUSTERS: pytest.StashKey[list[ClusterUnderTest]] = pytest.StashKey()
+"""The clusters that run, or that were stopped within the current test."""
 
 
 class MakeCluster(Protocol):
@@ -70,19 +73,32 @@ class MakeCluster(Protocol):
 @pytest.fixture
 def dkv_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
     """Provide a function that starts clusters in the test's own directory. They are stopped when the test ends."""
-    yield from _clusters(tmp_path, f"pytest {shlex.quote(request.node.nodeid)}")
+    yield from _clusters(tmp_path, f"pytest {shlex.quote(request.node.nodeid)}", request.config)
 
 
 @pytest.fixture(scope="session")
-def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeCluster]:
+def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Iterator[MakeCluster]:
     """Like ``dkv_cluster``, but for fixtures of any scope.
 
     A cluster is stopped at the end of the session, or earlier if it is used in a ``with`` block.
     """
-    yield from _clusters(tmp_path_factory.mktemp("dkv"), "pytest")
+    yield from _clusters(tmp_path_factory.mktemp("dkv"), "pytest", pytestconfig)
 
 
-def _clusters(directory: Path, again: str) -> Iterator[MakeCluster]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+    """Add each cluster's faults and logs to the report of a test that has failed, unless its error has them."""
+    report, clusters = (yield).get_result(), item.config.stash.get(_CLUSTERS, [])
+    has_fixture = {"dkv_cluster", "dkv_cluster_factory"} & set(getattr(item, "fixturenames", ()))
+    if has_fixture and report.failed and call.excinfo and hasattr(report.longrepr, "addsection"):
+        for cluster in clusters:
+            if call.excinfo.value is not cluster.history.failure:
+                report.longrepr.addsection("dkv cluster", cluster.describe())
+    if call.when == "teardown":
+        clusters[:] = [cluster for cluster in clusters if not cluster.is_stopped]
+
+
+def _clusters(directory: Path, again: str, config: pytest.Config) -> Iterator[MakeCluster]:
     from dkv_harness.fixtures.cluster import (  # Imported late, because most tests never ask for a cluster.
         ForeignCluster,
         PytestCluster,
@@ -96,6 +112,7 @@ def _clusters(directory: Path, again: str) -> Iterator[MakeCluster]:
         trial = kind(path, n, faults=faults, seed=seed, time_s=time_s, again=f"{again}  # seed {seed}", **more)
         made.callback(trial.stop)
         trial.start()
+        config.stash.setdefault(_CLUSTERS, []).append(trial)
         return trial
 
     with ExitStack() as made:  # If stopping one cluster fails, the others are still stopped.

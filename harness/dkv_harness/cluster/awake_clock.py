@@ -18,6 +18,11 @@ GAP_S = 1.0
 """A longer gap between two readings means that the process was suspended. Load alone never delays it that long."""
 
 
+def steady_s() -> float:
+    """Read the monotonic clock, also where a user's test has replaced ``time.monotonic``, as freezegun does."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
 class AwakeClock:
     """A thread-safe monotonic clock in seconds, which advances by at most GAP_S between two readings.
 
@@ -25,7 +30,7 @@ class AwakeClock:
     a gap may only show that the clock was not read.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock: Callable[[], float] = steady_s) -> None:
         self._clock, self._last_read_s, self._behind_s = clock, clock(), 0.0
         self._lock = threading.Lock()  # A time that was read before a gap must not be recorded after it.
         self.lost_s = 0.0

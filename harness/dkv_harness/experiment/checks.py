@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
+    CRASH_OFFSETS,
     NOT_APPLICABLE,
     Assumption,
     Check,
@@ -135,13 +136,13 @@ def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: floa
     return Check(name=DIGESTS, validity=Validity.VALID, detail={"digest": next(iter(holders)), "nodes": len(digests)})
 
 
-def crashes(sentences: Sequence[str]) -> Check:
+def crashes(sentences: Sequence[str], offsets: Mapping[str, int] | None = None) -> Check:
     """Check that no node crashed. ``sentences`` describes the crashes that the system found in exits and logs."""
     return Check(
         name=CRASHES,
         validity=Validity.INVALID if sentences else Validity.VALID,
         sentence="; ".join(sentences[:SHOWN_MAX]),
-        detail={"all": list(sentences)} if sentences else {},
+        detail={"all": list(sentences), **({CRASH_OFFSETS: offsets} if offsets else {})} if sentences else {},
     )
 
 

@@ -16,13 +16,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import AwakeClock
+from dkv_harness.cluster.awake_clock import AwakeClock, steady_s
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import advice, assumptions, checks, figures, gossip_checks
 from dkv_harness.experiment.files import RunFiles
@@ -37,6 +37,7 @@ from dkv_harness.faults.fault import Family
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.plan import Plan
+from dkv_harness.systems.supervised import Supervised
 from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import Recorder
@@ -73,7 +74,7 @@ class Experiment:
         checker: OnlineChecker | None,
         *,
         left_out: Mapping[str, str] | None = None,
-        now: Callable[[], float] = time.monotonic,
+        now: Callable[[], float] = steady_s,
     ) -> None:
         self.target, self.plan, self.files = target, plan, files
         self._checker, self._left_out = checker, left_out or {}
@@ -157,6 +158,7 @@ class Experiment:
         """Close the run's files and end every process. The files are kept."""
         self.files.close()
         await self.target.system.stop()
+        RunDir(self.files.cluster).mask_commands()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -224,11 +226,12 @@ class Experiment:
         statistics: Mapping[str, Any] | None = None,
     ) -> Verdict:
         """Combine all checks into the verdict, write it and return it. ``statistics`` defaults to ``figures()``."""
+        system = self.target.system
         found = [
             *self.checks,
             *self.observer.invariants.checks(),
             *([self.order.check()] if self.order.is_promised and ORDER not in self._left_out else []),
-            checks.crashes(self.target.system.crashes()),
+            checks.crashes(system.crashes(), system.crash_offsets() if isinstance(system, Supervised) else None),
             self.work,
             *own_checks,
             *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != assumptions.AWAKE),

@@ -14,10 +14,11 @@ import bisect
 import itertools
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import LOG_NAMES, MESSAGES, LogSizes
+from dkv_harness.masking import masked
 from dkv_harness.terminal import shortened
 
 LOG_BYTES_MAX, MESSAGE_BYTES_MAX = 500_000, 500_000
@@ -60,6 +61,7 @@ class Line:
     node: str
     text: str
     is_message: bool = False
+    is_after_crash: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,10 +72,13 @@ class Excerpt:
     gaps: tuple[str, ...] = ()
 
 
-def excerpt(polls: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
+def excerpt(
+    polls: Sequence[LogSizes], moment_s: float, read: Read, crashes: Mapping[str, int] | None = None
+) -> Excerpt:
     """Select all lines if they fit the byte budget, and otherwise those nearest to ``moment_s``.
 
-    The files share the budget equally, and what small files do not need goes to the large ones.
+    The files share the budget equally, and what small files do not need goes to the large ones. ``crashes`` has the
+    size of a file when its node crashed, which is that file's moment.
     """
     growths: dict[str, list[LogSizes]] = {}
     for poll in polls:
@@ -81,7 +86,8 @@ def excerpt(polls: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
             if name in growths and poll.sizes[name] < growths[name][-1].sizes[name]:
                 del growths[name]  # The file has shrunk, so it was started anew.
             growths.setdefault(name, []).append(poll)
-    files = sorted((_File(name, its, read) for name, its in growths.items()), key=lambda file: file.sizes[-1])
+    files = [_File(name, its, read, (crashes or {}).get(name)) for name, its in growths.items()]
+    files.sort(key=lambda file: file.sizes[-1])
     lines, gaps = list[Line](), list[str]()
     for is_message, left in ((False, LOG_BYTES_MAX), (True, MESSAGE_BYTES_MAX)):
         alike = [file for file in files if file.has_messages is is_message]
@@ -96,8 +102,8 @@ def excerpt(polls: Sequence[LogSizes], moment_s: float, read: Read) -> Excerpt:
 class _File:
     """One log file, with the polls at which it had grown."""
 
-    def __init__(self, name: str, polls: Sequence[LogSizes], read: Read) -> None:
-        self._name, self._polls, self._read = name, polls, read
+    def __init__(self, name: str, polls: Sequence[LogSizes], read: Read, crash: int | None) -> None:
+        self._name, self._polls, self._read, self._crash = name, polls, read, crash
         self._node, _, kind = name.partition("/")
         self.has_messages = kind == MESSAGES
         self.sizes = [poll.sizes[name] for poll in polls]
@@ -105,7 +111,7 @@ class _File:
     def around(self, moment_s: float, bytes_max: int) -> tuple[list[Line], str]:
         """Return the lines around the moment that fit in ``bytes_max``, and a sentence if some are left out."""
         earlier = bisect.bisect_right(self._polls, moment_s, key=lambda poll: poll.time_s)
-        middle = self.sizes[earlier - 1] if earlier else 0
+        middle = min(self._crash or self.sizes[-1], self.sizes[earlier - 1] if earlier else 0)
         start, end = max(0, middle - READ_BYTES_MAX), min(self.sizes[-1], middle + READ_BYTES_MAX)
         data = self._read(self._name, start, end) if start < end else b""
         raw = [(start + found.end(), found[0]) for found in re.finditer(rb"[^\n]+", data) if found[0].strip()]
@@ -123,11 +129,12 @@ class _File:
     def _line(self, end: int, raw: bytes) -> Line:
         """Decode a line and give it a time. ``end`` is the file offset just after its last character."""
         poll = self._polls[bisect.bisect_left(self.sizes, end)]
-        text = _COLOUR.sub("", raw.decode(errors="backslashreplace")).rstrip()
+        text = masked(_COLOUR.sub("", raw.decode(errors="backslashreplace")).rstrip())
         time_s = _time_s(text, poll)
         if self.has_messages:
             return Line(time_s, self._node, shortened(text.partition(" ")[2], MESSAGE_CHARS_MAX), True)
-        return Line(time_s, self._node, shortened(readable(text, self._node), LINE_CHARS_MAX))
+        text = shortened(readable(text, self._node), LINE_CHARS_MAX)
+        return Line(time_s, self._node, text, is_after_crash=self._crash is not None and end > self._crash)
 
 
 def _time_s(text: str, poll: LogSizes) -> float:

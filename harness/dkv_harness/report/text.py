@@ -191,9 +191,10 @@ def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messag
     earlier = [line for line in recording.logs.lines if line.is_message is are_messages and line.time_s <= until_s]
     lines = []
     for node in sorted({line.node for line in earlier}, key=by_number):
-        lines.append(clean(node))
         own = [line for line in earlier if line.node == node]
-        last = (own if are_messages else _folded(own))[-count:]
+        lived = [*itertools.takewhile(lambda line: not line.is_after_crash, own)]
+        lines.append(clean(node) + (", before its crash" if len(lived) < len(own) else ""))
+        last = (lived if are_messages else _folded(lived))[-count:]
         for line in last:
             first, *rest = (line.text if line is last[-1] else shortened(line.text, LINE_CHARS_MAX)).split("\n")
             lines += [f"{line.time_s:8.3f} s  {clean(first)}", *(f"{'':12}{clean(more)}" for more in rest)]

@@ -30,9 +30,10 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.disk.mounts import LOG, Mount
 from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.masking import masked
 from dkv_harness.system import Link, Shape
 from dkv_harness.systems import crashes
-from dkv_harness.systems.crashes import Armed, Exits, Sign
+from dkv_harness.systems.crashes import Armed, Exits, Life, Sign
 
 END_GRACE_S = 2.0
 """How long a node may take to stop at the end of a run. It is short, because the node is no longer needed."""
@@ -153,12 +154,20 @@ class Supervised:
                     f"the testbed's file system under {name} has failed, which says nothing of the nodes: {failure} "
                     f"(see {self.run_dir.data(name).with_name(LOG)})"
                 )
+        return [masked(sentence) for _, sentence in self._crashed()]
+
+    def crash_offsets(self) -> dict[str, int]:
+        """Return the size of each node's log at its first crash, by names such as ``n1/stderr.log``."""
+        lives = [life for life, _ in reversed(self._crashed()) if life.asked != "kill"]
+        return {f"{life.node}/{self.run_dir.log(life.node).name}": life.end for life in lives if life.end is not None}
+
+    def _crashed(self) -> list[tuple[Life, str]]:
         log = self.run_dir.supervisor_log
         over = crashes.lives(log.read_text(errors="replace")) if log.exists() else []
         names = {*self.nodes, *self._written_off, *(life.node for life in over)}
         logs = {name: self._log(name) for name in names}
         return [
-            sentence
+            (life, sentence)
             for life in crashes.with_the_living(over, sorted(names))
             for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._exits)
         ]
@@ -208,7 +217,7 @@ class Supervised:
         await self.refresh()
         if (facts := self._facts.get(name)) is None or facts["running"] or facts["asked"] != "start":
             return False
-        return crashes.is_damaged(crashes.Life(name, facts["log_start"]), self._armed)
+        return crashes.is_damaged(Life(name, facts["log_start"]), self._armed)
 
     def _log(self, name: str) -> bytes:
         try:

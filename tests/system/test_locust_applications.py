@@ -1,0 +1,204 @@
+"""The verdict from outside: real Locust processes against an application that misbehaves on order."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import urlencode
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.cluster import acts
+
+from tests.free_ports import free_pair
+from tests.system.test_locust_habits import AFTER, LOCUST, run
+from tests.system.test_locust_verdicts import started, wait
+from tests.system.testbed import PATIENCE_S, Testbed
+
+pytestmark = pytest.mark.slow
+
+
+class Shop(ThreadingHTTPServer):
+    """A path is an order: ``/hang`` and ``/fail`` do so while ``is_broken()``."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Order)
+        self.asked, self.closing, self.is_broken = Counter[str](), threading.Event(), lambda: True
+        self.address = f"127.0.0.1:{self.server_port}"
+
+
+class Order(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.server.asked[path := self.path.partition("?")[0]] += 1
+        if path == "/hang" and self.server.is_broken():
+            self.server.closing.wait(4 * PATIENCE_S)
+        with suppress(OSError):
+            self.send_response_only(500 if path == "/fail" and self.server.is_broken() else 204)
+            self.end_headers()
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+
+@pytest.fixture
+def shop() -> Iterator[Shop]:
+    with Shop() as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        yield server
+        server.closing.set()
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Testbed]:
+    testbed = Testbed(tmp_path_factory.mktemp("applications") / "run")
+    try:
+        testbed.up(1)
+        yield testbed
+    finally:
+        testbed.down()
+
+
+USERS = """
+import gevent, urllib.request
+from locust import FastHttpUser, HttpUser, User, constant, events
+from locust.exception import RescheduleTask, StopUser
+
+def user(name, kind, work):
+    globals()[name] = type(kind)(name, (kind,), {"tasks": [work], "wait_time": constant(0.1), "__module__": __name__})
+
+def give_up(exception, **_):
+    if exception:
+        raise RescheduleTask
+
+def unreported(self):
+    self.client.get("/ok", catch_response=True)
+    with gevent.Timeout(0.1, False):
+        self.client.get("/hang")
+    gevent.sleep(3600)
+
+def call_and_stop(self):
+    with events.request.measure("rpc", "ping"):
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.host}/ok").close()
+    raise StopUser
+
+user("Browser", HttpUser, lambda self: self.client.get("/ok", name="look"))
+user("Buyer", HttpUser, lambda self: self.client.post("/hang", params={"a": 1}))
+user("FastBuyer", FastHttpUser, lambda self: self.client.post("/hang", name="buy"))
+user("Failing", HttpUser, lambda self: self.client.get("/fail?k=" + self.environment.parsed_options.word))
+user("Unreported", HttpUser, unreported)
+user("Sleeper", User, lambda self: gevent.sleep(3600))
+user("Resting", User, lambda self: None)
+user("Finisher", User, call_and_stop)
+Resting.wait_time = constant(3600)
+events.init.add_listener(lambda **_: events.request.add_listener(give_up))
+events.init_command_line_parser.add_listener(lambda parser: parser.add_argument("--word", default="", is_secret=True))
+
+import dkv_harness.load.dkv_users
+"""
+WORKERS = pytest.mark.parametrize("workers", ["", "--processes 2"], ids=["one process", "workers"])
+
+
+def locust(folder: Path, users: str, flags: str, until: str = "False") -> tuple[int, str]:
+    (folder / "locustfile.py").write_text(USERS + AFTER % until)
+    count = len(users.split())
+    return run(folder, *LOCUST, *f"{users} --headless --only-summary -u {count} -r {count} {flags}".split())
+
+
+def with_event(cluster: Testbed, window_s: float) -> str:
+    return f"--dkv-run-dir {cluster.run_dir.path} --dkv-events heal --dkv-event-time {window_s}"
+
+
+@WORKERS
+def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
+    shop: Shop, tmp_path: Path, workers: str
+) -> None:
+    flags = f"-H http://ann:sesame@{shop.address} --word hunter2 --dkv-out out --dkv-require look.p50<60s {workers}"
+    users = "Browser Buyer FastBuyer Failing Unreported Sleeper"
+    code, out = locust(
+        tmp_path, users, flags, "env.dkv.latencies.successes() > 50 + 30 * env.dkv.latencies.slowest_s()"
+    )
+    ours = out.partition("closed loop")[2].partition("verdict: FAILED")[0]
+    assert (code, re.findall(r"^(\S+) +(\d+) +UNANSWERED", ours, re.M)) == (1, [("/hang?a=1", "1"), ("buy", "1")]), out
+    assert "requirement held: look.p50<60s" in ours
+    by_locust = int(re.search(r"Aggregated +\d+ +(\d+)", out)[1])
+    assert int(re.search(r"^/fail\?k=\*\*\* +(\d+)", ours, re.M)[1]) >= by_locust > 0
+    assert set(shop.asked) == {"/ok", "/hang", "/fail"}
+    kept = "".join(path.read_text() for path in (tmp_path / "out").rglob("*.*"))
+    assert ("ann:***@" in kept, re.findall("sesame|hunter2", kept + ours)) == (True, [])
+
+
+@WORKERS
+def test_an_event_excuses_neither_a_hang_nor_failures_that_last(
+    shop: Shop, cluster: Testbed, tmp_path: Path, workers: str
+) -> None:
+    before = len(acts.read(cluster.run_dir, 0))
+    shop.is_broken = lambda: len(acts.read(cluster.run_dir, 0)) > before
+    flags = f"-H http://{shop.address} {with_event(cluster, 2)} --dkv-require write-stall<1s {workers}"
+    code, out = locust(tmp_path, "Browser Buyer Failing", flags)
+    assert (code, "MISSED: write-stall<1s (was " in out, "on the whole cluster" in out) == (1, True, True), out
+
+
+@pytest.mark.parametrize(("user", "told"), [("Sleeper", r"was [\d.]+s"), ("Resting", "nothing to measure")])
+def test_another_kind_of_user_is_silent_only_within_a_task(
+    shop: Shop, cluster: Testbed, tmp_path: Path, user: str, told: str
+) -> None:
+    flags = f"-H {shop.address} {with_event(cluster, 0.5)} --dkv-require failures=0,stall<1s"
+    _, out = locust(tmp_path, f"Finisher {user}", flags)
+    assert re.search(rf"requirement held: failures=0.*requirement MISSED: stall<1s \({told} in", out, re.S), out
+
+
+def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, cluster: Testbed, tmp_path: Path) -> None:
+    code, out = locust(tmp_path, "Finisher", f"-H {shop.address} {with_event(cluster, 1)} --dkv-require stall<1s")
+    assert (code, re.findall(r".*MISSED: [^:\n]*", out)) == (1, ["load MISSED: all users had stopped before event 1"])
+    assert shop.asked == {"/ok": 1}
+
+
+def test_the_page_reads_no_file_and_passes_a_kill_by_hand(cluster: Testbed, tmp_path: Path) -> None:
+    def ask(path: str, **form: object) -> str:
+        url, data = f"http://127.0.0.1:{port}{path}", urlencode(form).encode() or None
+        with suppress(OSError), build_opener(ProxyHandler({})).open(url, data, PATIENCE_S) as reply:
+            return reply.read().decode()
+        return ""
+
+    def total(field: str) -> int:
+        return json.loads(ask("/stats/requests"))["stats"][-1][field]
+
+    port, _ = free_pair()
+    (tmp_path / "private").write_text("sesame")
+    flags = f"-f {LOADTESTS} --web-host 127.0.0.1 --web-port {port} --dkv-timeout 60"
+    with started(tmp_path, *LOCUST, *flags.split(), DKV_RUN_DIR=str(cluster.run_dir.path)):
+        wait(lambda: ask("/"))
+        refusal = ask("/swarm", user_count=1, spawn_rate=1, dkv_events="@private")
+        assert ("only on the command line" in refusal, "sesame" in refusal + ask("/dkv/section")) == (True, False)
+        ask("/swarm", user_count=1, spawn_rate=1)
+        wait(lambda: total("num_requests") > 50)
+        cluster.cluster.kill("n1", signal.SIGKILL)
+        wait(lambda: total("num_failures"))
+        cluster.cluster.start("n1")
+        succeeded = total("num_requests") - total("num_failures")
+        wait(lambda: total("num_requests") - total("num_failures") > succeeded + 100)
+        ask("/stop", now=1)
+        section = ask("/dkv/section")
+    assert all(words in section for words in ("PASSED", "kill n1, by hand", "start n1, by hand")), section[:2000]
+
+
+def test_chaos_keeps_no_secret_of_its_node_command_and_a_replay_asks_for_it(tmp_path: Path) -> None:
+    chaos = (sys.executable, "-m", "dkv_harness", "chaos", "--network", "hook")
+    command = f"env URL=http://ann:sesame@shop MY_TOKEN=hunter2 {sys.executable} -m dkv serve"
+    flags = "--nodes 1 --time 3 --rate 20 --faults none --out out --node-command"
+    _, out = run(tmp_path, *chaos, *flags.split(), command)
+    assert "MY_TOKEN=***" in (tmp_path / "out" / "report.txt").read_text()
+    kept = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
+    assert re.findall(b"sesame|hunter2", kept + out.encode()) == []
+    code, out = run(tmp_path, *chaos, "--replay", "out")
+    assert (code, "give --node-command once more" in out) == (64, True), out
