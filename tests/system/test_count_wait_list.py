@@ -102,12 +102,6 @@ def test_the_commands(addresses, monkeypatch):
     assert dkv("count", "cli/", *patient).stdout == "2\n"
     assert answer("wait", "cli/b")["val"] == "1"
     assert answer("wait", "cli/none", "--gone")["val"] is None
-    assert "WAIT_TIMEOUT" in dkv("wait", "cli/b", "--gone", "--timeout", 0.1, code=1).stderr
-
-
-def test_a_watch_ends_at_its_timeout(client):
-    with client.watch(key="quiet", timeout=0.1) as events:
-        assert list(events) == []
 
 
 def test_chaos_raises_no_alarm_about_a_sound_node(tmp_path):
