@@ -132,6 +132,7 @@ class Runner:
         await asyncio.gather(*(contender.system.stop() for contender in contenders))
         broken = {contender: sentences for contender in contenders if (sentences := contender.system.crashes())}
         for contender in contenders:
+            contender.system.run_dir.mask_commands()
             if contender not in broken and not isinstance(ending, HarnessError):
                 shutil.rmtree(contender.system.run_dir.path, ignore_errors=True)
         for contender, sentences in broken.items():

@@ -10,15 +10,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.history.records import (
-    CRASH_OFFSETS,
-    NOT_APPLICABLE,
-    Assumption,
-    Check,
-    NodeSample,
-    Validity,
-    Verdict,
-)
+from dkv_harness.history.records import NOT_APPLICABLE, Assumption, Check, NodeSample, Validity, Verdict
+from dkv_harness.report.logs import CRASH_OFFSETS
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
 MENDED = "damage mended"

@@ -97,10 +97,6 @@ LOG_POLL_S = 0.02
 """How often the sizes of the logs are polled. A log line without a timestamp is dated with this precision."""
 
 
-CRASH_OFFSETS = "log_bytes_at_crash"
-"""The field of a check's ``detail`` with each log's size, named as in ``LogSizes``, at its node's first crash."""
-
-
 class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
     """A line of logs.jsonl: the sizes of the logs that have grown since the previous poll, ``waited_s`` earlier."""
 

@@ -8,7 +8,6 @@ from importlib import resources
 from pathlib import Path
 
 from dkv_harness.errors import Refused
-from dkv_harness.history.records import CRASH_OFFSETS
 from dkv_harness.report import logs, page, summary, text
 from dkv_harness.report.recording import FILES, Recording, parse
 
@@ -24,7 +23,7 @@ def write(run_directory: Path) -> Path:
     if recording.manifest.get("kind") == "locust":
         raise Refused(f"{run_directory} holds a load test, not a chaos run: its verdict is in its own {PAGE}")
     read = partial(_read, run_directory / "cluster" / "nodes")
-    crashes = next(filter(None, (check.detail.get(CRASH_OFFSETS) for check in recording.verdict.checks)), None)
+    crashes = next(filter(None, (check.detail.get(logs.CRASH_OFFSETS) for check in recording.verdict.checks)), None)
     recording = replace(recording, logs=logs.excerpt(recording.log_sizes, summary.moment_s(recording), read, crashes))
     for name, content in rendered(recording).items():
         (run_directory / name).write_text(content, "utf-8")

@@ -40,6 +40,8 @@ LINE_CHARS_MAX = 2000
 MESSAGE_CHARS_MAX = 400
 BUFFERED_S = 0.1
 """How long a logger may buffer a line before it writes it."""
+CRASH_OFFSETS = "log_bytes_at_crash"
+"""The field of a check's ``detail`` with each log's size, named as in ``LogSizes``, at its node's first crash."""
 
 Read = Callable[[str, int, int], bytes]
 """A function that returns a file's bytes between two offsets, or fewer if the file is shorter."""

@@ -144,6 +144,7 @@ class EventRounds:
             if kernel is not None:
                 await kernel.heal()
             await target.system.stop()
+            RunDir(folder).mask_commands()
         if crashes := target.system.crashes():
             runner.remark(f"{name}: {'; '.join(crashes)}. Its logs are in {folder}")
         elif not any(window.error for window in driver.windows):
