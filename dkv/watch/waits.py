@@ -138,7 +138,8 @@ class KeyWaits:
     ) -> Row | None:
         """Return a state of the key that ``holds``, or else its state at the time ``until``.
 
-        No read lasts beyond ``deadline``. ``check`` is called after each read, and may end the wait by raising.
+        No read lasts beyond ``deadline``, plus the time that the last one has waited for its slice. ``check`` is called
+        after each read, and may end the wait by raising.
         """
         reading = await self._read(request, key, deadline)
         while not holds(reading.row) and self._clock.now() < until:
@@ -149,7 +150,8 @@ class KeyWaits:
                     read_at = min(until, self._clock.now() + CHECK_S)
                     while not wait.look(track) and self._clock.now() < read_at:
                         await request.sleep(read_at)
-                    reading = await self._read(request, key, deadline)
+                    queued_s = max(0.0, self._clock.now() - until)  # Behind other waits that have ended together.
+                    reading = await self._read(request, key, deadline + queued_s)
                     if wait.seen and not holds(reading.row):
                         return wait.seen[0]
                 if not holds(reading.row) and wait.look(track) and wait.seen:  # It held during the last read.
