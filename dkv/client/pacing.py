@@ -34,6 +34,9 @@ SPARE_FILES_SHARE: Final = 0.125
 SPARE_FILES_MAX: Final = 256
 """The part of the process's limit of open files that long requests leave for other calls and renewals."""
 
+FEW_REQUESTS: Final = 4
+"""So many requests to each of five nodes leave spare files even at a limit of 256."""
+
 
 class NoTurn(OSError):
     """A long request got no turn in time. The node is not at fault."""
@@ -42,8 +45,13 @@ class NoTurn(OSError):
         super().__init__("too many of its waits and watches are connecting")
 
 
-def check_spare_files() -> None:
-    """Raise ``OSError`` if only the spare files are left. A new descriptor shows that, as it is the lowest free one."""
+def check_spare_files(requests: int) -> None:
+    """Raise ``OSError`` if only the spare files are left. A new descriptor shows that, as it is the lowest free one.
+
+    A client with no more than ``FEW_REQUESTS`` may use them: the files are then the program's own.
+    """
+    if requests <= FEW_REQUESTS:
+        return
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     with socket.socket() as lowest:
         if limit > 0 and lowest.fileno() >= limit - min(limit * SPARE_FILES_SHARE, SPARE_FILES_MAX):

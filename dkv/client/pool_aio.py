@@ -298,7 +298,7 @@ class Pool:
         send, is_awaited = exchange.send, True
         try:
             if send.is_long:
-                check_spare_files()
+                check_spare_files(node.calls)
             connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
             node.dialling[connection] = exchange
             try:

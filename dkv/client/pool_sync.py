@@ -275,7 +275,7 @@ class Pool:
         with self.turns(send.node).taken(send.timeout_s):
             if exchange.is_abandoned:
                 raise ConnectionAbortedError("the caller has stopped waiting")
-            check_spare_files()
+            check_spare_files(len(self._busy))
             return Connection(send, self.tls)
 
     def _connect_and_ping(self, exchange: Exchange) -> Connection | None:

@@ -194,7 +194,7 @@ class AsyncWatch:
 
     async def _ask(self, connect: Connect) -> None:
         try:
-            check_spare_files()
+            check_spare_files(self._watching.opened_before)
             async with asyncio.timeout(connect.timeout_s):
                 http = await self._connected()
                 response = await http.get(

@@ -233,7 +233,13 @@ async def test_quick_connects_keep_to_the_pace():
     assert min(halfway - began, time.monotonic() - halfway) > 1.9 * pacing.TURN_S_MIN
 
 
+def test_a_program_that_has_used_up_its_files_itself_can_still_wait(connect, node, monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (3, 3))
+    assert connect(node.address)("wait", "k", timeout=20).value == "v"
+
+
 def test_waits_leave_the_last_files_to_other_calls(connect, node, monkeypatch):
+    monkeypatch.setattr("dkv.client.pacing.FEW_REQUESTS", -1)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (3, 3))
     client = connect(node.address, retry=Retry(max_attempts=1))
     with pytest.raises(DkvError, match="ulimit"):
