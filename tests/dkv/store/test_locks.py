@@ -27,39 +27,42 @@ async def lock_waiters(inside: Any) -> Any:
     return inside.store.locks()
 
 
-async def waiting(inside: Any, id: str, seconds: float = 10) -> asyncio.Task[None]:
+async def waiting(inside: Any, id: str) -> asyncio.Future:
+    """Queue for the lock. The future gets what the waiter is woken with."""
     await write(inside, lock("jobs", id, 1000, wait_ms=60_000))
-    task = asyncio.create_task(inside.store.locks().wait("jobs", id, inside.soon(seconds)))
-    await asyncio.sleep(0)
-    return task
+    woken = asyncio.get_running_loop().create_future()
+    inside.store.locks().add("jobs", id, woken.set_result)
+    return woken
 
 
 async def test_a_grant_wakes_whose_it_is(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 1000))
-    tasks = [await waiting(inside, id) for id in ("b", "c")]
+    first, second = [await waiting(inside, id) for id in ("b", "c")]
     await write(inside, unlock("jobs", "a"))
-    await tasks[0]
-    assert lock_waiters.get("jobs").holder.id == "b"
-    assert (tasks[1].done(), len(lock_waiters)) == (False, 1)
+    assert await first is None
+    assert (lock_waiters.get("jobs").holder.id, second.done()) == ("b", False)
     inside.pass_time(2)  # the holder is dead, and nobody writes: the log hears of the time all the same
-    await asyncio.wait_for(tasks[1], 10)
+    assert await asyncio.wait_for(second, 10) is None
     assert lock_waiters.get("jobs").holder.id == "c"
 
 
-async def test_patience_ends_without_an_error(inside: Any, lock_waiters: Any) -> None:
+async def test_a_removed_waiter_is_neither_counted_nor_woken(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 100_000))
-    await (await waiting(inside, "b", 0.01))
-    assert lock_waiters.get("jobs").holder.id == "a"
-    assert len(lock_waiters) == 0
+    woken = await waiting(inside, "b")
+    assert len(lock_waiters) == 1
+    lock_waiters.remove("jobs", "b", woken.set_result)
+    assert (lock_waiters.get("jobs").holder.id, len(lock_waiters)) == ("a", 0)
+    await write(inside, unlock("jobs", "a"))
+    assert not woken.done()
 
 
 async def test_a_deposed_leader_sends_them_on(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 100_000))
-    task = await waiting(inside, "b")
+    woken = await waiting(inside, "b")
     inside.replica.follow(member(2).identity)
     await inside.turn()
     with pytest.raises(LeadershipLost, match="place in the lock's queue is kept"):
-        await task
+        raise await woken
 
 
 async def test_not_before_all_members_know_locks(inside: Any) -> None:
