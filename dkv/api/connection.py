@@ -23,10 +23,13 @@ links to peers. Unauthenticated connections to the node's other ports may hold u
 fewer than twice this number, half of its descriptors are reserved instead.
 """
 
-RESERVE_MAX: Final = 16
+RESERVE_MAX: Final = 1024
 """How many connections beyond the limit may each make one request that is not for data, so that a full node can be
-probed and managed. They use up to a quarter of the descriptors that are left of ``DESCRIPTORS_RESERVED``.
+probed and managed. A probe is thus read before the clients that arrive with it push it out.
 """
+
+RESERVE_DESCRIPTORS_MAX: Final = 16
+"""How many of ``DESCRIPTORS_RESERVED`` those connections may use, if clients have all other descriptors."""
 
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
 
@@ -47,14 +50,19 @@ class Places:
         self.limit = min(connections_max, self._descriptors)
         self.watchers_limit = min(watchers_max, self._descriptors * 3 // 4)
         """Watchers may use at most three quarters of the descriptors, so that some are left for ordinary requests."""
-        self.reserve = min(RESERVE_MAX, self._descriptors // RESERVE_MAX)
+        self._spare = min(RESERVE_DESCRIPTORS_MAX, self._descriptors // RESERVE_DESCRIPTORS_MAX)
         self.taken = 0
         self.watching = 0
 
-    def take(self) -> int:
-        """Count a new connection, and return by how many the limit is exceeded. ``free`` must follow in any case."""
+    def take(self) -> None:
+        """Count a new connection, even beyond the limit. ``free`` must follow."""
         self.taken += 1
-        return max(0, self.taken - self.limit, self.taken + self.watching - self._descriptors)
+
+    def is_beyond_limit(self) -> bool:
+        return self.taken > min(self.limit, self._descriptors - self.watching)
+
+    def is_beyond_reserve(self) -> bool:
+        return self.taken > min(self.limit + RESERVE_MAX, self._descriptors + self._spare - self.watching)
 
     def free(self) -> None:
         self.taken -= 1

@@ -15,6 +15,7 @@ import os
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final, cast
 
 from aiohttp import HttpVersion11, web
@@ -45,7 +46,7 @@ from dkv.api.handling import Handling, OnFollower
 from dkv.api.https import Https
 from dkv.api.lane.heads import HOST_BYTES
 from dkv.api.lane.hot import HotRoutes
-from dkv.api.lane.protocol import Lanes
+from dkv.api.lane.protocol import RESERVED_S, Lanes
 from dkv.api.openapi.docs_page import DocsRoutes
 from dkv.api.plans import COMMAND_TARGET
 from dkv.api.response import TEXT, Response, StreamedResponse
@@ -396,8 +397,10 @@ class ApiServer:
 
     def _exchange(self, request: web.BaseRequest) -> Exchange:
         request_id = self._handling.request_id(request.headers.get(REQUEST_ID))
-        unmatched = self._routes.unmatched
-        return StreamedExchange(request, request_id, self._clock.now(), self._limits, self._admission, unmatched)
+        limits, unmatched = self._limits, self._routes.unmatched
+        if cast(Connection, request.protocol).is_reserved:
+            limits = replace(limits, body_timeout_s=RESERVED_S)
+        return StreamedExchange(request, request_id, self._clock.now(), limits, self._admission, unmatched)
 
     def _malformed(self, request: web.BaseRequest, cause: BaseException | None, reason: str) -> web.StreamResponse:
         exchange = self._exchange(request)

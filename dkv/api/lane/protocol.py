@@ -44,7 +44,7 @@ apply.
 """
 
 RESERVED_S: Final = 1.0
-"""How long a connection beyond the limit may take for the head of its request."""
+"""How long a connection beyond the limit may take for the head of its request, and again for the body."""
 
 SWEEP_S: Final = 0.5
 """The interval of the *sweep*, which checks all connections for being idle or stuck. A timer for each connection would
@@ -188,13 +188,13 @@ class Lane(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         with contained(self._transport):
             lanes = self._lanes
-            excess = lanes.places.take()
+            lanes.places.take()
             self._transport.set_write_buffer_limits(high=UNREAD_BYTES_MAX)
             lanes.begin(self)
             self._since = lanes.now
-            if excess:
+            if lanes.places.is_beyond_limit():
                 lanes.reserved[self] = lanes.now
-                if excess > lanes.places.reserve:
+                if lanes.places.is_beyond_reserve():
                     next(iter(lanes.reserved)).turn_away()
 
     def turn_away(self) -> None:
@@ -261,7 +261,9 @@ class Lane(asyncio.Protocol):
         """Begin the next request, and return True, if it is complete, is hot, and need not wait."""
         hot, pipeline = self._lanes.hot, self._pipeline
         if self._lanes.reserved and self in self._lanes.reserved:
-            return _END in self._buffer.lstrip() and self._leave_lane()
+            if self._lanes.places.is_beyond_limit():
+                return _END in self._buffer.lstrip() and self._leave_lane()
+            del self._lanes.reserved[self]
         if hot is None:
             return self._leave_lane()
         if pipeline.waiting:

@@ -13,7 +13,7 @@ import pytest
 
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import Admission, Limits
-from dkv.api.connection import RESERVE_MAX, Places
+from dkv.api.connection import RESERVE_DESCRIPTORS_MAX, Places
 from dkv.errors import Busy, ShuttingDown
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import QueueMeter
@@ -156,12 +156,25 @@ async def test_few_places_are_complained_of(
 
 
 @pytest.mark.asyncio
-async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_keeps(start_edge: Any) -> None:
+async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_keeps(start_edge, monkeypatch) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (64, 64))
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         with ExitStack() as stack:
-            for _ in range(3 * RESERVE_MAX):
+            for _ in range(3 * RESERVE_DESCRIPTORS_MAX):
                 stack.enter_context(closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]))
             wanted = {"GET /livez": 200, "GET /metrics": 200, "GET /status": 200, "POST /leader": 200}
             for line, status in (wanted | {"GET /v1/kv/k": 429, "GET /v1/watch": 429}).items():
                 answer = await edge.ask(*line.split())
                 assert (answer.status, answer.headers["Connection"]) == (status, "close"), line
+
+
+@pytest.mark.asyncio
+async def test_neither_a_burst_of_clients_nor_a_slow_body_keeps_a_probe_out(start_edge: Any) -> None:
+    async with start_edge(limits=Limits(connections_max=1, body_timeout_s=3600)) as edge:
+        with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
+            answers = await asyncio.gather(*(edge.ask("GET", path) for path in ["/livez", "/v1/kv/k"] * 25))
+            assert [answer.status for answer in answers] == [200, 429] * 25
+            reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+            with closing(writer):
+                writer.write(b"POST /leader HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{")
+                assert b"did not arrive within 1 s" in await reader.read()
