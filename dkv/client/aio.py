@@ -40,7 +40,7 @@ from dkv.client.loop_resources import LoopResources
 from dkv.client.pacing import AsyncTurns
 from dkv.client.pool_aio import Pool
 from dkv.client.probes import Probe
-from dkv.client.protocol import Answer, Value
+from dkv.client.protocol import Answer, Reply, Value
 from dkv.client.renewals import Renewals, Runner
 from dkv.client.retry import Retry
 from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
@@ -412,13 +412,19 @@ class AsyncClient(Forkable):
 
         Other loops, watches, held locks and ephemeral keys go on, and later calls work. Idempotent.
         """
-        loop = asyncio.get_running_loop()
+        resources = self._resources_by_loop.get(asyncio.get_running_loop())
+        is_shared = len(self._resources_by_loop) > 1  # Another loop may still be reading a scan.
         try:
-            await self._close_scans(only_dropped=len(self._resources_by_loop) > 1)  # Another loop may still be reading.
+            if resources is not None and resources.waits.open:  # They end first, as a scan's node may be slow.
+                await self._close_resources()
+            await self._close_scans(only_dropped=is_shared)
         finally:
-            if (resources := self._resources_by_loop.pop(loop, None)) is not None:
-                resources.waits.is_closed = True
-                await resources.end.aclose()
+            await self._close_resources()
+
+    async def _close_resources(self) -> None:
+        if (resources := self._resources_by_loop.pop(asyncio.get_running_loop(), None)) is not None:
+            resources.waits.is_closed = True
+            await resources.end.aclose()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -452,7 +458,15 @@ class AsyncClient(Forkable):
         client._session.nodes.cluster = session.nodes.cluster
         routes = client._session.nodes.routes = copy(session.nodes.routes)
         routes.leaders = routes.leaders.copy()
+        client._session.probes.on_members = self._hear_members
         return client
+
+    def _hear_members(self, reply: Reply) -> None:
+        """Learn the members from the renewals, which may be this client's only calls for days."""
+        session = self._session
+        with self._lock:
+            if session.nodes.is_of_own_cluster(reply.headers):
+                session.probes.hear_members(reply)
 
     def _scan(self, paging: Paging[T]) -> AsyncScan[T]:
         scan, session = AsyncScan(paging, self._page), self._session

@@ -30,7 +30,7 @@ from dkv.client.calls import Call
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import Reply, Request, parser
 from dkv.client.renewals import Renewals, Run, Runner, Steps
-from dkv.client.waits import Waiting, log_warning
+from dkv.client.waits import Waiting, is_outage, log_warning
 from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost
 from dkv.runtime import linux
 
@@ -216,6 +216,8 @@ class Tenure:
         self.token = 0
         self.pid = os.getpid()
         self._renewed_at = self._ends_at = float("-inf")
+        self._ttl_s = terms.ttl_s
+        """The time to live for which the present grant was asked. A waiter's is short until its first renewal."""
         self._is_over = False
         self.was_taken_away = False
         """Whether the release found that the lock had passed on before its time, as by an admin's ``unlock``."""
@@ -233,7 +235,7 @@ class Tenure:
     @property
     def renews_at(self) -> float:
         """The time at which to renew: after a third of the time to live, which leaves two thirds for retries."""
-        return self._renewed_at + self.terms.ttl_s / 3
+        return self._renewed_at + self._ttl_s / 3
 
     def end(self) -> None:
         """End the hold for good. The answer to a renewal that is still under way changes nothing."""
@@ -272,10 +274,17 @@ class Tenure:
         ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
         call = ask(terms.name, self.id, ttl_s, wait_s, terms.label, self._new_id())
         # The timeout leaves time for a second wait at another node, if the first node is silent.
-        self._hold((yield waiting.step(call, 2 * wait_s + ANSWER_TIMEOUT_S)), asked_at)
+        self._hold((yield waiting.step(call, 2 * wait_s + ANSWER_TIMEOUT_S)), asked_at, ttl_s)
         # Renew at once if the grant is short, or if a slow earlier attempt has used up part of it.
-        if ttl_s < terms.ttl_s or self._ends_at - self.now() < terms.ttl_s * 2 / 3:
-            yield from self.renewing(waiting)
+        if ttl_s < terms.ttl_s or not self._is_fresh():
+            try:
+                yield from self.renewing(waiting)
+            except DkvError as error:  # The wait's time may be over. A fresh grant is then renewed as usual.
+                if not (is_outage(error) and self._is_fresh()):
+                    raise
+
+    def _is_fresh(self) -> bool:
+        return self._ends_at - self.now() >= self._ttl_s * 2 / 3
 
     def renewing(self, waiting: Waiting | None = None) -> Steps:
         """Renew the lock once. ``waiting`` is given if that is the last step of a wait."""
@@ -283,7 +292,7 @@ class Tenure:
         timeout_s = min(max(self._ends_at - asked_at, RETRY_S), WAITING_TTL_S)  # Other locks wait for its thread.
         grant = yield (call, timeout_s) if waiting is None else waiting.step(call, timeout_s)
         if waiting is not None or asked_at + grant.waited >= self._renewed_at:  # Else a later copy has overtaken it.
-            self._hold(grant, asked_at)
+            self._hold(grant, asked_at, self.terms.ttl_s)
 
     def giving_back(self) -> Steps:
         """Release the lock if the cluster can be reached; otherwise the lock expires."""
@@ -297,8 +306,8 @@ class Tenure:
                 self.was_taken_away = not was_held and self.now() < self._ends_at
             self.is_release_pending = False
 
-    def _hold(self, grant: GrantReply, asked_at: float) -> None:
-        self.token, self._renewed_at = grant.token, asked_at + grant.waited
+    def _hold(self, grant: GrantReply, asked_at: float, ttl_s: float) -> None:
+        self.token, self._renewed_at, self._ttl_s = grant.token, asked_at + grant.waited, ttl_s
         self._ends_at = self._renewed_at + grant.ttl
 
 

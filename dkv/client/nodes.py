@@ -14,6 +14,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
+from weakref import WeakSet
 
 from dkv.client import arguments
 from dkv.client.latencies import Latencies
@@ -117,6 +118,7 @@ class Nodes:
         self.avoided: str | None = None
         """The node that the last ``choose`` skipped because it was slow or had recently failed, if any."""
         self.latencies = Latencies()
+        self.watches: WeakSet[object] = WeakSet()
         self.watches_opened = 0
         self._turn = rng.randrange(len(self._known))
         self._excluded_until: dict[tuple[str, int | None], float] = {}

@@ -98,6 +98,8 @@ class Probes:
         self.due: list[Probe] = []
         self.members_at = -math.inf
         """When ``want_members`` is next due."""
+        self.on_members: Callable[[Reply], None] | None = None
+        """Is given each list of members too."""
         self._leader_pace, self._table_pace = _Pace(), _Pace()
         self._busy_until: dict[str, float] = {}
         """The deadline of the open probe at each node."""
@@ -161,7 +163,7 @@ class Probes:
         def ask_next(ended_at: float) -> None:
             self._ask_for_members([*asked, node], ended_at)
 
-        self._ask(node, "/nodes", self._on_members, now, ask_next)
+        self._ask(node, "/nodes", self.hear_members, now, ask_next)
 
     def want_trial(self, node: str, request: Request, now: float) -> None:
         """Schedule a copy of a get's ``request`` to ``node``, which the get has avoided, to measure its latency again.
@@ -221,9 +223,11 @@ class Probes:
     def _on_table(self, reply: Reply) -> None:
         self._nodes.routes.adopt(reply.body, self._nodes.known)
 
-    def _on_members(self, reply: Reply) -> None:
+    def hear_members(self, reply: Reply) -> None:
         members = msgspec.json.decode(reply.body, type=_Members).members
         self._nodes.hear_members({member.rest: member.voter for member in members}, is_current=self._is_current(reply))
+        if self.on_members is not None:
+            self.on_members(reply)
 
     def _is_current(self, reply: Reply) -> bool:
         """Whether the sender knows the newest leader. A node that is cut off or was removed has an old list."""

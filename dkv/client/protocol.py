@@ -25,6 +25,10 @@ REDIRECTS = frozenset({307, 308})
 """The redirects that promise that the request was not processed. Other 3xx statuses change a POST's method."""
 
 
+_OF_AN_OUTAGE = frozenset({408, 429, *range(500, 600)})
+"""The statuses with which a proxy says that no node can serve the request just now."""
+
+
 class Overloaded(DkvError):
     """An error that no node sends; a full queue is reported as ``Busy``. It is kept for programs that catch it."""
 
@@ -251,8 +255,13 @@ def parse_refusal(reply: Reply) -> Refusal:
 
 
 def garbled(reply: Reply, why: str) -> Refusal:
-    """Return the retryable ``Refusal`` for a reply that cannot be parsed. ``why`` completes "The reply is …"."""
+    """Return the retryable ``Refusal`` for a reply that cannot be parsed. ``why`` completes "The reply is …".
+
+    The error's cause is ``Garbage``, unless the reply may be a proxy's page about an outage.
+    """
     error = InternalError(f"The reply (status {reply.status}) is {why}: is this the address of a dkv node?")
+    if reply.status not in _OF_AN_OUTAGE:
+        error.__cause__ = Garbage(why)
     return Refusal(error, True)
 
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from dkv.client import arguments, calls
 from dkv.client.calls import Call
 from dkv.client.open_waits import Waits
-from dkv.client.protocol import ABSENT, Answer
+from dkv.client.protocol import ABSENT, Answer, Garbage
 from dkv.client.renewals import Steps
 from dkv.errors import (
     BadArgument,
@@ -50,7 +50,7 @@ def is_outage(error: DkvError) -> bool:
     ``WrongCluster`` does not count, because the other cluster knows none of this client's fencing tokens.
     """
     if isinstance(error, UnknownOutcome | InternalError):  # The latter is also a proxy's page that no node answers.
-        return True
+        return not isinstance(error.__cause__, Garbage)
     return error.retryable and not isinstance(error, WrongCluster)
 
 

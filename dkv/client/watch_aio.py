@@ -187,6 +187,9 @@ class AsyncWatch:
             if not is_moving:
                 self._break(NoTurn())
             return
+        if self._watching.should_choose_again(self._clock()):
+            turns.give_back(began_at, has_dialled=False)
+            return
         try:
             await self._ask(connect)
         finally:
@@ -194,7 +197,7 @@ class AsyncWatch:
 
     async def _ask(self, connect: Connect) -> None:
         try:
-            check_spare_files(self._watching.opened_before)
+            check_spare_files(self._watching.watches_of_client())
             async with asyncio.timeout(connect.timeout_s):
                 http = await self._connected()
                 response = await http.get(

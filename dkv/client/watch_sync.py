@@ -206,7 +206,7 @@ class Watch:
                 turn.enter_context(self._turns(connect.node).taken(self._within(connect.timeout_s)))
             finally:
                 self._watching.queued(self._clock())
-            check_spare_files(self._watching.opened_before)
+            check_spare_files(self._watching.watches_of_client())
             timeout_s = self._within(connect.timeout_s)
             return dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
 

@@ -226,7 +226,9 @@ class Watching:
         self._nodes, self._retry, self._rng = nodes, retry, rng
         self._probes = probes or Probes(nodes)
         self._deadline = now + first_s
-        self._asked_at, self.opened_before = now, nodes.watches_opened
+        self._asked_at, self._opened_before = now, nodes.watches_opened
+        self._was_excluded = False
+        nodes.watches.add(self)
         self._sent_to: str | None = None
         self._opened_at: float | None = None
         self._hops = self._pauses = 0
@@ -261,7 +263,8 @@ class Watching:
             self._pauses, self._retry_after_s = self._pauses + 1, 0.0
             return Wait(min(pause_s, max(self._deadline - now, 0.0)))
         node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False, slot=LONG_REQUESTS), None
-        self._asked, self._asked_at, self.opened_before = node, now, self._nodes.watches_opened
+        self._asked, self._asked_at, self._opened_before = node, now, self._nodes.watches_opened
+        self._was_excluded = self._nodes.is_excluded(node, now, LONG_REQUESTS)
         asked = {"prefix": self._prefix, "key": self._key, "from": self.token}
         query = urlencode({name: text for name, text in asked.items() if text})
         left_s = max(self._deadline - now, LEAST_S)
@@ -278,10 +281,17 @@ class Watching:
 
         The queue is moving then, so the time does not count, and a watch that got no turn may wait again.
         """
-        is_moving = self._nodes.watches_opened != self.opened_before
+        is_moving = self._nodes.watches_opened != self._opened_before
         if is_moving:
             self._deadline += now - self._asked_at
         return is_moving
+
+    def should_choose_again(self, now: float) -> bool:
+        """Whether the chosen node has failed another watch while this one waited for its turn."""
+        return not self._was_excluded and self._nodes.is_excluded(self._asked, now, LONG_REQUESTS)
+
+    def watches_of_client(self) -> int:
+        return len(self._nodes.watches)
 
     def opened(self, now: float, headers: Mapping[str, str] | None = None) -> None:
         """Record that the node has accepted the watch. Raises ``WrongCluster``.

@@ -147,6 +147,14 @@ def test_a_lock_whose_first_renewal_fails_is_not_entered(clock: Clock) -> None:
     assert (tenure.token, tenure.is_held) == (9, True)
 
 
+def test_a_short_grant_is_entered_and_renewed_in_time_if_the_wait_has_no_time_to_renew_it(clock: Clock) -> None:
+    tenure = Tenure(terms(0.2, ttl=300))
+    locks.drive(tenure.taking(), Cluster(clock, (0.6, GrantReply(7, 10.0, 0.0)), (0.4, UnknownOutcome("silent"))))
+    assert (tenure.token, tenure.held_until, tenure.renews_at) == (7, 1010, 1000 + 10 / 3)
+    locks.drive(tenure.renewing(), Cluster(clock, (0.6, GrantReply(7, 300.0, 0.0))))
+    assert tenure.renews_at == 1101
+
+
 def test_a_waiter_asks_for_a_short_time_and_renews_for_the_whole(node: Any) -> None:
     node.script = [Answer(body=HELD), Answer(body={**HELD, "ttl": 3600}), Answer(body=GONE)]
     with Client(node.address) as client, client.lock("jobs", ttl=3600) as lock:

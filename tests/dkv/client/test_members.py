@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from dkv.client import calls
+from dkv.client import AsyncClient, calls
 from dkv.client.probes import MEMBERS_INTERVAL_S
 from dkv.client.steps import Done, Failed, Failure
 from tests.dkv.client.model import NODES, A, B, C, Run, refusal, reply
@@ -97,3 +97,12 @@ def test_an_outage_causes_few_probes():
         cluster.run.call(SET)
     cluster.run.finish()
     assert 0 < len(cluster.probed()) <= len(NODES) ** 2
+
+
+@pytest.mark.parametrize(("cluster", "known"), [("own", (A, B, C)), ("other", (A,))])
+def test_an_async_client_learns_the_members_that_its_renewals_find(cluster, known):
+    client = AsyncClient(A)
+    client._session.nodes.cluster = "own"
+    with client._blocking_client() as renewing:
+        renewing._session.probes.hear_members(of_cluster(cluster, listing(A, B, C)))
+    assert client._session.nodes.known == known

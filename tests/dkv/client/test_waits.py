@@ -78,6 +78,13 @@ def test_a_wait_ends_within_a_second_of_its_timeout_whatever_the_nodes_do(kind, 
             assert timeout <= took_s < timeout + 1
 
 
+@pytest.mark.parametrize("status", [200, 403, 404])
+def test_a_wait_for_a_key_gives_up_at_a_server_that_is_no_node(status):
+    error, took_s = wait_out("key", 600, lambda send: (0.001, reply("<html>", status)))
+    assert "is this the address of a dkv node?" in error.message
+    assert took_s < 15
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_timeout_of_zero_has_one_full_attempt(kind):
     assert wait_out(kind, 0, lambda send: (2.0, reply(SERVED))) == (None, 2.0)
@@ -186,6 +193,19 @@ def test_a_refused_watch_excludes_no_node_and_its_time_in_a_moving_queue_is_free
     second.refused(TROUBLES["full"][1], 6)
     assert not run.nodes.is_excluded(node, 6)
     assert isinstance(second.next_step(6), Wait)
+
+
+def test_a_queued_watch_chooses_again_once_its_node_has_failed_another():
+    run = Run(None, addresses=(A,))
+    first, second = (Watching("", None, run.nodes, Retry(), run.rng, now=0, first_s=5) for _ in range(2))
+    assert first.next_step(0).node == second.next_step(0).node
+    assert not second.should_choose_again(1)
+    first.broke("timed out", 2)
+    assert second.should_choose_again(2)
+    second.next_step(2)
+    assert not second.should_choose_again(2), "there is no better node"
+    del first
+    assert second.watches_of_client() == 1
 
 
 @pytest.mark.plain
