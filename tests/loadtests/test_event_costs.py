@@ -182,3 +182,4 @@ def test_long_titles_and_codes_fit_120_columns() -> None:
     shown = list(lines(rows(lambda at_s: (12.5, f"CODE_{round(at_s * 100) % 20}"), long), -3_000))
     assert max(map(len, shown)) <= 120
     assert all(word in " ".join(shown) for word in ("n15", "CODE_19"))
+    assert sum(line.startswith("stall: longest wait; slow: failed or over 50 ms; recovery: ") for line in shown) == 1

@@ -301,7 +301,7 @@ class CoordinatingRun(Run):
         cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
-        self._unprinted = ["", *figures, *verdict.table(self.timeline.zero_s)]
+        self._unprinted = ["", *figures]
         for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
             log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
             self._unprinted += [f"the log of {crash.node} ends with:", *(f"  {clean(masked(line))}" for line in log)]
@@ -332,10 +332,11 @@ class CoordinatingRun(Run):
         self._unprinted.append(f"plots: {path / results.PAGE}")
 
     def report(self, **_: Any) -> None:
-        """Print dkv's tables after Locust's own, once for each test, and then the last test's verdict."""
+        """Print dkv's figures after Locust's own, once for each test, and then the last test's events and verdict."""
         self._judge()
         if self.verdict is not None:
-            self.say(*self._unprinted, *map(clean, self.verdict.conclusion()))
+            events = self.verdict.table(self.timeline.zero_s)
+            self.say(*self._unprinted, *events, *map(clean, self.verdict.conclusion()))
         self._unprinted = []
 
     def draw(self, **_: Any) -> None:

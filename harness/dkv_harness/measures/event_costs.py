@@ -356,6 +356,7 @@ HEAD = (
 )
 TITLES = ("", "event", "at", "write stall", "read stall", "slow writes %", "slow reads %", *HEAD[1][-4:])
 """The columns of HEAD with one-line titles, for the HTML table."""
+LEGEND = f"stall: longest wait; slow: failed or over {SLOW_S * 1e3:g} ms; recovery: time until latency is normal again"
 
 
 def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
@@ -367,7 +368,7 @@ def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
 
 
 def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
-    """Yield the lines of the table, followed by the ``remarks``. Times count from ``zero_s``."""
+    """Yield the lines of the table, followed by its legend and the ``remarks``. Times count from ``zero_s``."""
     shown, cut_off = list[Sequence[str]](HEAD), []
     for number, row in numbered(rows):
         label, title, *figures, failures = cells(number, row, zero_s)
@@ -378,6 +379,7 @@ def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
             cut_off.append(f"failures in {_called(number, row)}: {failures}")
         shown.append((label, title, *figures, f"{row.failures.total():,}" if failures else ""))
     yield from table(shown)
+    yield LEGEND
     for remark in (*cut_off, *remarks(rows)):
         yield from textwrap.wrap(clean(remark), COLUMNS_MAX, subsequent_indent="  ")
 
