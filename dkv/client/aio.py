@@ -19,6 +19,7 @@ import aiohttp
 
 from dkv.client import calls, cleanup, tokens
 from dkv.client.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Queue, Ticket
+from dkv.client.arguments import Duration
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.connection_aio import Exchange, wake
 from dkv.client.dialling import Trust
@@ -67,7 +68,7 @@ class AsyncClient(Forkable):
     def __init__(
         self,
         nodes: str | Iterable[str],
-        timeout: float = 5.0,
+        timeout: Duration = 5.0,
         level: str = "linearizable",
         retry: Retry | None = None,
         history: History | None = None,
@@ -149,7 +150,7 @@ class AsyncClient(Forkable):
         return await self._run(self._session.count(prefix, level))
 
     async def wait(
-        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: float | None = None
+        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: Duration | None = None
     ) -> Row | None:
         """Wait until the key "exists" (the default) or is "gone", or until it is no longer at ``revision``.
 
@@ -167,14 +168,15 @@ class AsyncClient(Forkable):
         value: str | bytes,
         *,
         cas: int | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         keep_ttl: bool = False,
         idempotent: bool | None = None,
     ) -> int:
         """Set a key, and return its new revision.
 
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
-        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set.
+        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set. A
+        missing key is then made permanent, unless ``cas`` prevents that.
         """
         if isinstance(value, (str, bytes)) and len(value) > LARGE_BYTES:
             build = partial(self._session.put, key, value, cas, ttl, idempotent, keep_ttl)
@@ -186,7 +188,7 @@ class AsyncClient(Forkable):
         key: str,
         by: int = 1,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         min: int | None = None,
         max: int | None = None,
         idempotent: bool | None = None,
@@ -199,7 +201,7 @@ class AsyncClient(Forkable):
         answer = await self._run(self._session.single(Incr(key, by, ttl=ttl, min=min, max=max), idempotent))
         return int(str(answer.val))
 
-    async def renew(self, key: str, ttl: float, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
+    async def renew(self, key: str, ttl: Duration, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
         """Make the key expire ``ttl`` seconds from now, and return whether it exists.
 
         Its value and revision stay as they are, and watches report nothing.
@@ -261,8 +263,8 @@ class AsyncClient(Forkable):
         self,
         name: str,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         label: str | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> AsyncLock:
@@ -278,7 +280,7 @@ class AsyncClient(Forkable):
         return AsyncLock(terms, self._ask, self._blocking, on_lost, self._renewals, self._resources)
 
     def ephemeral(
-        self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
+        self, key: str, value: str | bytes, *, ttl: Duration = 10.0, on_lost: Callable[[], None] | None = None
     ) -> AsyncEphemeral:
         """A key that lives while a block runs: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
@@ -330,16 +332,16 @@ class AsyncClient(Forkable):
         """Return the applied index and digest of the node at this address. Equal indexes must have equal digests."""
         return await self._run(calls.hashkv(), node)
 
-    async def leave(self, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
+    async def leave(self, name: str, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
         """Make the node ``name`` leave the cluster gracefully. The node must be running."""
         address = address_of(await self.nodes(), name)
         return await self._run(calls.leave(), address, timeout)
 
-    async def remove(self, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
+    async def remove(self, name: str, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
         """Remove the node ``name`` from the cluster, whether it is running or not."""
         return await self._run(calls.remove(name), None, timeout)
 
-    async def transfer(self, name: str | None = None, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
+    async def transfer(self, name: str | None = None, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
         """Transfer the leadership to the node ``name``, or by default to the most up-to-date one."""
         return await self._run(calls.transfer(name), None, timeout)
 
@@ -353,7 +355,7 @@ class AsyncClient(Forkable):
         groups: int | str | None = None,
         replicas: int | None = None,
         balance: bool | None = None,
-        timeout: float = CHANGE_TIMEOUT_S,
+        timeout: Duration = CHANGE_TIMEOUT_S,
     ) -> dict[str, Any]:
         """Change the given settings of sharding. The cluster applies them in the background.
 
@@ -362,18 +364,18 @@ class AsyncClient(Forkable):
         return await self._run(calls.set_shards(groups, replicas, balance), None, timeout)
 
     async def move_slots(
-        self, slots: Iterable[int], group: int, *, timeout: float = CHANGE_TIMEOUT_S
+        self, slots: Iterable[int], group: int, *, timeout: Duration = CHANGE_TIMEOUT_S
     ) -> dict[str, Any]:
         """Move these slots (see ``dkv.slots.slot_of``) to the group, and wait until they are there."""
         return await self._run(calls.move_slots(slots, group), None, timeout)
 
     async def move_replica(
-        self, group: int, source: str, target: str, *, timeout: float = CHANGE_TIMEOUT_S
+        self, group: int, source: str, target: str, *, timeout: Duration = CHANGE_TIMEOUT_S
     ) -> dict[str, Any]:
         """Move the group's replica from the node named ``source`` to ``target``, and wait until it is there."""
         return await self._run(calls.move_replica(group, source, target), None, timeout)
 
-    async def transfer_group(self, group: int, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> dict[str, Any]:
+    async def transfer_group(self, group: int, name: str, *, timeout: Duration = CHANGE_TIMEOUT_S) -> dict[str, Any]:
         """Transfer the group's leadership to the node ``name``."""
         return await self._run(calls.transfer_group(group, name), None, timeout)
 
@@ -493,7 +495,7 @@ class AsyncClient(Forkable):
             await self._close_scans(only_dropped=True)
         return await self._drive(self._session, self._session.page(paging), paging.node, None)
 
-    async def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:
+    async def _run(self, call: Call[T], only: str | None = None, timeout_s: Duration | None = None) -> T:
         session = self._session
         recording = session.recording(call)
         if recording is None:
@@ -521,7 +523,7 @@ class AsyncClient(Forkable):
         finally:
             queue.leave(self._clock())
 
-    async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
+    async def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: Duration | None) -> Done[T]:
         if (waits := call.waits) is not None:
             waits.check()
         resources = self._resources_by_loop.get(asyncio.get_running_loop())

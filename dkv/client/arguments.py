@@ -9,11 +9,15 @@ from __future__ import annotations
 import math
 from base64 import b64encode
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from operator import index
 from typing import Any, SupportsFloat, SupportsIndex
 
 from dkv.errors import BadArgument
 from dkv.protocol.auth import KEEPS_TOKEN
+
+Duration = float | timedelta
+"""A timeout or a time to live. A number means seconds."""
 
 TIMEOUT_S_MAX = 10**9
 """The longest timeout, about thirty years, which some programs pass to mean "never give up". Somewhat larger values
@@ -81,20 +85,20 @@ def number(name: str, value: object, what: str, most: float = math.inf) -> float
 
 
 def timeout(name: str, value: object) -> float:
-    """Validate a timeout in seconds."""
-    return number(name, value, "a number of seconds", TIMEOUT_S_MAX)
+    """Validate a timeout, and return it in seconds."""
+    return number(name, _in_seconds(value), "a timedelta or a number of seconds", TIMEOUT_S_MAX)
 
 
 def wait_timeout(value: object) -> float | None:
     """Validate the timeout of a wait, which may also be None (for ever) or 0 (ask once)."""
     if value is None:
         return None
-    return 0.0 if value == 0 else timeout("timeout", value)
+    return 0.0 if _in_seconds(value) == 0 else timeout("timeout", value)
 
 
 def ttl(name: str, value: object) -> float:
-    """Validate a time to live in seconds."""
-    return number(name, value, "a number of seconds", TTL_S_MAX)
+    """Validate a time to live, and return it in seconds."""
+    return number(name, _in_seconds(value), "a timedelta or a number of seconds", TTL_S_MAX)
 
 
 def credentials(token: object) -> dict[str, str]:
@@ -143,6 +147,10 @@ def command(value: object) -> dict[str, Any]:
         if encoding is not None:
             checked["encoding"] = encoding
     return checked
+
+
+def _in_seconds(value: object) -> object:
+    return value.total_seconds() if isinstance(value, timedelta) else value
 
 
 def _kind(value: object) -> str:

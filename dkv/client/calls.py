@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dkv.client import arguments, routes
+from dkv.client.arguments import Duration
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import (
     Answer,
@@ -108,7 +109,7 @@ def _get(key: str, command: Command) -> Call[Answer]:
 
 
 def put(
-    key: str, value: str | bytes, *, cas: int | None, ttl_s: float | None, id: str, keep_ttl: bool = False
+    key: str, value: str | bytes, *, cas: int | None, ttl_s: Duration | None, id: str, keep_ttl: bool = False
 ) -> Call[Answer]:
     """Write one key. With ``cas`` the key must have that revision (0: be absent). An empty ``id`` is not sent."""
     key = arguments.text("key", key)
@@ -142,7 +143,7 @@ def wait(key: str, condition: Mapping[str, str | int], wait_s: float) -> Call[An
     return Call(Request("GET", path), parse_answer, wait_s=float(wait_s))
 
 
-def renew(key: str, ttl_s: float, *, cas: int | None, id: str) -> Call[Answer]:
+def renew(key: str, ttl_s: Duration, *, cas: int | None, id: str) -> Call[Answer]:
     """Give a key a new time to live. A missing key gives ``ABSENT``. Histories leave this call out."""
     key, cas = arguments.text("key", key), None if cas is None else arguments.revision("cas", cas)
     command = _slim({"cmd": "renew", "key": key, "ttl": arguments.ttl("ttl", ttl_s), "cas": cas, "id": id})

@@ -21,6 +21,7 @@ from typing import Any, Final, Self
 from msgspec.structs import replace
 
 from dkv.client import arguments, calls, cleanup
+from dkv.client.arguments import Duration
 from dkv.client.calls import Call
 from dkv.client.locks import drive, drive_async, new_renewals, random_id
 from dkv.client.protocol import Answer
@@ -206,7 +207,7 @@ def _loss(key: str) -> str:
 class _Block:
     """What the blocking and the asynchronous context manager have in common."""
 
-    def __init__(self, key: str, value: str | bytes, ttl: float, timeout_s: float, renewals: Renewals) -> None:
+    def __init__(self, key: str, value: str | bytes, ttl: Duration, timeout_s: float, renewals: Renewals) -> None:
         self.key, self._value, self._ttl_s = arguments.text("key", key), value, arguments.ttl("ttl", ttl)
         calls.put(self.key, value, cas=None, ttl_s=self._ttl_s, id="")  # Only to validate the arguments early.
         self._timeout_s, self._renewals = timeout_s, renewals
@@ -266,7 +267,7 @@ class Ephemeral(_Block):
         self,
         key: str,
         value: str | bytes,
-        ttl: float,
+        ttl: Duration,
         timeout_s: float,
         run: Run,
         on_lost: Callable[[], None] | None,
@@ -312,7 +313,7 @@ class AsyncEphemeral(_Block):
         self,
         key: str,
         value: str | bytes,
-        ttl: float,
+        ttl: Duration,
         timeout_s: float,
         run: Callable[[Call[Any], float], Awaitable[Any]],
         blocking: Callable[[], tuple[Run, Callable[[], None]]],

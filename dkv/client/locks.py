@@ -26,6 +26,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from dkv.client import arguments, cleanup
+from dkv.client.arguments import Duration
 from dkv.client.calls import Call
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import Reply, Request, parser
@@ -182,7 +183,7 @@ class Terms:
     label: str
 
     @staticmethod
-    def of(name: str, ttl: float, timeout: float | None, label: str | None) -> Terms:
+    def of(name: str, ttl: Duration, timeout: Duration | None, label: str | None) -> Terms:
         """Validate a caller's arguments. Raises ``BadArgument``."""
         _path(name)
         own = f"{socket.gethostname()}:{os.getpid()}" if label is None else arguments.text("label", label)
@@ -590,8 +591,8 @@ class Election(Generic[L, S]):
         self,
         label: str | None = None,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> L:
         """Return a context whose block runs while this process leads. The arguments are those of ``lock``."""

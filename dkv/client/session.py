@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from dkv.client import arguments, calls, scans
 from dkv.client.admission import LARGE, LARGE_BYTES, Admission, Queue
+from dkv.client.arguments import Duration
 from dkv.client.calls import Call, Command
 from dkv.client.core import Operation
 from dkv.client.dialling import Trust, tls_for
@@ -81,7 +82,7 @@ class Session:
         self,
         addresses: str | Iterable[str],
         *,
-        timeout_s: float,
+        timeout_s: Duration,
         level: str,
         retry: Retry | None,
         read_your_writes: bool,
@@ -129,7 +130,7 @@ class Session:
         key: str,
         value: str | bytes,
         cas: int | None,
-        ttl: float | None,
+        ttl: Duration | None,
         idempotent: bool | None,
         keep_ttl: bool = False,
     ) -> Call[Answer]:
@@ -144,7 +145,7 @@ class Session:
         """Build a count, with the same level and index as a get."""
         return self._up_to_date(scans.count(prefix, level or self._level))
 
-    def renew(self, key: str, ttl: float, cas: int | None, idempotent: bool | None) -> Call[Answer]:
+    def renew(self, key: str, ttl: Duration, cas: int | None, idempotent: bool | None) -> Call[Answer]:
         """Build a renewal with a new idempotency id."""
         return calls.renew(key, ttl, cas=cas, id=self.fresh_id(idempotent))
 
@@ -170,7 +171,7 @@ class Session:
         """Build a transaction with a new idempotency id."""
         return calls.txn(txn.compares, txn.on_success, txn.on_failure, self.fresh_id(idempotent))
 
-    def timeout_of(self, timeout_s: float | None) -> float:
+    def timeout_of(self, timeout_s: Duration | None) -> float:
         """Return a call's own timeout, or else the session's. Raises ``BadArgument``."""
         return self.timeout_s if timeout_s is None else arguments.timeout("timeout", timeout_s)
 

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from dkv.client import arguments, calls, cleanup, tokens
 from dkv.client.admission import Admission, Queue, Ticket
+from dkv.client.arguments import Duration
 from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.dialling import Trust
 from dkv.client.ephemeral import Ephemeral
@@ -63,6 +64,7 @@ class Client(Forkable):
 
     - ``nodes``: the addresses of any of its nodes, as ``"host:port,host:port"`` or a list.
     - ``timeout``: seconds for a whole call with all its retries. Changes of the cluster have their own timeout.
+      Every ``timeout`` and ``ttl`` may also be a ``timedelta``.
     - ``level``: the consistency level of reads, unless a call names another.
     - ``session``: at any level, reads see at least what this client has written and read before.
     - ``idempotent``: give each mutation an id, so that it can safely be sent again.
@@ -83,7 +85,7 @@ class Client(Forkable):
     def __init__(
         self,
         nodes: str | Iterable[str],
-        timeout: float = 5.0,
+        timeout: Duration = 5.0,
         level: str = "linearizable",
         retry: Retry | None = None,
         history: History | None = None,
@@ -166,7 +168,7 @@ class Client(Forkable):
         return self._run(self._session.count(prefix, level))
 
     def wait(
-        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: float | None = None
+        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: Duration | None = None
     ) -> Row | None:
         """Wait until the key "exists" (the default) or is "gone", or until it is no longer at ``revision``.
 
@@ -182,14 +184,15 @@ class Client(Forkable):
         value: str | bytes,
         *,
         cas: int | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         keep_ttl: bool = False,
         idempotent: bool | None = None,
     ) -> int:
         """Set a key, and return its new revision.
 
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
-        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set.
+        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set. A
+        missing key is then made permanent, unless ``cas`` prevents that.
         """
         return self._run(self._session.put(key, value, cas, ttl, idempotent, keep_ttl)).revision
 
@@ -198,7 +201,7 @@ class Client(Forkable):
         key: str,
         by: int = 1,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         min: int | None = None,
         max: int | None = None,
         idempotent: bool | None = None,
@@ -211,7 +214,7 @@ class Client(Forkable):
         answer = self._run(self._session.single(Incr(key, by, ttl=ttl, min=min, max=max), idempotent))
         return int(str(answer.val))
 
-    def renew(self, key: str, ttl: float, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
+    def renew(self, key: str, ttl: Duration, *, cas: int | None = None, idempotent: bool | None = None) -> bool:
         """Make the key expire ``ttl`` seconds from now, and return whether it exists.
 
         Its value and revision stay as they are, and watches report nothing.
@@ -242,7 +245,7 @@ class Client(Forkable):
         return self._run(self._session.batch(commands, level, idempotent, atomic))
 
     def watch(
-        self, prefix: str = "", *, token: str | None = None, key: str | None = None, timeout: float | None = None
+        self, prefix: str = "", *, token: str | None = None, key: str | None = None, timeout: Duration | None = None
     ) -> Watch:
         """Iterate over the changes of keys that begin with ``prefix``, or of the one ``key``, until ``close``.
 
@@ -270,8 +273,8 @@ class Client(Forkable):
         self,
         name: str,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         label: str | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> Lock:
@@ -286,7 +289,7 @@ class Client(Forkable):
         return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost, self._renewals, lambda: self._waits)
 
     def ephemeral(
-        self, key: str, value: str | bytes, *, ttl: float = 10.0, on_lost: Callable[[], None] | None = None
+        self, key: str, value: str | bytes, *, ttl: Duration = 10.0, on_lost: Callable[[], None] | None = None
     ) -> Ephemeral:
         """A key that lives while a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
@@ -332,16 +335,16 @@ class Client(Forkable):
         """Return the applied index and digest of the node at this address. Equal indexes must have equal digests."""
         return self._run(calls.hashkv(), node)
 
-    def leave(self, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
+    def leave(self, name: str, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
         """Make the node ``name`` leave the cluster gracefully. The node must be running."""
         address = address_of(self.nodes(), name)
         return self._run(calls.leave(), address, timeout)
 
-    def remove(self, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
+    def remove(self, name: str, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
         """Remove the node ``name`` from the cluster, whether it is running or not."""
         return self._run(calls.remove(name), None, timeout)
 
-    def transfer(self, name: str | None = None, *, timeout: float = CHANGE_TIMEOUT_S) -> Any:
+    def transfer(self, name: str | None = None, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
         """Transfer the leadership to the node ``name``, or by default to the most up-to-date one."""
         return self._run(calls.transfer(name), None, timeout)
 
@@ -355,7 +358,7 @@ class Client(Forkable):
         groups: int | str | None = None,
         replicas: int | None = None,
         balance: bool | None = None,
-        timeout: float = CHANGE_TIMEOUT_S,
+        timeout: Duration = CHANGE_TIMEOUT_S,
     ) -> dict[str, Any]:
         """Change the given settings of sharding. The cluster applies them in the background.
 
@@ -363,17 +366,17 @@ class Client(Forkable):
         """
         return self._run(calls.set_shards(groups, replicas, balance), None, timeout)
 
-    def move_slots(self, slots: Iterable[int], group: int, *, timeout: float = CHANGE_TIMEOUT_S) -> dict[str, Any]:
+    def move_slots(self, slots: Iterable[int], group: int, *, timeout: Duration = CHANGE_TIMEOUT_S) -> dict[str, Any]:
         """Move these slots (see ``dkv.slots.slot_of``) to the group, and wait until they are there."""
         return self._run(calls.move_slots(slots, group), None, timeout)
 
     def move_replica(
-        self, group: int, source: str, target: str, *, timeout: float = CHANGE_TIMEOUT_S
+        self, group: int, source: str, target: str, *, timeout: Duration = CHANGE_TIMEOUT_S
     ) -> dict[str, Any]:
         """Move the group's replica from the node named ``source`` to ``target``, and wait until it is there."""
         return self._run(calls.move_replica(group, source, target), None, timeout)
 
-    def transfer_group(self, group: int, name: str, *, timeout: float = CHANGE_TIMEOUT_S) -> dict[str, Any]:
+    def transfer_group(self, group: int, name: str, *, timeout: Duration = CHANGE_TIMEOUT_S) -> dict[str, Any]:
         """Transfer the group's leadership to the node ``name``."""
         return self._run(calls.transfer_group(group, name), None, timeout)
 
@@ -467,7 +470,7 @@ class Client(Forkable):
             self._close_scans(only_dropped=True)
         return self._drive(self._session, self._session.page(paging), paging.node, None)
 
-    def _run(self, call: Call[T], only: str | None = None, timeout_s: float | None = None) -> T:
+    def _run(self, call: Call[T], only: str | None = None, timeout_s: Duration | None = None) -> T:
         session = self._session
         recording = session.recording(call)
         if recording is None:
@@ -477,7 +480,7 @@ class Client(Forkable):
             recording.ok(done)
             return done.value
 
-    def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: float | None) -> Done[T]:
+    def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: Duration | None) -> Done[T]:
         pool, clock, timeout_s, ticket = self._pool, self._clock, session.timeout_of(timeout_s), None
         exchanges: list[Exchange] = []
         if (waits := call.waits) is not None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
+from dkv.client.arguments import Duration
 from dkv.client.protocol import Answer
 from dkv.errors import BadArgument
 
@@ -17,13 +18,13 @@ R = TypeVar("R")
 Command = Mapping[str, Any]
 
 
-def Set(key: str, value: str | bytes, *, ttl: float | None = None, keep_ttl: bool = False) -> dict[str, Any]:
+def Set(key: str, value: str | bytes, *, ttl: Duration | None = None, keep_ttl: bool = False) -> dict[str, Any]:
     """Return a command for a transaction or batch that sets a key. The arguments are those of a client's ``set``."""
     return {"cmd": "set", "key": key, "val": value} | _given(ttl=ttl, keep_ttl=keep_ttl or None)
 
 
 def Incr(
-    key: str, by: int = 1, *, ttl: float | None = None, min: int | None = None, max: int | None = None
+    key: str, by: int = 1, *, ttl: Duration | None = None, min: int | None = None, max: int | None = None
 ) -> dict[str, Any]:
     """Return a command for a batch that adds to a counter. The arguments are those of a client's ``incr``."""
     return {"cmd": "incr", "key": key, "by": by} | _given(ttl=ttl, min=min, max=max)

@@ -15,6 +15,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from dkv.client import arguments, calls
+from dkv.client.arguments import Duration
 from dkv.client.calls import Call
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import ABSENT, Answer, Garbage
@@ -108,7 +109,7 @@ class Waiting:
 class KeyWait:
     """A wait for a key. Once ``waiting`` has ended, ``answer`` has the awaited state. Raises ``BadArgument``."""
 
-    def __init__(self, key: str, until: str | None, revision: int | None, timeout: float | None) -> None:
+    def __init__(self, key: str, until: str | None, revision: int | None, timeout: Duration | None) -> None:
         if until not in ((None, "exists", "gone") if revision is None else (None, "changed")):
             raise BadArgument('Wait with until="exists", with until="gone", or with revision=N. Nothing was sent.')
         self._key = key

@@ -30,6 +30,7 @@ from dkv.client import (
     UnknownOutcome,
     Unreachable,
 )
+from dkv.client.locks import Terms
 
 Connect = Callable[..., Any]
 
@@ -379,7 +380,7 @@ NAN, INF = float("nan"), float("inf")
         *(("set", ("k", value), {}) for value in (7, 1.5, None, True, ["v"])),
         *((method, args, {}) for method, args in (("get", (b"k",)), ("set", (7, "v")), ("delete", (None,)))),
         *(("set", ("k", "v"), {"cas": cas}) for cas in (True, -1, 1.0, NAN, "7", b"7", 10**30)),
-        *(("set", ("k", "v"), {"ttl": ttl}) for ttl in (True, 0, -1, NAN, INF, 10**400, "5", timedelta(1), 1e300)),
+        *(("set", ("k", "v"), {"ttl": ttl}) for ttl in (True, 0, -1, NAN, INF, 10**400, "5", timedelta(0), 1e300)),
         *(("get", ("k",), {"level": level}) for level in (b"none", 3)),
         *(("transfer", ("n2",), {"timeout": timeout}) for timeout in (0, -1, NAN, INF, "5", 10**400)),
         ("remove", (b"n4",), {}),
@@ -401,6 +402,18 @@ def test_what_json_would_carry_as_something_else_is_refused_at_once(
             client(method, *args, **more)
         assert (caught.value.code, caught.value.outcome) == ("BAD_REQUEST", "not_applied")
     assert node.seen == []
+
+
+def test_a_time_may_be_a_timedelta(node: Any, connect: Connect) -> None:
+    client, ttl = connect(node.address, timeout=timedelta(seconds=PATIENT_S)), timedelta(days=1, milliseconds=500)
+    node.script = [ok(node, {"val": "1", "revision": 7, "found": True})]
+    client("set", "k", "v", ttl=ttl)
+    client("renew", "k", ttl)
+    client("incr", "k", ttl=ttl)
+    assert [seen.command["ttl"] for seen in node.seen] == [86_400.5] * 3
+    assert client("wait", "k", timeout=timedelta(0)).revision == 7
+    assert client("transfer", timeout=timedelta(minutes=1))["revision"] == 7
+    assert Terms.of("jobs", ttl, timedelta(0), "me") == Terms("jobs", 86_400.5, 0.0, "me")
 
 
 class Colour(StrEnum):

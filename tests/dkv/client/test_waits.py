@@ -108,7 +108,7 @@ def test_a_delayed_poll_tells_its_node_to_answer_in_time(left_s, told):
     assert send.request_within(left_s).headers == {"X-DKV-Timeout": told}
 
 
-@pytest.mark.parametrize("timeout", [timedelta(0), timedelta(1), "", -1, math.nan])
+@pytest.mark.parametrize("timeout", [timedelta(-1), timedelta.max, "", -1, math.nan])
 def test_a_timeout_is_a_number(connect, node, timeout):
     with pytest.raises(BadArgument, match="number of seconds"):
         connect(node.address)("wait", "k", timeout=timeout)
