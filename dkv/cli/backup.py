@@ -17,6 +17,7 @@ import click
 from dkv.cli.commands import Options, client_command, complain, visible
 from dkv.cli.download import Download, Unsaved
 from dkv.errors import ClientExit, DkvError
+from dkv.notation import counted
 from dkv.protocol import backup_format
 from dkv.protocol.backup_format import BadBackup, Checked
 
@@ -27,10 +28,6 @@ PROGRESS_S: Final = 0.1
 def backup_commands() -> list[click.Command]:
     """Return the commands that ``dkv`` adds from this module."""
     return [_backup]
-
-
-def keys_text(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
 
 
 def path_or_pipe(argument: str) -> Path | None:
@@ -103,7 +100,7 @@ def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     manifest, name = checked.manifest, path or ("standard input" if check else "standard output")
     with redirect_stdout(sys.stdout if path or check else sys.stderr):
         options.say(
-            f"ok, {name} holds {keys_text(manifest.keys)} at revision {manifest.revision} "
+            f"ok, {name} holds {counted(manifest.keys, 'key')} at revision {manifest.revision} "
             f"({checked.size_bytes:,} bytes), from {manifest.node} of cluster {manifest.cluster} at {manifest.created}",
             {"file": click.format_filename(path or file), **checked.document()},
         )

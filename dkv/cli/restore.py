@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from dkv.cli.backup import keys_text, path_or_pipe, reading, working
+from dkv.cli.backup import path_or_pipe, reading, working
 from dkv.cli.commands import Unwritten, complain, print_json, print_line, print_rows
 from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
+from dkv.notation import counted
 from dkv.protocol.backup_format import BadBackup
 from dkv.slots import HOME
 
@@ -236,7 +237,7 @@ def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
     last, committed = node["last_index"], node["commit_index"]
     _warn_of_losses(found)
     names = ", ".join(each.identity.name for each in found.nodes)
-    print_line(f"survivors     {names} of cluster {node['cluster']}, with {keys_text(node['keys'])}")
+    print_line(f"survivors     {names} of cluster {node['cluster']}, with {counted(node['keys'], 'key')}")
     if not found.is_sharded:
         print_line(f"last entry    term {node['last_term']}, index {last}, at {found.newest[HOME].identity.name}")
     print_line(f"last written  {node['last_written']}")
@@ -300,7 +301,9 @@ def _print_result(founded: Founded, data_dir: Path, output: str, more: Mapping[s
     if output == "json":
         print_json({**founded._asdict(), "data_dir": str(data_dir), **more})
         return
-    print_line(f"ok, cluster {founded.cluster} begins with {keys_text(founded.keys)} at revision {founded.revision}")
+    print_line(
+        f"ok, cluster {founded.cluster} begins with {counted(founded.keys, 'key')} at revision {founded.revision}"
+    )
     print_line("Start its first node with your usual flags, then let the others --join with empty directories:")
     groups = f" --groups {founded.origin_groups}" if founded.origin_groups > 1 else ""
     print_line(f"  dkv serve --id {founded.node} --data-dir {shlex.quote(str(data_dir))}{groups}")

@@ -11,6 +11,7 @@ import click
 from dkv.cli.commands import Options, client_command, print_line
 from dkv.cli.tolerance import ask_tolerance
 from dkv.errors import exit_codes
+from dkv.notation import counted
 from dkv.slots import SLOTS, slot_of
 
 DECISIONS_SHOWN = 3
@@ -95,18 +96,14 @@ def _remarks(table: Mapping[str, Any]) -> Iterator[str]:
         yield "not sharded (see dkv shards set --help)"
     for group in table["groups"]:
         if group["leader"] is None:
-            yield f"{table['node']} knows no leader of group {group['id']}, which has {_slots(group['slots'])}"
+            yield f"{table['node']} knows no leader of group {group['id']}, which has {counted(group['slots'], 'slot')}"
         elif group["keys"] is None:
             yield f"{_leader_of(group)} was last known to lead group {group['id']}, but has not confirmed it"
     if move := table["move"]:
-        slots = _slots(len(move["slots"]))
+        slots = counted(len(move["slots"]), "slot")
         yield f"moving {slots} from group {move['from']} to group {move['to']}, because {move['reason']}"
     for decision in table["decisions"][-DECISIONS_SHOWN:]:
         yield f"lately: {decision['decision']}, because {decision['reason']}"
-
-
-def _slots(count: int) -> str:
-    return f"{count} slot{'s' * (count != 1)}"
 
 
 @client_command("show")
@@ -214,7 +211,7 @@ def _move_slots(options: Options, slots: list[int], group: int) -> None:
     """
     with options.changing() as client:
         table = client.move_slots(slots, group, timeout=options.change_timeout)
-    _say_moved(options, f"{_slots(len(slots))} moved to group {group}", table)
+    _say_moved(options, f"{counted(len(slots), 'slot')} moved to group {group}", table)
 
 
 @client_command("move-replica")

@@ -87,6 +87,8 @@ class NodeChoice:
         if node is None and len(nodes) == 1 and age_s >= (last.send.timeout_s + last.call.wait_s) / 2:
             node = last.node  # It may be a load balancer, where a new connection can reach another node.
         if node is not None:
+            # A silent node failed at an unknown moment since the request. The middle of that time rules out the
+            # connections that are as old as the request, and still allows those that other calls have just made.
             self._failed_at = now - age_s / 2
         elif last.call.wait_s and self._at_leader:
             self._probes.want_leader_for_waiter(now, last.node)

@@ -56,11 +56,6 @@ class FrameDecoder:
         self._needed_bytes = _HEADER_BYTES
         self._broken: str | None = None
 
-    @property
-    def buffered_bytes(self) -> int:
-        """The bytes buffered of an incomplete frame; less than ``FRAME_BYTES_MAX``."""
-        return len(self._tail)
-
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that ``data`` completes. After an invalid frame, every call raises ``FrameError``.
 

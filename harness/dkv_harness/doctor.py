@@ -278,13 +278,13 @@ def examine_fuse() -> Finding:
 
     dkv does not need it, so the result does not affect the exit code of ``doctor``.
     """
-    reason = mounts.available()
+    reason = mounts.obstacle()
     return Finding("power-loss", Family.POWER, State.NOT_AVAILABLE if reason else State.WORKS, "FUSE", reason or "")
 
 
 def examine_faketime() -> Finding:
     """Check whether libfaketime can set the clocks of other systems here. The result does not affect the exit code."""
-    reason = faketime.available()
+    reason = faketime.obstacle()
     state = State.NOT_AVAILABLE if reason else State.WORKS
     return Finding("clock-jump", Family.CLOCK, state, "libfaketime", reason or "")
 

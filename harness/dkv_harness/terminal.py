@@ -17,6 +17,8 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Any, TextIO
 
+from dkv.notation import counted as counted
+
 JOINERS = "\u200c\u200d"
 """The zero-width joiners, which are kept because they are part of words and emoji."""
 MISTAKABLE = re.compile(r"[+-]?[\d.]+([eE][+-]?\d+)?|true|false|null|nil|nothing|\s.*|.*\s|.*\".*|", re.DOTALL)
@@ -65,9 +67,15 @@ def table(rows: Sequence[Sequence[str]], numbers_from: int = 99) -> list[str]:
     return lines
 
 
-def counted(how_many: int, one: str, many: str = "") -> str:
-    """Format a count, as in ``1 round`` or ``5 rounds``."""
-    return f"{how_many:,} {one if how_many == 1 else many or one + 's'}"
+def duration(time_s: float) -> str:
+    """Format a duration with about three digits: in milliseconds below one second, and otherwise in seconds."""
+    if time_s == 0:
+        return "0 ms"
+    if time_s >= 10:
+        return f"{time_s:.1f} s"
+    if time_s >= 1:
+        return f"{time_s:.2f} s"
+    return f"{time_s * 1000:.{0 if time_s >= 0.1 else 1 if time_s >= 0.01 else 2}f} ms"
 
 
 # ---- standard output and error that survive a closed pipe and a terminal that knows only ASCII

@@ -33,7 +33,7 @@ PATIENCE_S = 60.0
 
 @pytest.fixture(autouse=True)
 def _with_disks() -> None:
-    if reason := mounts.available():
+    if reason := mounts.obstacle():
         pytest.skip(f"no disk faults from outside here: {reason}")
 
 

@@ -24,9 +24,9 @@ def test_every_kind_can_be_had_here() -> None:
     below = chosen(["clients", "resets"])
     assert [finding["kind"] for finding in told["kinds"]] == [kind for kind in KINDS if kind not in below]
     assert [finding for finding in told["kinds"] if finding["state"] == "not available"] == []
-    assert told["outside"][0]["state"] == ("not available" if mounts.available() else "works")
-    relayed = "not available" if network_kernel.available() or relay.available() else "works"
-    faked = "not available" if faketime.available() else "works"
+    assert told["outside"][0]["state"] == ("not available" if mounts.obstacle() else "works")
+    relayed = "not available" if network_kernel.obstacle() or relay.obstacle() else "works"
+    faked = "not available" if faketime.obstacle() else "works"
     assert [finding["state"] for finding in told["outside"][1:4]] == [relayed, relayed, faked]
     assert told["outside"][4]["kind"] == "reset-clients"
     assert (done.returncode, told["ok"]) == (0, True)

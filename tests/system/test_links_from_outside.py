@@ -27,7 +27,7 @@ PATIENCE_S, DELAY_S = 60.0, 0.1
 
 @pytest.fixture
 def _with_relay() -> None:
-    if reason := network_kernel.available() or relay.available():
+    if reason := network_kernel.obstacle() or relay.obstacle():
         pytest.skip(f"no faults of links from outside here: {reason}")
 
 

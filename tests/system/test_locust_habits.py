@@ -298,7 +298,7 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Pat
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_the_links_of_another_system_are_slowed(tmp_path: Path) -> None:
-    if reason := network_kernel.available() or relay.available():
+    if reason := network_kernel.obstacle() or relay.obstacle():
         pytest.skip(reason)
     flags = "--headless --only-summary --dkv-system etcd --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1"
     more = ("--dkv-out", "out", "--dkv-events", "slow all 100ms; heal; add")

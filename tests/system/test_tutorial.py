@@ -54,7 +54,7 @@ def test_the_planted_bug_is_found(planted: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_power_loss_finds_the_forgotten_fsync(mended: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if reason := mounts.available():
+    if reason := mounts.obstacle():
         pytest.skip(f"no disk faults from outside here: {reason}")
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     test = ("pytest", "-pdkv_harness.pytest_plugin", "--basetemp=runs", "test_tiny.py", "-k", "power_loss")

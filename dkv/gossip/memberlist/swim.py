@@ -247,11 +247,6 @@ class Swim:
         return len(self._broadcasts)
 
     @property
-    def relays(self) -> int:
-        """The number of pings made on behalf of other members that are still unanswered."""
-        return len(self._relays)
-
-    @property
     def turned_away(self) -> int:
         """The number of alive messages that were ignored because the member table was full."""
         return self._claims.turned_away

@@ -63,7 +63,7 @@ from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
-from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
+from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.terminal import clean, counted
 
 LINE_EVERY_S = 5.0
@@ -290,7 +290,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     writeback_s = _writeback_s(options.get("writeback_s"), system, former, fuse)
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
     wanted = former.network if former and options["network"] == "auto" else options["network"]
-    network = {"auto": "hook" if available() else "kernel"}.get(wanted, wanted)
+    network = {"auto": "hook" if obstacle() else "kernel"}.get(wanted, wanted)
     if network == "kernel" and not is_inside():
         try:
             enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
@@ -338,7 +338,7 @@ def _load_earlier_plan(run: Path, setting: Setting) -> Pair:
 
 
 def _means(system: str, setting: Setting) -> Means:
-    return means_of(system, None if setting.kernel else available() or "`--network hook` was given")
+    return means_of(system, None if setting.kernel else obstacle() or "`--network hook` was given")
 
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:

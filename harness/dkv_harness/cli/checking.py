@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dkv.errors import VerdictExit
+from dkv.notation import counted
 from dkv_harness.checker import checker as checker_module
 from dkv_harness.checker.bank import BANK
 from dkv_harness.checker.checker import STEPS_MAX
@@ -52,7 +53,7 @@ def of_keys(keys: Sequence[KeyVerdict]) -> list[str]:
         rows.append(("–" if key.key is None else key.key, WORDS[key.validity], *(f"{number:,}" for number in numbers)))
     lines = ["", *(f"  {line}" for line in table(rows, numbers_from=2))]
     if len(shown) < len(keys):
-        lines.append(f"  and {count(len(keys) - len(shown), 'key')} more, linearizable")
+        lines.append(f"  and {counted(len(keys) - len(shown), 'key')} more, linearizable")
     return lines
 
 
@@ -77,11 +78,6 @@ def _outcome(operation: Operation) -> str:
     if operation.type is EventType.INFO:
         return "unknown"
     return str(operation.type) if operation.error is None else f"{operation.type}: {operation.error}"
-
-
-def count(number: int, noun: str) -> str:
-    """Format a count, as in ``1,712 operations``."""
-    return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 SPACE_S = 0.001
@@ -239,7 +235,7 @@ def page(verdict: FileVerdict) -> str:
         for found in verdict.explanations
     ]
     found = _checks(verdict, [replace(e, time_s=_end_s(e.operations)) for e in explanations])
-    fine = f"{count(len(operations), 'operation')} can be explained"
+    fine = f"{counted(len(operations), 'operation')} can be explained"
     manifest = {"history": Path(verdict.path).name, "format": verdict.format, "note": verdict.note}
     recording = Recording(
         directory=verdict.path,
@@ -326,9 +322,9 @@ def _lines(verdict: FileVerdict) -> Iterator[str]:
         return
     keys = list(judgement.keys.values())
     total = sum(key.operations for key in keys)
-    size = f"{count(total, 'operation')} on {count(len(keys), 'key')}"
+    size = f"{counted(total, 'operation')} on {counted(len(keys), 'key')}"
     if judgement.model in (TRANSACTIONS.name, STORE.name, BANK.name):  # These judge many keys as one object.
-        size = count(total, "operation")
+        size = counted(total, "operation")
     promised = verdict.assessment
     word = f"{promised.asked} {KEPT[verdict.validity]}" if promised else WORDS[verdict.validity]
     yield f"{verdict.path}: {word}"
@@ -399,4 +395,6 @@ def summary(verdicts: Sequence[FileVerdict], promise: str | None = None) -> str:
     """Return a line that counts the verdicts of several files."""
     words = {**WORDS, Validity.VALID: f"kept {promise}", Validity.INVALID: f"VIOLATED {promise}"} if promise else WORDS
     counts = {word: sum(verdict.validity is validity for verdict in verdicts) for validity, word in words.items()}
-    return f"{count(len(verdicts), 'file')}: " + ", ".join(f"{count} {word}" for word, count in counts.items() if count)
+    return f"{counted(len(verdicts), 'file')}: " + ", ".join(
+        f"{count} {word}" for word, count in counts.items() if count
+    )

@@ -31,7 +31,7 @@ from dkv_harness.doctor import (
 )
 from dkv_harness.experiment.target import build
 from dkv_harness.system import CLIENTS
-from dkv_harness.systems.network_kernel import KernelNetwork, available, enter_namespace, is_inside
+from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.terminal import clean
 
 _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark"))
@@ -45,7 +45,7 @@ _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE:
 
 def examine(*, as_json: bool, port_offset: int) -> int:
     """Run the command and return its exit code. Raises HarnessError if no cluster can be started."""
-    reason = available() or ""
+    reason = obstacle() or ""
     if not reason and not is_inside():
         enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
     kernel = None if reason else KernelNetwork()

@@ -1,6 +1,6 @@
 """A ``Mount`` is the testbed's handle on one node's FUSE disk: it starts the disk's process, and sends it faults.
 
-``available`` says whether this machine can have such disks. Every call here blocks.
+``obstacle`` says why a machine cannot have such disks. Every call here blocks.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Mount:
 
 
 @functools.cache
-def available() -> str | None:
+def obstacle() -> str | None:
     """Return None if a simulated power loss works on this machine, or else what is missing. The trial takes 0.3 s."""
     with tempfile.TemporaryDirectory(prefix="dkv-disk-") as directory:
         file = Path(directory, "data", "unflushed")
@@ -129,6 +129,6 @@ def available() -> str | None:
 
 
 def require() -> None:
-    """Raise Refused unless FUSE disks are ``available`` on this machine."""
-    if (reason := available()) is not None:
+    """Raise Refused unless FUSE disks work on this machine."""
+    if (reason := obstacle()) is not None:
         raise Refused(f"disk faults from outside are not available here, so nothing was started: {reason}")

@@ -25,7 +25,7 @@ def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
     Unless this process is already in the testbed's network namespace, it is replaced by ``command`` running in a new
     one. So ``command`` must be this process's own command line.
     """
-    if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.available() or relay.available():
+    if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.obstacle() or relay.obstacle():
         return False
     if not network_kernel.is_inside():
         network_kernel.enter_namespace(command)
@@ -34,7 +34,7 @@ def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
 
 def uses_fuse(events: Sequence[Event]) -> bool:
     """Whether nodes will keep their data on the testbed's FUSE disks for these events."""
-    return any(event.verb == "slow-disk" for event in events) and mounts.available() is None
+    return any(event.verb == "slow-disk" for event in events) and mounts.obstacle() is None
 
 
 def cluster_of(target: Target) -> Cluster:

@@ -70,7 +70,7 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
     ``no_kernel`` says why the nodes do not run in network namespaces, where the kernel can cut their links. It is None
     if they do.
     """
-    no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.available()
+    no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.obstacle()
     if system == "dkv":
         lacks = {Ability.CLIENTS: no_relay} if no_relay else {}
         lacks |= {Ability.RESET: no_relay} if no_kernel and no_relay else {}
@@ -84,7 +84,7 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
         for which, ability in CLOCKS.items()
         if ability not in able
     }
-    if (clocks := able.intersection(CLOCKS.values())) and (reason := faketime.available()):
+    if (clocks := able.intersection(CLOCKS.values())) and (reason := faketime.obstacle()):
         (reasons if adapter.clocks else limits).update(dict.fromkeys(clocks, reason))
     usual = abilities_of(adapter, has_kernel=no_kernel is None)
     return Means(adapter, usual, on_request_of(adapter).difference(reasons, limits), reasons, limits)

@@ -16,6 +16,7 @@ from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus
 from dkv_harness.cluster.survey import Member, State, Survey, headline, health
 from dkv_harness.live.meters import Pace, Traffic
 from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Poll
+from dkv_harness.terminal import duration
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
@@ -166,11 +167,3 @@ def wires(poll: Poll) -> tuple[Wire, ...]:
 def rate(per_s: float) -> str:
     """Format a rate, as in ``1.2 k/s``, ``12/s`` or ``0.4/s``. The page's script rounds in the same way."""
     return f"{per_s / 1000:.1f} k/s" if per_s >= 1000 else f"{per_s:.{1 if 0 < per_s < 10 else 0}f}/s"
-
-
-def duration(seconds: float) -> str:
-    """Format a duration, as in ``0.42 ms``, ``4.1 ms``, ``310 ms`` or ``2.5 s``."""
-    if seconds >= 1:
-        return f"{seconds:.1f} s"
-    milliseconds = seconds * 1000
-    return f"{milliseconds:.{0 if milliseconds >= 100 else 1 if milliseconds >= 1 else 2}f} ms"

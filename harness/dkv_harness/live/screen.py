@@ -25,11 +25,11 @@ from dkv_harness.cluster.columns import CELLS, NUMBERS
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.live.dashboard import Card, Condition, Dashboard, duration, rate
+from dkv_harness.live.dashboard import Card, Condition, Dashboard, rate
 from dkv_harness.live.meters import Route
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.live.polls import KEPT_S, Gap
-from dkv_harness.terminal import counted
+from dkv_harness.terminal import counted, duration
 
 # ---- the table of nodes: a row for each, with its log and its leaderships drawn beside its figures
 

@@ -6,7 +6,6 @@ The nodes are those of ``--host``, else those that the testbed runs in its run d
 from __future__ import annotations
 
 import http.client
-import random
 import ssl
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -16,7 +15,7 @@ from typing import Any
 
 from dkv.client.arguments import credentials
 from dkv.client.dialling import tls_for
-from dkv.client.nodes import Nodes, parse_address, parse_addresses
+from dkv.client.nodes import parse_address, parse_addresses
 from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
@@ -161,17 +160,6 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
 
 def _if_there(path: Path) -> str | None:
     return str(path) if path.exists() else None
-
-
-def find_nodes(host: str | None, run_dir: str | None, rng: random.Random, access: Access = OPEN) -> Nodes:
-    """Return the nodes of ``host``, or else those of the run directory. Raises NoCluster.
-
-    ``host`` is a comma-separated list of addresses. If there is only one, that node is asked for the other members.
-    """
-    addresses = _given(host, "--host") if host else _started(run_dir)
-    if len(addresses) == 1:
-        addresses, _ = _members(addresses[0], access)
-    return Nodes(addresses, rng)
 
 
 def _given(text: str, source: str) -> list[str]:

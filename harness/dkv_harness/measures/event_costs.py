@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from dkv_harness.cluster.flood import Tally
 from dkv_harness.measures import wording
 from dkv_harness.measures.measurements import EventList, EventRow
+from dkv_harness.report.statistics import percentile
 from dkv_harness.terminal import clean, table
 
 SLOW_S = 0.05
@@ -301,7 +302,7 @@ def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usua
 
 def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None:
     took_s = sorted(each.took_s for each in requests if each.took_s and (each.is_open or not each.code))
-    return took_s[math.ceil(len(took_s) * per_cent / 100) - 1] * 1e3 if took_s else None
+    return percentile(took_s, per_cent / 100) * 1e3 if took_s else None
 
 
 def _stalls_s(ordered: Sequence[Request]) -> list[float]:

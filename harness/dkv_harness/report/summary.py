@@ -15,6 +15,7 @@ from dkv_harness.report import statistics
 from dkv_harness.report.operations import answered, mismatched
 from dkv_harness.report.recording import Recording, by_number
 from dkv_harness.report.statistics import Band
+from dkv_harness.terminal import duration
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
 TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults"})
@@ -121,22 +122,22 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
     mismatches = sum(map(mismatched, operations))
     latency = statistics.latency(operations)
     available = statistics.availability(operations)
-    silence = f"longest silence {milliseconds(statistics.longest_silence(operations, end_s).length_s)}"
+    silence = f"longest silence {duration(statistics.longest_silence(operations, end_s).length_s)}"
     found = [
         Figure(f"{count[EventType.OK]:,}", "ok"),
         Figure(f"{count[EventType.FAIL]:,}", "failed", f"{mismatches:,} cas mismatches" if mismatches else ""),
         Figure(f"{count[EventType.INFO]:,}", "unknown"),
         _throughput(recording, count[EventType.OK]),
-        Figure(milliseconds(latency.p50_s) if latency else "–", "p50"),
-        Figure(milliseconds(latency.p99_s) if latency else "–", "p99"),
+        Figure(duration(latency.p50_s) if latency else "–", "p50"),
+        Figure(duration(latency.p99_s) if latency else "–", "p99"),
         Figure(f"{len(recording.faults)}", "faults", _fired(recording)),
         Figure("–" if available is None else _percent(available), "answered", silence if operations else ""),
     ]
     if recording.samples:
         gaps = statistics.leaderless(recording.samples, end_s)
         longest = max((gap.length_s for gap in gaps), default=0.0)
-        note = f"{len(gaps)} gaps, longest {milliseconds(longest)}" if len(gaps) > 1 else ""
-        found.append(Figure(milliseconds(sum(gap.length_s for gap in gaps)), "without a leader", note))
+        note = f"{len(gaps)} gaps, longest {duration(longest)}" if len(gaps) > 1 else ""
+        found.append(Figure(duration(sum(gap.length_s for gap in gaps)), "without a leader", note))
     return tuple(found)
 
 
@@ -172,17 +173,6 @@ def particulars(recording: Recording) -> dict[str, Any]:
 def _percent(share: float) -> str:
     """Format a share as a percentage, never rounding up to 100 %."""
     return "100 %" if share == 1 else f"{min(share * 100, 99.99):.2f} %"
-
-
-def milliseconds(time_s: float) -> str:
-    """Format a duration with about three digits: in milliseconds below one second, and otherwise in seconds."""
-    if time_s == 0:
-        return "0 ms"
-    if time_s >= 10:
-        return f"{time_s:.1f} s"
-    if time_s >= 1:
-        return f"{time_s:.2f} s"
-    return f"{time_s * 1000:.{0 if time_s >= 0.1 else 1 if time_s >= 0.01 else 2}f} ms"
 
 
 def story(check: Check) -> tuple[Operation, ...]:

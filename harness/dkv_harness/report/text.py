@@ -19,8 +19,7 @@ from dkv_harness.report import statistics, summary
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
 from dkv_harness.report.recording import Recording, by_number
-from dkv_harness.report.summary import milliseconds
-from dkv_harness.terminal import clean, shortened, table
+from dkv_harness.terminal import clean, duration, shortened, table
 
 COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "undecided"}
@@ -98,8 +97,8 @@ def story(check: Check) -> list[str]:
             str(operation.process),
             operation.node or "–",
             describe(operation),
-            f"+{milliseconds(operation.invoke_s - zero_s)}",
-            f"+{milliseconds(operation.return_s - zero_s)}" if operation.return_s is not None else NEVER,
+            f"+{duration(operation.invoke_s - zero_s)}",
+            f"+{duration(operation.return_s - zero_s)}" if operation.return_s is not None else NEVER,
             bar + ("" if operation.type == "ok" else f"  {operation.type} {operation.error or ''}"),
         )
         for operation, bar in zip(operations, bars, strict=True)
@@ -142,7 +141,7 @@ def faults(recording: Recording) -> list[str]:
                 f"{band.began_s:.2f} s",
                 f"{band.healed_s:.2f} s" if band.healed_s is not None else "not healed",
                 FIRED[band.fired],
-                NEVER if recovery.after_set_s is None else milliseconds(recovery.after_set_s),
+                NEVER if recovery.after_set_s is None else duration(recovery.after_set_s),
             )
         )
     return table(rows)
@@ -217,8 +216,7 @@ def _latency(recording: Recording) -> list[str]:
         return []
     rows = [("", "ok", "p50", "p99", "max")]
     rows += [
-        (f, f"{one.count:,}", milliseconds(one.p50_s), milliseconds(one.p99_s), milliseconds(one.max_s))
-        for f, one in found.items()
+        (f, f"{one.count:,}", duration(one.p50_s), duration(one.p99_s), duration(one.max_s)) for f, one in found.items()
     ]
     return table(rows)
 

@@ -61,7 +61,7 @@ def _library() -> Path | None:
 
 
 @functools.cache
-def available() -> str | None:
+def obstacle() -> str | None:
     """Return None if libfaketime can move the clock of ``date``, or else what is missing."""
     if (library := _library()) is None:
         return "libfaketime is not installed (Debian: libfaketime)"
@@ -77,7 +77,7 @@ class FakeClocks:
     """
 
     def __init__(self, which: str) -> None:
-        if reason := available():
+        if reason := obstacle():
             raise Refused(reason)
         self._which, self._skews, self._began = which, Skews(which == MONOTONIC), time.time()
         self._files: dict[str, Path] = {}

@@ -133,7 +133,7 @@ unshare -n true
 """A shell script that tries everything that the kernel's network needs."""
 
 
-def available() -> str | None:
+def obstacle() -> str | None:
     """Return None if the kernel's network works here, or else why not and what would help. The trial takes 0.1 s."""
     if not linux.has_networks():
         return "the kernel's network needs Linux"
@@ -150,8 +150,8 @@ def available() -> str | None:
 
 
 def enter_namespace(command: Sequence[str]) -> NoReturn:
-    """Replace this process with ``command`` in a new namespace. Raises Refused if that is not ``available``."""
-    if (reason := available()) is not None:
+    """Replace this process with ``command`` in a new namespace. Raises Refused if there is an ``obstacle``."""
+    if (reason := obstacle()) is not None:
         raise Refused(reason)
     flags = next(flags for flags in _ways_in() if _try(flags) is None)
     environ = {**os.environ, _OUTSIDE: str(linux.network_number())}
@@ -159,7 +159,7 @@ def enter_namespace(command: Sequence[str]) -> NoReturn:
 
 
 def _leave_for_a_hub() -> None:
-    if (reason := available()) is not None:
+    if (reason := obstacle()) is not None:
         raise Refused(reason)
     try:
         linux.unshare_network()
@@ -215,7 +215,7 @@ def _try(flags: Sequence[str]) -> str | None:
     return None if done.returncode == 0 else (done.stderr.strip().splitlines() or ["no reason given"])[-1]
 
 
-__all__ = ["KernelNetwork", "available", "enter_namespace", "is_inside"]
+__all__ = ["KernelNetwork", "enter_namespace", "is_inside", "obstacle"]
 
 HUB = "10.0.0.254"
 POLLS_MAX, POLL_S = 30, 0.01

@@ -64,7 +64,7 @@ IDLE_S = 0.1
 """How often an idle relay checks whether it was closed."""
 
 
-def available() -> str | None:
+def obstacle() -> str | None:
     """Return None if a process in its own network namespace can run a relay, or else what is missing."""
     try:
         os.close(os.open(DEVICE, os.O_RDWR))
@@ -84,7 +84,7 @@ class Relay:
     """
 
     def __init__(self) -> None:
-        if reason := available():
+        if reason := obstacle():
             raise Refused(reason)
         self._device = os.open(DEVICE, os.O_RDWR | os.O_NONBLOCK)
         try:

@@ -25,7 +25,7 @@ PATIENCE_S = 60.0
 
 @pytest.fixture(autouse=True)
 def _with_disks() -> None:
-    if reason := mounts.available():
+    if reason := mounts.obstacle():
         pytest.skip(f"no disk faults from outside here: {reason}")
 
 
@@ -153,5 +153,5 @@ def test_without_the_right_to_mount() -> None:
     as_user = ["unshare", "--map-user=1000", "--map-group=1000"]
     if subprocess.run([*as_user, "true"], capture_output=True).returncode != 0:
         pytest.skip("needs util-linux 2.35 and the right to make user namespaces")
-    program = "from dkv_harness.disk.mounts import available; print(available())"
+    program = "from dkv_harness.disk.mounts import obstacle; print(obstacle())"
     assert subprocess.check_output([*as_user, sys.executable, "-c", program], text=True) == "None\n"

@@ -13,7 +13,7 @@ from dkv_harness.systems import faketime, relay
 @pytest.fixture(autouse=True)
 def _a_machine_with_all_means(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (faketime, relay):
-        monkeypatch.setattr(module, "available", lambda: None)
+        monkeypatch.setattr(module, "obstacle", lambda: None)
 
 
 def families(system: str, faults: str, no_kernel: str | None = None) -> set[str]:
@@ -62,7 +62,7 @@ def test_a_refusal_says_why(system: str, faults: str, no_kernel: str | None, tol
 
 
 def test_a_missing_library_refuses_only_what_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(faketime, "available", lambda: "libfaketime is not installed")
+    monkeypatch.setattr(faketime, "obstacle", lambda: "libfaketime is not installed")
     assert families("etcd", "everything") >= OUTSIDE
     assert "links" in families("maelstrom", "everything")
     for system, faults in (("zookeeper", "everything"), ("maelstrom", "clock")):

@@ -19,7 +19,7 @@ from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
 from dkv_harness.report import files, summary, text
 from dkv_harness.report.recording import parse
 from dkv_harness.report.statistics import bands
-from dkv_harness.report.summary import milliseconds
+from dkv_harness.terminal import duration
 
 from tests.harness.report import synthetic
 from tests.harness.report.test_page import HOSTILE, hostile, recording
@@ -99,7 +99,7 @@ def test_bars_show_what_overlaps_and_what_has_no_end() -> None:
     ],
 )
 def test_durations_have_three_digits(seconds: float, expected: str) -> None:
-    assert milliseconds(seconds) == expected
+    assert duration(seconds) == expected
 
 
 def test_a_terminal_gets_no_commands_from_a_run(tmp_path: Path) -> None:

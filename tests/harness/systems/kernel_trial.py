@@ -93,7 +93,7 @@ async def trial() -> dict[str, Any]:
     network.set_links(Broken(frozenset([("n1", "n3"), ("n3", "n1")])))
     seen["other pair"] = silent(network.passes(links))
     seen["n2 hears at last"] = await hears(n2, HEALED_S)
-    if relay.available() is None:
+    if relay.obstacle() is None:
         network.set_links(Broken(network.current().cuts, {("n2", "n3"): Shape(loss=1.0)}))
         seen["lossy"] = silent(network.passes(links))
         network.set_links(Broken(network.current().cuts, {("n1", "n2"): Shape(delay_s=DELAY_S)}))

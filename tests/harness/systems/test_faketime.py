@@ -24,7 +24,7 @@ from tests.harness.command import PORT_OFFSET
 from tests.system.test_disks_from_outside import Idle
 
 PATIENCE_S = 60.0
-needs_the_library = pytest.mark.skipif(faketime.available() is not None, reason=str(faketime.available()))
+needs_the_library = pytest.mark.skipif(faketime.obstacle() is not None, reason=str(faketime.obstacle()))
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ EXPECTED = {
     "n2 hears at last": "lost",
     "healed": [],
 }
-if relay.available() is None:
+if relay.obstacle() is None:
     EXPECTED |= {"lossy": ["n1>n3", "n2>n3", "n3>n1"], "delayed": ["late", True], "effects": ["n1>n2", "n2>n3"]}
     EXPECTED |= {"client": ["write", "silence", "done", "late", True, "late", True], "fault port": ["write", "done"]}
 
@@ -58,7 +58,7 @@ if relay.available() is None:
 async def test_cuts_of_real_connections_or_the_substitute(
     capsys: pytest.CaptureFixture[str], fakes: dict[str, FakeFaultPort], ports: FaultPorts
 ) -> None:
-    reason = network_kernel.available()
+    reason = network_kernel.obstacle()
     if reason is None:
         assert run_trial() == EXPECTED
         if os.geteuid() == 0:  # the way of everybody else as well

@@ -181,7 +181,7 @@ class World:
     def _fire(self, host: Host) -> None:
         host.wake_at = float("inf")
         profile = self.settings.profile
-        packets_max = profile.gossip_nodes + 1 + profile.indirect_checks + host.swim.relays
+        packets_max = profile.gossip_nodes + 1 + profile.indirect_checks + len(host.swim._relays)
         host.swim.fire_timer(self.now)
         if self.now >= host.reconnect_at:
             host.reconnect(self.now)

@@ -44,7 +44,7 @@ function rate(perS) {
 
 function duration(seconds) {
   if (seconds === null) return '–';
-  if (seconds >= 1) return `${seconds.toFixed(1)} s`;
+  if (seconds >= 1) return `${seconds.toFixed(seconds >= 10 ? 1 : 2)} s`;
   const ms = seconds * 1000;
-  return `${ms.toFixed(ms >= 100 ? 0 : ms >= 1 ? 1 : 2)} ms`;
+  return `${ms.toFixed(ms >= 100 ? 0 : ms >= 10 ? 1 : 2)} ms`;
 }
