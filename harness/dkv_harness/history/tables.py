@@ -6,9 +6,10 @@ import csv
 import io
 import json
 import re
+from itertools import product
 from typing import Any
 
-from dkv_harness.history import intervals, limits
+from dkv_harness.history import intervals, limits, times
 from dkv_harness.history.edn import Map
 from dkv_harness.history.jepsen import as_edn
 from dkv_harness.history.operations import HistoryError
@@ -21,6 +22,10 @@ HEADER_CHARACTERS_MAX = 16 * 1024
 WORDS = {"": None, "nil": None, "null": None, "none": None, "true": True, "false": False}
 MARKERS = ("na", "n/a", "#n/a", "nan", "-", "\\n")
 """Cells that are refused as ambiguous: programs write them for a missing value, but they may also be values."""
+TIME_COLUMNS = {*times.SCALES, *(name + unit for name in ("start", "end") for unit in intervals.UNITS)}
+NUMBER_COLUMNS = ("process", "index", "value", "result")
+DECIMAL_COMMA = re.compile(r"[+-]?\d+,\d+([eE][+-]?\d+)?")
+THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
 
 
 def rows(text: str) -> list[Map] | None:
@@ -61,11 +66,27 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
         raise HistoryError(f"line {above + reader.line_num} is not valid CSV: {error}") from error
     finally:
         csv.field_size_limit(limit_before)
+    if _has_decimal_commas([str(row[name]) for name in TIME_COLUMNS & {*names} for row in found if row[name]]):
+        for row, name in product(found, {*TIME_COLUMNS, *NUMBER_COLUMNS} & {*names}):
+            if isinstance(row[name], str) and DECIMAL_COMMA.fullmatch(row[name]):
+                row[name] = _cell(name, row[name].replace(",", "."), row.line)
     if any(row.get("type") == "invoke" for row in found):
         # The rows are events. An event has only one value, which may be in either of the two columns.
         for row in found:
             row["value"] = row.get("value") if row.get("result") is None else row["result"]
     return found
+
+
+def _has_decimal_commas(moments: list[str]) -> bool:
+    """Whether the commas in a table's times stand for decimal points.
+
+    Beside 999, the time 1,000 may be earlier or later, and a wrong guess would judge another history. So one time must
+    rule out thousands, or all must have a comma, which gives the same order either way. Other tables are refused later.
+    """
+    commas = [moment for moment in moments if DECIMAL_COMMA.fullmatch(moment)]
+    if not commas or any("." in moment for moment in moments):
+        return False
+    return len(commas) == len(moments) or not all(map(THOUSANDS.fullmatch, commas))
 
 
 def _cell(name: str, cell: str, line: int) -> Any:
@@ -75,7 +96,7 @@ def _cell(name: str, cell: str, line: int) -> Any:
         return cell or None
     if cell.lower() in WORDS:
         return WORDS[cell.lower()]
-    if name in ("process", "index", "value", "result") and re.fullmatch(r"-?\d+\.0+", cell):
+    if name in NUMBER_COLUMNS and re.fullmatch(r"-?\d+\.0+", cell):
         # pandas writes a column of integers as floats if it has empty cells.
         return int(cell.partition(".")[0])
     if name not in ("value", "result"):

@@ -440,3 +440,19 @@ def test_blocks_of_lines_do_not_show(block_characters: int, tmp_path: Path, monk
 def test_a_process_that_vanished_leaves_an_operation_of_unknown_outcome() -> None:
     (operation,) = pair(EVENTS[:1])
     assert (operation.type, operation.returned, operation.return_s) == (INFO, NEVER, None)
+
+
+TWO_CALLS = "client;op;value;result;start;end\n0;write;1;;{};{}\n1;read;;1,0;{};{}\n"
+
+
+@pytest.mark.parametrize("delimiter", ";\t|")
+@pytest.mark.parametrize("moments", ["2,5 10 0,5 1,250", "1,5E-03 2 3 4", "1,000 2,500 10,000 11,125"])
+def test_decimal_commas_are_read_as_points(moments: str, delimiter: str) -> None:
+    text = TWO_CALLS.format(*moments.split()).replace(";", delimiter)
+    assert files.parse(text.encode()).events == files.parse(text.replace(",", ".").encode()).events
+
+
+@pytest.mark.parametrize("moments", ["998 999 1,000 1,001", "998,5 999 1.000 1.001", "1,5 2 3 1,000,000"])
+def test_times_that_may_have_thousands_are_refused(moments: str) -> None:
+    with pytest.raises(HistoryError, match="is not a time"):
+        read(TWO_CALLS.format(*moments.split()))
