@@ -83,7 +83,7 @@ def test_whoever_ends_it_gets_no_verdict_and_no_processes(tmp_path: Path, number
         run.send_signal(signal.SIGCONT)
         told = run.stderr.read()
         assert run.wait(TIMEOUT_S) == 130, told
-    assert "nothing was judged" in told
+    assert "unfinished work was not judged" in told
     assert "Traceback" not in told
     words = (process.info["cmdline"] or [] for process in psutil.process_iter(["cmdline"]))
     assert not [line for line in words if any(str(tmp_path) in word for word in line)]

@@ -41,6 +41,11 @@ def run_all(
     for seed in seeds:
         try:
             rows.append(triage.row_of(seed, verdict_of(seed, out / f"seed-{seed}"), known))
+        except KeyboardInterrupt:
+            if rows and not as_json:
+                with results.writing("the totals"):
+                    print(_totals(rows, seeds, known, out))
+            raise
         except UsageError:
             raise
         except (HarnessError, OSError) as error:
@@ -61,7 +66,7 @@ def run_all(
             counts = {str(result): sum(row.result is result for row in rows) for result in Result}
             print(msgspec.json.encode({"ok": code == 0, "run": str(out), **counts}).decode())
         else:
-            print(*triage.totals(rows, len(seeds), known), f"  {out / SUMMARY}", sep="\n")
+            print(_totals(rows, seeds, known, out))
     return results.code(code)
 
 
@@ -73,6 +78,10 @@ def load_known(path: Path) -> tuple[Known, ...]:
         raise UsageError(
             f"{path} cannot be read ({error}): each [[known]] has a name, a list of checks, and may have a sentence"
         ) from None
+
+
+def _totals(rows: Sequence[Row], seeds: Sequence[int], known: Sequence[Known], out: Path) -> str:
+    return "\n".join([*triage.totals(rows, len(seeds), known), f"  {out / SUMMARY}"])
 
 
 def _line(rows: Sequence[Row], seeds: Sequence[int]) -> str:

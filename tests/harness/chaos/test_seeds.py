@@ -9,6 +9,7 @@ from xml.etree import ElementTree
 import pytest
 from dkv_harness.chaos import seeds
 from dkv_harness.errors import Refused, UsageError
+from dkv_harness.exits import ended
 from dkv_harness.experiment import checks, figures
 from dkv_harness.history.records import Check, Validity, Verdict
 
@@ -64,3 +65,17 @@ def test_a_wrong_file_of_known_violations(text: str, tmp_path: Path) -> None:
     (known := tmp_path / "known.toml").write_text(text)
     with pytest.raises(UsageError, match="cannot be read"):
         seeds.load_known(known)
+
+
+def test_ctrl_c_tells_what_was_judged_before(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def verdict_of(seed: int, run: Path) -> Verdict:
+        if seed == 2:
+            raise KeyboardInterrupt
+        return checks.verdict(RUNS["valid"], [], figures.figures({}, {}, 5.0, [], []))
+
+    with pytest.raises(SystemExit) as end:
+        ended(lambda as_json: seeds.run_all([1, 2, 3], None, tmp_path, verdict_of, as_json=as_json), False)
+    out, err = capsys.readouterr()
+    assert end.value.code == 130
+    assert "1 of 3 seeds: 1 valid." in out
+    assert "unfinished work was not judged" in err
