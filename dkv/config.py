@@ -34,6 +34,7 @@ from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
+from dkv.notation import quoted, seconds_in
 from dkv.placement.table import AUTO, GROUPS_MAX, PER_NODE, REPLICAS_MAX, Groups
 from dkv.protocol.addresses import (
     Address,
@@ -420,7 +421,7 @@ def _flag(name: str) -> str:
 def _name(where: str, value: Any) -> str:
     text = str(value).strip()
     if not NAME.fullmatch(text):
-        raise StartupError(f"{where} {text!r}: a node's name is 1 to 64 letters, digits, '_' or '-'.")
+        raise StartupError(f"{where} {quoted(text)}: a node's name is 1 to 64 letters, digits, '_' or '-'.")
     return text
 
 
@@ -433,14 +434,16 @@ def _listed(value: Any) -> list[str]:
 def _initial_members(where: str, value: Any) -> tuple[str, ...]:
     names = tuple(_name(where, part) for part in _listed(value))
     if len(names) == 1 or len(set(names)) < len(names):
-        raise StartupError(f"{where}: expected the --id of two nodes or more, each once, as in n1,n2,n3.")
+        raise StartupError(
+            f"{where} {quoted(','.join(names))}: expected the --id of two nodes or more, each once, as in n1,n2,n3."
+        )
     return names
 
 
 def _addresses(where: str, value: Any) -> tuple[Address, ...]:
     addresses = tuple(address_setting(where, part) for part in _listed(value))
-    if any(not address.port for address in addresses):
-        raise StartupError(f"{where}: the gossip address of a member, HOST:PORT, with its real port.")
+    if portless := [str(address) for address in addresses if not address.port]:
+        raise StartupError(f"{where} {portless[0]!r}: the gossip address of a member, HOST:PORT, with its real port.")
     return addresses
 
 
@@ -457,7 +460,7 @@ def _each(parse: Callable[[str], str]) -> Callable[[str, Any], tuple[str, ...]]:
 def _port(where: str, value: Any) -> int:
     text = str(value).strip()
     if not re.fullmatch(r"[0-9]{1,5}", text) or int(text) > 65535:
-        raise StartupError(f"{where} {text!r}: a port, and no host: it is open on 127.0.0.1 only.")
+        raise StartupError(f"{where} {quoted(text)}: a port, and no host: it is open on 127.0.0.1 only.")
     return int(text)
 
 
@@ -465,7 +468,7 @@ def _value_bytes_max(where: str, value: Any) -> int:
     text = str(value).strip()
     if not (text.isascii() and text.isdecimal() and VALUE_BYTES_MAX <= int(text[:12]) <= VALUE_BYTES_MOST):
         raise StartupError(
-            f"{where} {text!r}: expected a number of bytes from {VALUE_BYTES_MAX}, which is always allowed, to "
+            f"{where} {quoted(text)}: expected a number of bytes from {VALUE_BYTES_MAX}, which is always allowed, to "
             f"{VALUE_BYTES_MOST}, which one entry of the log holds."
         )
     return int(text)
@@ -476,34 +479,33 @@ def _groups(where: str, value: Any) -> Groups:
     if text == PER_NODE:
         return PER_NODE
     if text not in ("auto", *map(str, range(1, GROUPS_MAX + 1))):
-        raise StartupError(f"{where} {text!r}: expected per-node, auto, or a number from 1 to {GROUPS_MAX}.")
+        raise StartupError(f"{where} {quoted(text)}: expected per-node, auto, or a number from 1 to {GROUPS_MAX}.")
     return AUTO if text == "auto" else int(text)
 
 
 def _replicas(where: str, value: Any) -> int:
     text = str(value).strip()
     if text not in map(str, range(1, REPLICAS_MAX + 1)):
-        raise StartupError(f"{where} {text!r}: expected a number from 1 to {REPLICAS_MAX}; 3 and 5 are usual.")
+        raise StartupError(f"{where} {quoted(text)}: expected a number from 1 to {REPLICAS_MAX}; 3 and 5 are usual.")
     return int(text)
 
 
 def _shutdown_delay(where: str, value: Any) -> float:
-    text = str(value).strip().removesuffix("s")
-    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or float(text) > SHUTDOWN_DELAY_S_MAX:
-        raise StartupError(f"{where} {value!r}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds.")
-    return float(text)
+    if not 0 <= (delay_s := seconds_in(str(value))) <= SHUTDOWN_DELAY_S_MAX:
+        raise StartupError(f"{where} {quoted(value)}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds, such as 2s or 1m.")
+    return delay_s
 
 
 def _connections_max(where: str, value: Any) -> int:
     if (count := int(_number(where, value, whole=True))) < 1:
-        raise StartupError(f"{where} {value!r}: expected at least 1.")
+        raise StartupError(f"{where} {quoted(value)}: expected at least 1.")
     return count
 
 
 def _zone(where: str, value: Any) -> str:
     text = str(value).strip()
     if not re.fullmatch(r"[\w.:/-]{0,253}", text):
-        raise StartupError(f"{where} {text!r}: expected the name of a host, a rack or a site, without spaces.")
+        raise StartupError(f"{where} {quoted(text)}: expected the name of a host, a rack or a site, without spaces.")
     return text
 
 
@@ -516,7 +518,7 @@ def _state_bytes_max(where: str, value: Any) -> int:
     elif (size_bytes := parse_size(text)) is not None and size_bytes >= STATE_BYTES_LEAST:
         return size_bytes
     raise StartupError(
-        f"{where} {text!r}: expected a share of this machine's memory, such as 33%, or a size from "
+        f"{where} {quoted(text)}: expected a share of this machine's memory, such as 33%, or a size from "
         f"{format_size(STATE_BYTES_LEAST)} on, such as 2GiB."
     )
 
@@ -530,7 +532,9 @@ def _path_text(where: str, value: Any) -> str:
     path that exists under the unstripped name is kept as it is, because it may hold a node's data.
     """
     if not isinstance(value, str | Path) or "\0" in str(value):
-        raise StartupError(f"{where} {value!r}: expected a path.")
+        raise StartupError(f"{where} {quoted(value)}: expected a path.")
+    if not str(value).strip():
+        raise StartupError(f"{where} {quoted(value)}: the path is empty. Write one; the working directory is '.'.")
     return str(value) if os.path.exists(expand_home(str(value))) else str(value).strip()
 
 
@@ -546,9 +550,9 @@ def _label(where: str, value: Any) -> str:
     try:
         size = len(text.encode())
     except UnicodeEncodeError:
-        raise StartupError(f"{where} {text!r}: this is not UTF-8.") from None
+        raise StartupError(f"{where} {quoted(text)}: this is not UTF-8.") from None
     if size > LABEL_BYTES_MAX:
-        raise StartupError(f"{where}: at most {LABEL_BYTES_MAX} bytes.")
+        raise StartupError(f"{where} {quoted(text)}: at most {LABEL_BYTES_MAX} bytes.")
     return text
 
 
@@ -556,7 +560,7 @@ def _one_of(*choices: str) -> Callable[[str, Any], str]:
     def parse(where: str, value: Any) -> str:
         text = str(value).strip().lower()
         if text not in choices:
-            raise StartupError(f"{where} {value!r}: expected one of {', '.join(choices)}.")
+            raise StartupError(f"{where} {quoted(value)}: expected one of {', '.join(choices)}.")
         return text
 
     return parse
@@ -567,7 +571,9 @@ def _table(options: type[T]) -> Callable[[str, Any], T]:
 
     def parse(where: str, value: Any) -> T:
         if not isinstance(value, dict):
-            raise StartupError(f"{where}: these settings stand in a table of the file that --config names.")
+            raise StartupError(
+                f"{where} {quoted(value)}: these settings stand in a table of the file that --config names."
+            )
         if unknown := [name for name in value if name not in whole]:
             raise StartupError(f"{where}: unknown setting {unknown[0]!r}; known: {', '.join(sorted(whole))}.")
         numbers = {name: _number(f"{where} {name}", one, whole=whole[name]) for name, one in value.items()}
@@ -581,8 +587,9 @@ def _table(options: type[T]) -> Callable[[str, Any], T]:
 
 def _number(where: str, value: Any, *, whole: bool) -> float:
     """Parse a number or its text. ``whole``: it must be an integer (bytes or entries), unlike seconds or shares."""
+    is_time = where.endswith("_s") and not where.endswith("_per_s")
     try:
-        number = value if isinstance(value, int) else float(value)
+        number = value if isinstance(value, int) else seconds_in(str(value)) if is_time else float(value)
         fits = 0 <= number <= (COUNT_MAX if whole else SECONDS_MAX) and not isinstance(value, bool)
     except (TypeError, ValueError):
         fits = False
@@ -590,7 +597,7 @@ def _number(where: str, value: Any, *, whole: bool) -> float:
         fits = number == int(number)
     if not fits:
         expected = "a whole number from 0 on" if whole else f"a number from 0 to {SECONDS_MAX:.0f}"
-        raise StartupError(f"{where} = {value!r}: expected {expected}, such as {'1000' if whole else '0.5'}.")
+        raise StartupError(f"{where} = {quoted(value)}: expected {expected}, such as {'1000' if whole else '0.5'}.")
     return int(number) if whole else float(number)
 
 

@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from dkv.errors import StartupError
+from dkv.notation import quoted
 from dkv.protocol.addresses import Address, is_name, is_wildcard, parse_address
 
 HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
@@ -18,7 +19,7 @@ def address_setting(where: str, value: Any) -> Address:
         address.host.encode("idna")  # The resolver will encode it the same way.
         return address
     except UnicodeError:
-        raise StartupError(f"{where} {value!r}: that is not a host name.") from None
+        raise StartupError(f"{where} {quoted(value)}: that is not a host name.") from None
     except ValueError as error:
         raise StartupError(f"{where} {error}") from None
 
@@ -38,7 +39,7 @@ def advertised_address(where: str, value: Any) -> Address:
     if is_wildcard(address.host):
         raise StartupError(f"{where} {text}: other nodes dial this address, so it must name one host.")
     if is_name(address.host) and not HOST_NAME.fullmatch(address.host):
-        raise StartupError(f"{where} {text!r}: that is neither a host name nor an IP address.")
+        raise StartupError(f"{where} {quoted(text)}: that is neither a host name nor an IP address.")
     return address
 
 

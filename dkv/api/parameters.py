@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX, TTL_MS_MAX
+from dkv.notation import UNIT_S
 from dkv.protocol.levels import BY_STRENGTH, Level
 
 Parameters = dict[str, str]
@@ -35,7 +36,6 @@ _LEVELS: Final = {level.value: level for level in Level}
 _LEVEL_NAMES: Final = ", ".join(level.value for level in reversed(BY_STRENGTH))
 _DURATION: Final = re.compile(r"(\d{1,12}(?:\.\d{1,9})?)(us|ms|s|m|h)?", re.ASCII)
 _NO_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}")
-_UNIT_S: Final = {None: 1.0, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _FLAGS: Final = {"": True, "1": True, "true": True, "0": False, "false": False}
 
 
@@ -132,7 +132,7 @@ def parse_duration(name: str, text: str, wanted: str = "a time") -> float:
     match = _DURATION.fullmatch(text)
     if match is None:
         raise BadRequest(f"{name} is {text[:100]!r}; it must be {wanted}, written as 500ms, 2s, 1.5m or 2.5.")
-    return float(match[1]) * _UNIT_S[match[2]]
+    return float(match[1]) * UNIT_S[match[2] or "s"]
 
 
 def parse_wait(name: str, text: str, wait_s_max: float) -> float:

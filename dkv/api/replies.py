@@ -52,6 +52,7 @@ from dkv.errors import (
 from dkv.kv import counters
 from dkv.kv.commands import Code, Command, Op, Result, Row, Value, text_of
 from dkv.kv.properties import SETS
+from dkv.notation import quoted
 
 BASE64: Final = "base64"
 
@@ -104,7 +105,7 @@ def not_text() -> BadRequest:
 
 def key_not_found(key: str) -> KeyNotFound:
     """Make the error for a missing key."""
-    return KeyNotFound(f"Key {shown(key)} has no value.")
+    return KeyNotFound(f"Key {quoted(key)} has no value.")
 
 
 def error_of(command: Command, result: Result) -> DkvError | None:
@@ -116,7 +117,7 @@ def error_of(command: Command, result: Result) -> DkvError | None:
     if result.code is Code.CAS_MISMATCH:
         expected = f"revision {command.cas}" if command.cas else "no value"
         mismatch = CasMismatch(
-            f"Key {shown(command.key)} {present(result.revision)}, but cas expects {expected}. Nothing was changed."
+            f"Key {quoted(command.key)} {present(result.revision)}, but cas expects {expected}. Nothing was changed."
         )
         mismatch.details["revision"] = result.revision
         return mismatch
@@ -130,14 +131,15 @@ def error_of(command: Command, result: Result) -> DkvError | None:
 def _refusal_of_increment(command: Command, result: Result) -> DkvError:
     if result.code is Code.NOT_AN_INTEGER:
         return NotAnInteger(
-            f"The value of key {shown(command.key)} is no integer of 64 bits, written like 42 or -7. Nothing was "
-            "changed; set it to one, or delete it."
+            f"The value of key {quoted(command.key)} is no integer of 64 bits, written like 42 or -7, without "
+            "blanks or a line break. Nothing was changed; set it to one, or delete it."
         )
     by, least, most = counters.increment_of(command)
     name, bound = ("min", least) if result.value + by < least else ("max", most)
     beyond = "the range of 64 bits" if bound in (counters.LEAST, counters.MOST) else f"{name} {bound}"
     return OutOfRange(
-        f"Key {shown(command.key)} is {result.value}, and adding {by} gives a sum beyond {beyond}. Nothing was changed."
+        f"Key {quoted(command.key)} is {result.value}, and adding {by} gives a sum beyond {beyond}. Nothing was "
+        f"changed."
     )
 
 
@@ -166,7 +168,7 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
 
 def precondition_failed(key: str, condition: str, revision: int) -> PreconditionFailed:
     """Make the 412 error. ``condition`` is the header as received, and ``revision`` the key's, or 0."""
-    failed = PreconditionFailed(f"Key {shown(key)} {present(revision)}, which fails {condition}. Nothing was changed.")
+    failed = PreconditionFailed(f"Key {quoted(key)} {present(revision)}, which fails {condition}. Nothing was changed.")
     failed.details["revision"] = revision
     return failed
 
@@ -304,7 +306,7 @@ def _reply_or_error(command: Command, result: Result | DkvError, form: Form) -> 
             return error
     if result.value is None:  # An error, since a ``val`` of null means a missing key to most clients of a batch.
         return AnswerLost(
-            f"This batch was carried out before, and read key {shown(command.key)} at revision {result.revision}. "
+            f"This batch was carried out before, and read key {quoted(command.key)} at revision {result.revision}. "
             "That value cannot be returned again. No write was applied twice; read the key for its present value."
         )
     try:
@@ -352,8 +354,3 @@ def check_reply_size(replies: Sequence[CommandReply], *, applied: bool) -> None:
 def present(revision: int) -> str:
     """Describe a key's state for a message. ``revision`` is 0 for a key without a value."""
     return f"is at revision {revision}" if revision else "has no value"
-
-
-def shown(key: str) -> str:
-    """Quote a key for an error message, shortened if it is long."""
-    return repr(key) if len(key) <= 64 else f"{key[:64]!r}…"

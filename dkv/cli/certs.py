@@ -15,6 +15,7 @@ import click
 
 from dkv.cli.commands import complain, explained, print_line, print_rows
 from dkv.errors import ClientExit, StartupError, exit_codes
+from dkv.notation import quoted
 from dkv.runtime import linux
 from dkv.runtime.certificates import Certificates, Unfit
 from dkv.runtime.user_files import pem_encoding_hint
@@ -37,7 +38,9 @@ def _parse_nodes(context: click.Context, parameter: click.Parameter, texts: Sequ
     for text in texts:
         name, _, hosts = text.partition("=")
         if not _NODE.fullmatch(name):
-            raise click.BadParameter(f"{name!r} is not a valid node name; write hosts after it, as in n1=db1.example.")
+            raise click.BadParameter(
+                f"{quoted(name)} is not a valid node name; write hosts after it, as in n1=db1.example."
+            )
         if name == "ca" or name.endswith("-key"):
             raise click.BadParameter(f"{name}.pem would be taken for the authority or a key; choose another name.")
         nodes.setdefault(name, []).extend(_parse_host(host) for host in hosts.split(",") if host)
@@ -48,7 +51,9 @@ def _parse_host(text: str) -> str:
     try:
         return text if _HOST.fullmatch(text) else str(ipaddress.ip_address(text.strip("[]")))
     except ValueError:
-        raise click.BadParameter(f"{text!r} is neither a host's name nor an IP address; leave ports out.") from None
+        raise click.BadParameter(
+            f"{quoted(text)} is neither a host's name nor an IP address; leave ports out."
+        ) from None
 
 
 @click.command("certs", epilog=exit_codes("dkv"))
@@ -68,7 +73,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
       dkv certs tls n1=db1.example,192.0.2.1 n2=db2.example --days 90
     """
     if not 0 < days <= DAYS_MAX:
-        raise click.BadParameter(f"expected a number above 0, at most {DAYS_MAX}.", param_hint="'--days'")
+        raise click.BadParameter(f"{days:g} is not a number above 0, at most {DAYS_MAX}.", param_hint="'--days'")
     try:
         pairs = _issue(directory, nodes, days)
     except (OSError, ValueError) as error:

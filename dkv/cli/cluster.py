@@ -111,7 +111,9 @@ def _counted(members: Mapping[str, int]) -> str:
 
 @client_command("status")
 def _status(options: Options) -> None:
-    """Show each of --nodes as it sees itself: role, indices, memory, version, troubles; and what the cluster can lose.
+    """Show the health of nodes, and how many the cluster can lose.
+
+    Each of --nodes is shown as it sees itself: role, indices, memory, version and troubles.
 
     \b
     Example:
@@ -140,7 +142,9 @@ def _status(options: Options) -> None:
 
 @client_command("nodes")
 def _nodes(options: Options) -> None:
-    """List the members and voters of the cluster, as one node sees them, with versions and limits on memory.
+    """List the members and voters of the cluster.
+
+    They are shown as one node sees them, with versions and limits on memory.
 
     \b
     Example:
@@ -181,7 +185,7 @@ def _leave(options: Options, name: str) -> None:
 @client_command("remove")
 @click.argument("name")
 def _remove(options: Options, name: str) -> None:
-    """Take the node NAME, which may be dead, out of the cluster: it counts towards no quorum any more.
+    """Take the node NAME, which may be dead, out of the cluster. It counts towards no quorum any more.
 
     \b
     Example:

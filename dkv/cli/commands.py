@@ -41,6 +41,7 @@ from dkv.errors import (
 )
 from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
+from dkv.runtime.command_line import Time
 from dkv.runtime.user_files import expand_home
 
 FIRST_COLUMNS = (
@@ -352,22 +353,6 @@ def _read_token(path: str | None) -> str | None:
     return token
 
 
-class Seconds(click.FloatRange):
-    """A number of seconds above 0 and at most ``most``."""
-
-    def __init__(self, most: float) -> None:
-        super().__init__(min=0, min_open=True, max=most)
-
-    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
-        try:
-            seconds = float(value)
-        except ValueError:
-            seconds = 0.0
-        if self.max is None or not 0 < seconds <= self.max:  # This also rejects NaN.
-            self.fail(f"{value!r} is not a number of seconds above 0, at most {self.max:,.0f}.", parameter, context)
-        return seconds
-
-
 _COMMON = (
     click.option(
         "--nodes",
@@ -383,10 +368,9 @@ _COMMON = (
     ),
     click.option(
         "--timeout",
-        type=Seconds(arguments.TIMEOUT_S_MAX),
-        show_default=f"{TIMEOUT_S:g}; {CHANGE_TIMEOUT_S:g} for changes of the cluster",
-        metavar="SECONDS",
-        help="The timeout of the whole command, with all retries.",
+        type=Time(0, arguments.TIMEOUT_S_MAX, min_open=True),
+        show_default=f"{TIMEOUT_S:g}s; {CHANGE_TIMEOUT_S:g}s for changes of the cluster",
+        help="The timeout of the whole command, with all retries: 500ms, 30s, 5m, or a number of seconds.",
     ),
     click.option(
         "--token-file",

@@ -29,6 +29,7 @@ from dkv.client.protocol import Answer
 from dkv.client.sync import Client
 from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Outcome, RouteNotFound, TooLarge, UpgradePending
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
+from dkv.notation import quoted
 
 BATCH_LINES_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
@@ -297,7 +298,7 @@ def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
 def _add_encoding(command: Command, line: Line) -> None:
     """Apply a line's ``encoding`` to its command. Raises ``ValueError``."""
     if line.encoding != "base64":
-        raise ValueError('the only encoding is "base64"')
+        raise ValueError(f'the only encoding is "base64", not {quoted(line.encoding)}')
     data = b64decode(line.val, validate=True)
     if line.type == "text":
         command["val"] = data.decode()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from dataclasses import replace
 
 import click
@@ -11,7 +12,6 @@ from dkv.cli.commands import (
     STDIN_BYTES_MAX,
     TIMEOUT_S,
     Options,
-    Seconds,
     client_command,
     complain,
     json_value,
@@ -21,7 +21,9 @@ from dkv.cli.commands import (
     value_limit,
 )
 from dkv.client import arguments
-from dkv.errors import ClientExit
+from dkv.errors import ClientExit, DkvError, NotAnInteger
+from dkv.notation import quoted
+from dkv.runtime.command_line import Time
 
 
 def key_commands() -> list[click.Command]:
@@ -29,6 +31,7 @@ def key_commands() -> list[click.Command]:
     return [_get, _set, _incr, _renew, _delete, _wait]
 
 
+_TTL = Time(0, arguments.TTL_S_MAX, min_open=True)
 _cas = click.option(
     "--cas",
     type=click.IntRange(min=0, max=arguments.REVISION_MAX),
@@ -57,7 +60,7 @@ def _get(options: Options, key: str, level: str, meta: bool) -> None:
     with options.client(level) as client:
         row = client.get_row(key, meta=meta)
     if row is None:
-        complain(f"key {key!r} has no value [KEY_NOT_FOUND]")
+        complain(f"key {quoted(key)} has no value [KEY_NOT_FOUND]")
         raise click.exceptions.Exit(ClientExit.REFUSED)
     if options.json:
         more = {"created": row.created, "ttl": row.ttl} if meta else {}
@@ -70,21 +73,22 @@ def _get(options: Options, key: str, level: str, meta: bool) -> None:
 @click.argument("key")
 @click.argument("value")
 @_cas
+@click.option("--ttl", type=_TTL, help="The key expires after this time, such as 30s or 5m.")
 @click.option(
-    "--ttl",
-    type=Seconds(arguments.TTL_S_MAX),
-    metavar="SECONDS",
-    help="The key expires after this time.",
+    "--keep-ttl",
+    is_flag=True,
+    help="The key expires when it would have without this write. A missing key, also one that has just expired, is "
+    "made permanent: add --cas to prevent that.",
 )
-@click.option("--keep-ttl", is_flag=True, help="The key expires when it would have without this write.")
 def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None, keep_ttl: bool) -> None:
-    """Write VALUE to KEY; "-" reads the value, to its last byte, from standard input, and stores it as bytes if it is
-    not UTF-8.
+    """Write VALUE to KEY.
+
+    "-" reads the value, to its last byte, from standard input, and stores it as bytes if it is not UTF-8.
 
     \b
     Examples:
       dkv set greeting hello
-      dkv set lock me --cas 0 --ttl 30     only if nobody has it; for 30 seconds
+      dkv set lock me --cas 0 --ttl 30s    only if nobody has it; for 30 seconds
       dkv set config - < config.json
       dkv set logo - < logo.png
     """
@@ -112,19 +116,19 @@ def _from_stdin(options: Options) -> str | bytes:
 
 @client_command("renew", answers_no=True)
 @click.argument("key")
-@click.option("--ttl", type=Seconds(arguments.TTL_S_MAX), required=True, metavar="SECONDS", help="From now on.")
+@click.option("--ttl", type=_TTL, required=True, help="From now on.")
 @_cas
 def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
-    """Make KEY expire --ttl seconds from now. Its value and revision stay. Exit code 1 if it has no value.
+    """Give KEY a new time to live. Its value and revision stay. Exit code 1 if it has no value.
 
     \b
     Example:
-      dkv renew session/4711 --ttl 30
+      dkv renew session/4711 --ttl 30m
     """
     with options.changing() as client:
         found = client.renew(key, ttl, cas=cas)
     if not found:
-        complain(f"key {key!r} has no value, so there is nothing to renew [KEY_NOT_FOUND]")
+        complain(f"key {quoted(key)} has no value, so there is nothing to renew [KEY_NOT_FOUND]")
         raise click.exceptions.Exit(ClientExit.REFUSED)
     options.say(f"ok, for {ttl:g} s", {"key": key, "ttl": ttl})
 
@@ -155,7 +159,7 @@ def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
 @client_command("incr", answers_no=True)
 @click.argument("key")
 @click.option("--by", type=int, default=1, metavar="NUMBER", help="What to add; may be negative. [1]")
-@click.option("--ttl", type=Seconds(arguments.TTL_S_MAX), metavar="SECONDS", help="Only for a key that this makes.")
+@click.option("--ttl", type=_TTL, help="Only for a key that this makes.")
 @click.option("--min", "least", type=int, metavar="NUMBER", help="Refuse a sum below this.")
 @click.option("--max", "most", type=int, metavar="NUMBER", help="Refuse a sum above this.")
 def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | None, most: int | None) -> None:
@@ -165,10 +169,17 @@ def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | N
     Examples:
       dkv incr visits
       dkv incr stock --by -3 --min 0 && ./ship.sh       only if three are left
-      dkv incr calls/alice --ttl 60 --max 100           a hundred a minute
+      dkv incr calls/alice --ttl 1m --max 100           a hundred a minute
     """
-    with options.changing() as client:
-        total = client.incr(key, by, ttl=ttl, min=least, max=most)
+    try:
+        with options.changing() as client:
+            total = client.incr(key, by, ttl=ttl, min=least, max=most)
+    except NotAnInteger as refusal:
+        # The node's refusal lacks the value, which a token that only writes must not see.
+        with suppress(DkvError), options.client() as client:
+            if (value := client.get(key)) is not None:
+                refusal.message += f" The value is now {quoted(value)}."
+        raise
     options.say(str(total), {"key": key, "val": str(total)})
 
 
@@ -188,7 +199,7 @@ def _wait(options: Options, key: str, gone: bool, revision: int | None) -> None:
 
     \b
     Examples:
-      host=$(dkv wait db/host --timeout 60)
+      host=$(dkv wait db/host --timeout 1m)
       dkv wait maintenance --gone
       dkv wait config --revision 41 -o json
     """

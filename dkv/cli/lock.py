@@ -29,6 +29,7 @@ from dkv.cli.commands import Options, client_command, complain
 from dkv.client import arguments
 from dkv.client.locks import Lock
 from dkv.errors import LockLost
+from dkv.runtime.command_line import Time
 
 PASSED_ON: Final = (
     signal.SIGTERM,
@@ -61,24 +62,22 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option(
     "--ttl",
-    type=click.FloatRange(min=0.1, max=arguments.TTL_S_MAX),
-    default=10.0,
+    type=Time(0.1, arguments.TTL_S_MAX),
+    default="10s",
     show_default=True,
-    metavar="SECONDS",
     help="The lock is free after this time if this machine dies.",
 )
 @click.option(
     "--wait",
     "wait_s",
-    type=click.FloatRange(min=0, max=arguments.TIMEOUT_S_MAX),
-    metavar="SECONDS",
+    type=Time(0, arguments.TIMEOUT_S_MAX),
     help="How long to wait for the lock, also through an outage; 0: not at all. [for ever]",
 )
 @click.option("--label", metavar="TEXT", help="The holder's name, which others see. [host:pid]")
 def lock_command(
     options: Options, name: str, command: Sequence[str], ttl: float, wait_s: float | None, label: str | None
 ) -> None:
-    """Run COMMAND while holding the lock NAME, and end with its exit code.
+    """Run COMMAND while holding the lock NAME. End with its exit code.
 
     The command finds the fencing token in DKV_LOCK_TOKEN; whatever it changes should refuse a token that is lower than
     one it has seen. If the lock cannot be renewed, or this process is killed, the command and its children are ended

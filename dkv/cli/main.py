@@ -16,9 +16,10 @@ import click
 
 import dkv
 from dkv.errors import ClientExit, NodeExit, StartupError, exit_codes
+from dkv.runtime.command_line import CommandsByTask
 
 
-class _Program(click.Group):
+class _Program(CommandsByTask):
     """The group of all commands. It imports the client's commands only when they are needed."""
 
     def invoke(self, context: click.Context) -> Any:
@@ -74,10 +75,27 @@ def _client_commands() -> dict[str, click.Command]:
     return _key_commands() | {command.name or "": command for command in found}
 
 
-@click.group(cls=_Program)
+TASKS = {
+    "Read and write keys": "get set delete incr renew txn",
+    "Work with many keys": "ls scan count export import",
+    "Coordinate programs": "watch wait lock unlock",
+    "Run a cluster": "serve status nodes leader transfer leave remove shards",
+    "Back up and recover": "backup restore recover",
+    "Control access": "token certs",
+}
+
+
+@click.group(cls=_Program, tasks=TASKS, epilog="dkv COMMAND --help has a command's options, examples and exit codes.")
 @click.version_option(dkv.BUILD, prog_name="dkv")
 def program() -> None:
-    """A replicated key-value store: run a node, or talk to one."""
+    """A replicated key-value store: run a node, or talk to one.
+
+    \b
+    Example:
+      dkv serve --id n1 --data-dir n1 --rest 127.0.0.1:30001 &
+      dkv set greeting hello --ttl 5m
+      dkv get greeting
+    """
 
 
 @program.command(cls=_Serve, epilog=exit_codes("dkv serve"))
@@ -103,7 +121,7 @@ def program() -> None:
 @click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; closed unless given.")
 @click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
-@click.option("--shutdown-delay", metavar="SECONDS", help="Before a stop or a leave, fail /readyz but serve on. [0]")
+@click.option("--shutdown-delay", metavar="TIME", help="Before a stop or a leave, fail /readyz but serve on. [0]")
 @click.option("--connections-max", metavar="COUNT", help="How many clients may be connected at once. [10000]")
 @click.option("--on-damage", metavar="mend|stop", help="With damaged data: join anew by itself, or exit. [mend]")
 @click.option(

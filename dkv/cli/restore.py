@@ -20,7 +20,7 @@ import click
 from dkv.cli.backup import path_or_pipe, reading, working
 from dkv.cli.commands import Unwritten, complain, print_json, print_line, print_rows
 from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
-from dkv.notation import counted
+from dkv.notation import counted, quoted
 from dkv.protocol.backup_format import BadBackup
 from dkv.slots import HOME
 
@@ -94,7 +94,9 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
     from dkv.config import NAME
 
     if not NAME.fullmatch(name):
-        raise click.BadParameter("a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'")
+        raise click.BadParameter(
+            f"{quoted(name)}: a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'"
+        )
     if "-" in sources and len(sources) > 1:
         raise click.UsageError("- stands for one backup, and goes with no other FILE")
     first = path_or_pipe(sources[0])

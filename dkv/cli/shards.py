@@ -11,12 +11,13 @@ import click
 from dkv.cli.commands import Options, client_command, print_line
 from dkv.cli.tolerance import ask_tolerance
 from dkv.errors import exit_codes
-from dkv.notation import counted
+from dkv.notation import counted, quoted
+from dkv.runtime.command_line import CommandsByTask
 from dkv.slots import SLOTS, slot_of
 
 DECISIONS_SHOWN = 3
 
-_HELP = """Show how keys are spread over Raft groups and nodes, or change it. Without a command: show.
+_HELP = """Show or change how keys are spread over Raft groups and nodes. Without a command: show.
 
 A key belongs to one of 256 slots for ever, a slot to one group, and a group has replicas on several nodes, of which one
 leads. The cluster evens these out by itself; "set --balance off" leaves them where you put them.
@@ -32,7 +33,7 @@ Examples:
 _GROUP = click.argument("group", type=click.IntRange(min=1))
 
 
-class _Shards(click.Group):
+class _Shards(CommandsByTask):
     """The group ``dkv shards``, which runs ``show`` if no subcommand is named."""
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
@@ -155,7 +156,7 @@ def _parse_groups(context: click.Context, parameter: click.Parameter, text: str 
     if text is None or text == "per-node":
         return text
     if not re.fullmatch(r"auto|[1-9][0-9]{0,8}", text):
-        raise click.BadParameter(f"{text!r} is neither a number of groups nor 'per-node' nor 'auto'")
+        raise click.BadParameter(f"{quoted(text)} is neither a number of groups nor 'per-node' nor 'auto'")
     return 0 if text == "auto" else int(text)
 
 
@@ -194,7 +195,7 @@ def _parse_slots(context: click.Context, parameter: click.Parameter, text: str) 
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,3})(?:-([0-9]{1,3}))?", part.strip())
         if match is None or not (first := int(match[1])) <= (last := int(match[2] or match[1])) < SLOTS:
-            raise click.BadParameter(f"{part!r} is not a slot from 0 to {SLOTS - 1}, nor a range such as 0-15")
+            raise click.BadParameter(f"{quoted(part)} is not a slot from 0 to {SLOTS - 1}, nor a range such as 0-15")
         slots.update(range(first, last + 1))
     return sorted(slots)
 

@@ -11,6 +11,7 @@ from dkv.cli.commands import Options, client_command, explained, print_line
 from dkv.client.tokens import TokenInfo
 from dkv.errors import exit_codes
 from dkv.protocol.auth import new_token
+from dkv.runtime.command_line import CommandsByTask
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -26,7 +27,9 @@ Example:
 
 def token_commands() -> list[click.Command]:
     """Return the commands that ``dkv`` adds from this module."""
-    return [click.Group("token", [_generate, _create, _list, _update, _revoke], help=_HELP, epilog=exit_codes("dkv"))]
+    return [
+        CommandsByTask("token", [_generate, _create, _list, _update, _revoke], help=_HELP, epilog=exit_codes("dkv"))
+    ]
 
 
 def _with_rights(command: F) -> F:

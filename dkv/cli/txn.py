@@ -14,6 +14,7 @@ from dkv.cli.commands import Options, client_command, complain, json_value, prin
 from dkv.client.protocol import Answer
 from dkv.client.txn import Delete, Get, Set
 from dkv.errors import ClientExit
+from dkv.notation import quoted
 
 CONDITIONS: Final = "KEY exists · KEY absent · KEY = VALUE (or != < >) · KEY revision = NUMBER · KEY created = NUMBER"
 ACTIONS: Final = "set KEY VALUE [TTL] · get KEY · delete KEY"
@@ -42,7 +43,7 @@ def parse_condition(text: str) -> dict[str, Any]:
             return {"key": key, "op": op, target: int(number)}
         case [key, "=" | "!=" | "<" | ">" as op, value]:
             return {"key": key, "op": op, "value": value}
-    raise click.UsageError(f"{text!r} is not a condition; write one of: {CONDITIONS}")
+    raise click.UsageError(f"{quoted(text)} is not a condition; write one of: {CONDITIONS}")
 
 
 def parse_action(text: str) -> dict[str, Any]:
@@ -56,7 +57,7 @@ def parse_action(text: str) -> dict[str, Any]:
             return Get(key)
         case ["delete", key]:
             return Delete(key)
-    raise click.UsageError(f"{text!r} is not a command; write one of: {ACTIONS}")
+    raise click.UsageError(f"{quoted(text)} is not a command; write one of: {ACTIONS}")
 
 
 def _words(text: str) -> list[str]:
@@ -70,8 +71,8 @@ def _words(text: str) -> list[str]:
             words += shlex.split(typed)
         else:
             raise click.UsageError(
-                f"{text!r} cannot be read from {rest!r:.40} on: a quote is not closed, or it is unclear whether a "
-                "quote or backslash belongs to the word. Put the whole word in single quotes, as in 'C:\\dir', or in "
+                f"{quoted(text)} cannot be read from {rest!r:.40} on: a quote is not closed, or it is unclear whether "
+                "a quote or backslash belongs to the word. Put the whole word in single quotes, as in 'C:\\dir', or in "
                 "double quotes if it has an apostrophe. Nothing was sent."
             )
         rest = rest[len(typed) :].lstrip(_BLANKS)
@@ -113,7 +114,7 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
         raise click.UsageError("there is nothing to do: give --then, or --else")
     for text, compare in zip(conditions, compares, strict=True):
         if compare.get("op") in ("<", ">") and _NUMBER.fullmatch(compare.get("value", "")):
-            complain(f"warning: {text!r} orders text, in which 9 comes after 10; dkv incr has --min and --max")
+            complain(f"warning: {quoted(text)} orders text, in which 9 comes after 10; dkv incr has --min and --max")
     with options.changing() as client:
         txn = client.txn().then(*branches[0])
         for compare in compares:

@@ -29,6 +29,7 @@ from dkv.errors import (
     WaitTimeout,
     WrongCluster,
 )
+from dkv.notation import quoted
 
 GRACE_S: Final = 0.8
 """How long after its timeout a wait still expects the answer to its last poll. The manual promises one second."""
@@ -111,7 +112,10 @@ class KeyWait:
 
     def __init__(self, key: str, until: str | None, revision: int | None, timeout: Duration | None) -> None:
         if until not in ((None, "exists", "gone") if revision is None else (None, "changed")):
-            raise BadArgument('Wait with until="exists", with until="gone", or with revision=N. Nothing was sent.')
+            raise BadArgument(
+                f"until is {quoted(until)}. "
+                'Wait with until="exists", with until="gone", or with revision=N. Nothing was sent.'
+            )
         self._key = key
         self._condition: dict[str, str | int] = (
             {"until": until or "exists"} if revision is None else {"revision": arguments.revision("revision", revision)}

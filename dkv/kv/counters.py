@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from dkv.errors import BadRequest
 from dkv.kv.commands import Code, Command, Row, Value
+from dkv.notation import quoted
 
 LEAST: Final = -(2**63)
 MOST: Final = 2**63 - 1
@@ -57,5 +58,7 @@ def add(row: Row | None, increment: Increment) -> tuple[Code, int]:
 def _field(name: str, given: int | str | None, default: int) -> int:
     number = default if given is None else number_in(given) if isinstance(given, str) else given
     if number is None or not LEAST <= number <= MOST:
-        raise BadRequest(f"{name} must be a whole number from {LEAST} to {MOST}. Nothing was changed.")
+        raise BadRequest(
+            f"{name} must be a whole number from {LEAST} to {MOST}, not {quoted(given)}. Nothing was changed."
+        )
     return number

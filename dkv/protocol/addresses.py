@@ -8,6 +8,8 @@ import ipaddress
 import re
 from typing import Final, NamedTuple
 
+from dkv.notation import quoted
+
 
 class Address(NamedTuple):
     """A host and a port. When listening, port 0 lets the operating system choose."""
@@ -62,7 +64,7 @@ def parse_address(text: str) -> Address:
     elif ":" in host:
         host = ""
     if not host or not port.isascii() or not port.isdigit() or len(port.lstrip("0")) > 5 or int(port) > 65535:
-        raise ValueError(f"{text!r}: expected HOST:PORT, as in 127.0.0.1:30001.")
+        raise ValueError(f"{quoted(text)}: expected HOST:PORT, as in 127.0.0.1:30001.")
     return Address(host, int(port))
 
 
@@ -79,7 +81,9 @@ def parse_host(text: str) -> str:
     """Validate a name or an IP address, and normalize it as ``host_in`` does. Raises ``ValueError``."""
     host = text.strip("[]").lower().removesuffix(".")
     if is_name(host) and not _HOST_NAME.fullmatch(host):
-        raise ValueError(f"{text!r} is not a host name: write dkv.example, without a scheme, a port or a wildcard")
+        raise ValueError(
+            f"{quoted(text)} is not a host name: write dkv.example, without a scheme, a port or a wildcard"
+        )
     return host
 
 
@@ -93,6 +97,8 @@ def parse_origin(text: str) -> str:
         return text
     match = _ORIGIN.fullmatch(text.lower())
     if match is None:
-        raise ValueError(f"{text!r} is not an origin: write https://app.example or http://localhost:3000, or * for all")
+        raise ValueError(
+            f"{quoted(text)} is not an origin: write https://app.example or http://localhost:3000, or * for all"
+        )
     scheme, host, port = match.groups(default="")
     return f"{scheme}://{host}{'' if port == _USUAL_PORTS.get(scheme) else port}"

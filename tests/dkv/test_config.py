@@ -178,7 +178,7 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"gossip_label": "x" * 256}, "at most 255"),
         ({"gossip_key": "/nowhere/key"}, "--gossip-key /nowhere/key: No such file"),
         ({"gossip_rpc_auth": "/nowhere/token", "gossip_rpc": "127.0.0.1:0"}, "No such file"),
-        ({"join": ["127.0.0.1:0"]}, "--join: the gossip address"),
+        ({"join": ["127.0.0.1:0"]}, "--join '127.0.0.1:0': the gossip address"),
         ({"rest": "30001"}, "--rest '30001': expected HOST:PORT"),
         ({"rest": "127.0.0.1:" + "9" * 5000}, "expected HOST:PORT"),
         ({"rest": "a" * 100 + ":1"}, "not a host name"),
@@ -214,7 +214,7 @@ def test_refusals_say_what_to_write(settings: dict[str, object], sentence: str) 
         ('id = "n1"\nrest\u00a0= "127.0.0.1:1"', r"Line 2 has U\+00A0"),
         ("join = 5", "dkv.toml: join '5': expected HOST:PORT"),
         ("gossip_key = 5", "dkv.toml: gossip_key 5: expected a path"),
-        ("raft_options = 5", "dkv.toml: raft_options: these settings stand in a table"),
+        ("raft_options = 5", "dkv.toml: raft_options 5: these settings stand in a table"),
         ("[raft_options]\nheartbeat_s = 9.0", r"three times heartbeat_s \(9\) must be less"),
         ("[raft_options]\nspeed = 9.0", "speed"),
         ("[autopilot]\nspeed = 9.0", "speed"),
@@ -406,3 +406,31 @@ def test_the_file_of_the_flag_goes_before_that_of_the_variable(tmp_path: Path) -
     environ = {"DKV_CONFIG": str(tmp_path / "variable")}
     assert load({**LEAST, "config": str(tmp_path / "flag")}, environ).zone == "flag"
     assert load(LEAST, environ).zone == "variable"
+
+
+@pytest.mark.parametrize("text", ["", " "])
+@pytest.mark.parametrize(
+    "name", ["data_dir", "secret_file", "gossip_key", "gossip_rpc_auth", "token_file", "tls_cert", "tls_key", "tls_ca"]
+)
+def test_an_empty_path_in_the_file_is_refused(name: str, text: str, tmp_path: Path) -> None:
+    (file := tmp_path / "dkv.toml").write_text(f'{name} = "{text}"')
+    with pytest.raises(StartupError, match=f"{name} '{text}': the path is empty"):
+        load({**LEAST, name: None, "config": file}, {})
+
+
+def test_an_empty_flag_or_variable_is_not_given() -> None:
+    assert load({**LEAST, "token_file": ""}, {"DKV_TLS_CA": ""}) == load(LEAST, {})
+
+
+def test_times_take_units_and_other_numbers_do_not() -> None:
+    config = load({**LEAST, "shutdown_delay": "500ms", "integrity": {"scrub_interval_s": "2h"}}, {})
+    assert (config.shutdown_delay, config.integrity.scrub_interval_s) == (0.5, 7200)
+    for wrong in ({"shutdown_delay": "11m"}, {"integrity": {"scrub_bytes_per_s": "11m"}}, {"connections_max": "11m"}):
+        with pytest.raises(StartupError, match="'11m': expected"):
+            load({**LEAST, **wrong}, {})
+
+
+@pytest.mark.parametrize("name", ["id", "rest", "join", "gossip_label", "zone", "groups", "log_level", "autopilot"])
+def test_a_refusal_shows_the_beginning_of_its_value(name: str) -> None:
+    with pytest.raises(StartupError, match=r"'a\\nb{62}'…"):
+        load({**LEAST, name: "a\n" + "b" * 5000}, {})

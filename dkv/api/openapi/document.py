@@ -101,7 +101,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "The value is sent or returned as base64, for bytes that are not text.",
     ),
     "delimiter": ({"type": "string", "examples": ["/"]}, "Keys that have it after the prefix are given as folders."),
-    "keep_ttl": (_FLAG, "Leave the key's time to live as it is."),
+    "keep_ttl": (_FLAG, "Leave the key's time to live as it is. A missing key is made permanent."),
     "key": ({"type": "string"}, "Only this key."),
     "revision": (_REVISION, "Wait until the key is at another revision; a key without a value is at 0."),
     "timeout": ({"type": "string", "examples": ["30s"]}, "How long to wait: 30 s unless given, and an hour at most."),

@@ -30,7 +30,7 @@ from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
 from dkv.api.guard import Guard
 from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_wait, to_ttl_ms
-from dkv.api.replies import check_id, encode, shown
+from dkv.api.replies import check_id, encode
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
@@ -39,6 +39,7 @@ from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
 from dkv.kv.log_clock import promise
+from dkv.notation import quoted
 from dkv.runtime.clock import Clock
 from dkv.store.locks import MAY_BE_YOURS, PLACE_S
 from dkv.store.store import Store
@@ -348,8 +349,8 @@ class LockRoutes:
         result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
         if result.code is Code.CAS_MISMATCH:
             raise CasMismatch(
-                f"Lock {shown(name)} is held by token {result.revision}, not by {token}: it has changed hands. Nothing "
-                "was changed."
+                f"Lock {quoted(name)} is held by token {result.revision}, not by {token}: it has changed hands. "
+                "Nothing was changed."
             )
         if result.found:
             _logger.warning("lock %r, token %d, was revoked by %s", name, result.revision, exchange.grant.name)
@@ -362,7 +363,7 @@ class LockRoutes:
         check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
-                f"Too many clients wait for lock {shown(command.key)}, or there are too many locks. Nothing was "
+                f"Too many clients wait for lock {quoted(command.key)}, or there are too many locks. Nothing was "
                 "done; ask again in a moment.",
                 retry_after_s=1.0,
             )
@@ -377,7 +378,7 @@ class LockRoutes:
     def _locked(self, name: str, lock: Lock | None, id: str) -> Locked:
         """Make the error that says why ``id`` does not hold the lock."""
         if lock is None:
-            return Locked(f"Lock {shown(name)} was yours for a moment, and its time is over. Ask again.")
+            return Locked(f"Lock {quoted(name)} was yours for a moment, and its time is over. Ask again.")
         holder = self._holder(lock)
         place = _place(lock, id)
         hint = (
@@ -385,8 +386,8 @@ class LockRoutes:
             if place
             else ("Ask with wait=SECONDS to be given it in turn.")
         )
-        by = shown(holder.label) if holder.label else "somebody"
-        error = Locked(f"Lock {shown(name)} is held by {by}, for {holder.ttl:.1f} s more if it is not renewed. {hint}")
+        by = quoted(holder.label) if holder.label else "somebody"
+        error = Locked(f"Lock {quoted(name)} is held by {by}, for {holder.ttl:.1f} s more if it is not renewed. {hint}")
         details: dict[str, Any] = {"holder": holder, "waiting": len(lock.waiting), "place": place}
         error.details.update(details)
         return error
@@ -399,14 +400,14 @@ def _arrived_at(exchange: Exchange) -> float:
 
 def _abandoned(name: str) -> Locked:
     return Locked(
-        f"Lock {shown(name)} passes this client by, because it closed its side of the connection while it waited. "
+        f"Lock {quoted(name)} passes this client by, because it closed its side of the connection while it waited. "
         "Keep the connection open until the answer."
     )
 
 
 def _lost(name: str, token: int) -> LockLost:
     return LockLost(
-        f"Lock {shown(name)} is no longer yours by token {token}: its time was over, it was given back, or an admin "
+        f"Lock {quoted(name)} is no longer yours by token {token}: its time was over, it was given back, or an admin "
         "revoked it. Stop what it guards; to have it again, ask for it anew."
     )
 

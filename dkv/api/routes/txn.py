@@ -30,7 +30,7 @@ from dkv.api.plans import (
     to_command,
     why_no_json,
 )
-from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of, shown
+from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of
 from dkv.api.response import Response
 from dkv.api.routes.kv import job_of_gets
 from dkv.api.routing import Need, Resource
@@ -39,6 +39,7 @@ from dkv.errors import BadRequest, DkvError, TxnFailed
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
 from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
+from dkv.notation import quoted
 from dkv.store.store import Store
 
 PARAMETERS: Final = frozenset({"replies"})
@@ -123,7 +124,7 @@ def _compare(body: CompareBody) -> Compare:
     given = [name for name in ("val", "revision", "created", "exists") if getattr(body, name) is not None]
     if len(given) != 1:
         raise BadRequest(
-            f"The comparison of key {shown(body.key)} has {' and '.join(given) or 'nothing to compare'}; "
+            f"The comparison of key {quoted(body.key)} has {' and '.join(given) or 'nothing to compare'}; "
             "it needs one of val, revision, created and exists."
         )
     relation = RELATIONS.get(body.op)
@@ -162,7 +163,7 @@ def _failed(compares: Sequence[Compare], result: Result) -> DkvError:
     place: int = result.value
     compare = compares[place]
     error = TxnFailed(
-        f"Comparison {place} (counted from 0) does not hold: key {shown(compare.key)} {present(result.revision)}. "
+        f"Comparison {place} (counted from 0) does not hold: key {quoted(compare.key)} {present(result.revision)}. "
         "Nothing was changed."
     )
     details: dict[str, Any] = {"failed": place, "key": compare.key, "revision": result.revision}

@@ -12,11 +12,12 @@ from dkv.api.exchange import Exchange
 from dkv.api.guard import Guard
 from dkv.api.parameters import parse_key, parse_wait
 from dkv.api.plans import get_command
-from dkv.api.replies import MARKED, encode, present, row_reply, shown
+from dkv.api.replies import MARKED, encode, present, row_reply
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, WaitTimeout
 from dkv.kv.commands import Row
+from dkv.notation import quoted
 from dkv.watch.waits import KeyWaits
 
 PARAMETERS: Final = frozenset({"until", "revision", "timeout"})
@@ -61,7 +62,7 @@ class WaitRoutes:
             row = await self._waits.wait(request, key, holds, until, deadline, check)
         check()
         if not holds(row):
-            error = WaitTimeout(f"The time is over, and key {shown(key)} still {present(_revision(row))}.")
+            error = WaitTimeout(f"The time is over, and key {quoted(key)} still {present(_revision(row))}.")
             error.details["revision"] = _revision(row)
             raise error
         return self._envelope.reply(exchange, encode(row_reply(row, MARKED)))
@@ -73,11 +74,15 @@ def _revision(row: Row | None) -> int:
 
 def _condition(exchange: Exchange) -> Callable[[Row | None], bool]:
     revision = exchange.integer("revision")
-    match exchange.parameters.get("until"), revision:
+    until = exchange.parameters.get("until")
+    match until, revision:
         case "exists" | None, None:
             return lambda row: row is not None
         case "gone", None:
             return lambda row: row is None
         case "changed" | None, int():
             return lambda row: _revision(row) != revision
-    raise BadRequest("Wait with until=exists, with until=gone, or with revision=N until the key is at another one.")
+    raise BadRequest(
+        f"until is {quoted(until)}. "
+        "Wait with until=exists, with until=gone, or with revision=N until the key is at another one."
+    )

@@ -12,15 +12,13 @@ from click.core import ParameterSource
 
 from dkv.errors import exit_codes
 from dkv.runtime import linux
-from dkv_harness.cluster.ports import OFFSET_MAX
+from dkv.runtime.command_line import Time
+from dkv_harness.cli.options import output_option, port_offset_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "ycsb", "full", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
-_OUTPUT = click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs."
-)
 
 
 @click.command("bench", epilog=exit_codes("dkv-harness bench"))
@@ -40,7 +38,7 @@ _OUTPUT = click.option(
 )
 @click.option("--matrix", type=click.Choice(MATRICES), default="quick", show_default=True, help="What is measured.")
 @click.option("--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Samples of each cell.")
-@click.option("--seconds", type=click.IntRange(1, 3600), default=4, show_default=True, help="Length of one sample.")
+@click.option("--seconds", type=Time(1, 3600), default="4s", show_default=True, help="Length of one sample.")
 @click.option("--only", multiple=True, metavar="WORDS", help="Narrow the matrix: see above. May be repeated.")
 @click.option(
     "--events",
@@ -69,11 +67,11 @@ _OUTPUT = click.option(
 @click.option("--seed", type=int, help="The random seed (default: a new one; the manifest has it).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
 @click.option("--node-command", help="The command that starts a node of dkv.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
-@_OUTPUT
+@port_offset_option
+@output_option
 @click.pass_context
 def bench(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Measure dkv and its peers side by side: the same operations, in turn, on this machine.
+    """Measure dkv and its peers side by side. They get the same operations, in turn, on this machine.
 
     Every system of a comparison is up at the same time, and one at a time is loaded while the others are paused. In
     each round each has its turn, so whatever disturbs the machine disturbs all alike; compare ratios, not figures of
@@ -132,15 +130,19 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @click.command("compare", epilog=exit_codes("dkv-harness compare"))
 @click.argument("before", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="A")
 @click.argument("after", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="B")
-@_OUTPUT
+@output_option
 @click.pass_context
 def compare(context: click.Context, /, before: Path, after: Path, output: str | None) -> None:
-    """Compare two runs of `bench` or Locust: what became faster or slower from A to B, and how sure that is.
+    """Compare two runs of `bench` or Locust. Tell what became faster or slower from A to B, and how sure that is.
 
     Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
     the ratios to it are compared. A load test is judged as a whole: its rate, its failures, the percentiles of all its
     requests, the limit that it found. The exit code is 2 if nothing could be judged, or an event or a limit that both
     runs have could not be.
+
+    \b
+    Example:
+      dkv-harness compare results/before results/after
     """
     from dkv_harness.bench import commands
 
@@ -148,10 +150,10 @@ def compare(context: click.Context, /, before: Path, after: Path, output: str | 
 
 
 @click.command("loadtests", epilog=exit_codes("dkv-harness loadtests"))
-@_OUTPUT
+@output_option
 @click.pass_context
 def loadtests(context: click.Context, /, output: str | None) -> None:
-    """Print where the users for Locust are: locust -f "$(dkv-harness loadtests)".
+    """Print the path of the users for Locust.
 
     They load the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
     a temporary cluster. Locust's own --help does not list their flags: --dkv-rate, --dkv-require, --dkv-find-limit,

@@ -11,9 +11,11 @@ import click
 from click.core import ParameterSource
 
 from dkv.errors import exit_codes
+from dkv.notation import quoted
+from dkv.runtime.command_line import Time
 from dkv_harness.checker.promises.ladder import ISOLATIONS
+from dkv_harness.cli.options import output_option, port_offset_option
 from dkv_harness.cluster.layout import GROUPS_MAX, PER_NODE
-from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
 
 PLANNED = (
@@ -52,23 +54,11 @@ class Number(click.FloatRange):
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
         number = super().convert(value, parameter, context)
         if math.isnan(number):
-            self.fail(f"{value!r} is not a number.", parameter, context)
+            self.fail(f"{quoted(value)} is not a number.", parameter, context)
         return number
 
 
-class Interval(Number):
-    """A duration in seconds, or with the unit ms, s or m."""
-
-    name = "time"
-
-    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
-        found = re.fullmatch(r"(\d*\.?\d+)(ms|s|m|)", str(value))
-        if found is None:
-            self.fail(f"{value!r} is not a duration such as 1s, 500ms or 2m.", parameter, context)
-        return super().convert(float(found[1]) * {"ms": 0.001, "m": 60}.get(found[2], 1), parameter, context)
-
-
-class Age(Interval):
+class Age(Time):
     """A duration, or "never", which is infinite."""
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> Any:
@@ -80,7 +70,7 @@ def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int
     for part in () if text is None else text.split(","):
         found = re.fullmatch(r"(\d{1,18})(?:-(\d{1,18}))?", part.strip())
         if found is None or not (some := range(int(found[1]), int(found[2] or found[1]) + 1)):
-            raise click.BadParameter(f"{part!r} is neither a seed nor a rising range such as 1-200.")
+            raise click.BadParameter(f"{quoted(part)} is neither a seed nor a rising range such as 1-200.")
         if len(seeds) + len(some) > SEEDS_MAX:
             raise click.BadParameter(f"one command runs {SEEDS_MAX} seeds at most.")
         seeds += some
@@ -91,7 +81,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     if text is None or text == PER_NODE:
         return text
     if not text.isdecimal() or not 1 <= int(text) <= GROUPS_MAX:
-        raise click.BadParameter(f"{text!r} is neither {PER_NODE} nor a number from 1 to {GROUPS_MAX}.")
+        raise click.BadParameter(f"{quoted(text)} is neither {PER_NODE} nor a number from 1 to {GROUPS_MAX}.")
     return int(text)
 
 
@@ -105,7 +95,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "`all` then has the family `shards` too. Default: 1.",
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. Default: 5.")
-@click.option("--time", "duration_s", type=Number(3.0, LONGEST_S), default=60.0, show_default=True, help="Seconds.")
+@click.option(
+    "--time", "duration_s", type=Time(3.0, LONGEST_S), default="60s", show_default=True, help="How long a run lasts."
+)
 @click.option("--seed", type=int, help="Default: a new one, which is printed.")
 @click.option("--seeds", callback=_seeds, metavar="1-200,305", help="A run for each, and a summary of all.")
 @click.option(
@@ -116,13 +108,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--every",
     "every_s",
-    type=Interval(EVERY_S_MIN, LONGEST_S),
+    type=Time(EVERY_S_MIN, LONGEST_S),
     help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
 )
 @click.option(
     "--lasting",
     "lasting_s",
-    type=Interval(LASTING_S_MIN, LONGEST_S),
+    type=Time(LASTING_S_MIN, LONGEST_S),
     help="How long each fault lasts, such as 10s. Default: drawn, a few seconds.",
 )
 @click.option(
@@ -186,7 +178,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     metavar="'KIND [N]'",
     help="Beside the clients, a busy program keeps 64 or N requests in flight: batches, values, scans or gets.",
 )
-@click.option("--network", type=click.Choice(["auto", "kernel", "hook"]), default="auto", show_default=True)
+@click.option(
+    "--network",
+    type=click.Choice(["auto", "kernel", "hook"]),
+    default="auto",
+    show_default=True,
+    help="What breaks links: the kernel, or a hook in dkv's nodes. auto: the kernel where it can.",
+)
 @click.option(
     "--fuse", is_flag=True, help="dkv's disk faults come from the testbed's file system, as other systems' always do."
 )
@@ -199,7 +197,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "Default: never, unless the adapter asks for it.",
 )
 @click.option("--node-command", help="The command that starts a node.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
+@port_offset_option
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
 @click.option(
     "--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Repeat the run in this directory."
@@ -213,18 +211,25 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--reruns", type=click.IntRange(1), default=2, show_default=True, help="How often --shrink runs each smaller plan."
 )
 @click.option(
-    "--shrink-time", "shrink_s", type=Number(1.0), default=600.0, show_default=True, help="Seconds for --shrink."
+    "--shrink-time",
+    "shrink_s",
+    type=Time(1.0, math.inf),
+    default="10m",
+    show_default=True,
+    help="How long --shrink may search.",
 )
 @click.option("--keep-going", is_flag=True, help="Continue the run after a violation.")
 @click.option("--hold", is_flag=True, help="After a violation leave the frozen processes there until Ctrl-C.")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
+@output_option
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Inject faults into a real cluster under load, check what its clients saw, and explain any violation.
+    """Inject faults under load, and judge what the clients saw.
+
+    The run has a real cluster of its own, and explains any violation.
 
     \b
     Examples:
-      dkv-harness chaos --time 20 --seed 7
+      dkv-harness chaos --time 20s --seed 7
       dkv-harness chaos --system etcd --nodes 3 --faults kill-follower --every 1s
       dkv-harness chaos --system postgresql --workload list-append --setting isolation=repeatable-read
       dkv-harness chaos --system maelstrom --node-command ./my-raft --nodes 3 --rate 30
@@ -262,11 +267,18 @@ def _refuse_what_a_plan_holds(context: click.Context) -> None:
 
 
 @click.command("doctor", epilog=exit_codes("dkv-harness doctor"))
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
+@port_offset_option
+@output_option
 @click.pass_context
 def doctor(context: click.Context, /, output: str | None, port_offset: int) -> None:
-    """Try every kind of fault on this machine: works, substitute, or not available; about 15 seconds."""
+    """Try every kind of fault on this machine.
+
+    Each works, has a substitute, or is not available. This takes about 15 seconds.
+
+    \b
+    Example:
+      dkv-harness doctor
+    """
 
     def work(as_json: bool) -> int:
         from dkv_harness.cli.examination import examine  # Imported late: it loads as much as `chaos` does.

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dkv.errors import exit_codes
+from dkv_harness.cli.options import output_option
 from dkv_harness.exits import Results, ended, wants_json
 
 if TYPE_CHECKING:
@@ -116,7 +117,7 @@ def _parse_initial_values(context: click.Context, parameter: click.Parameter, te
     help="Draw the cycle that violates --promise into this SVG file.",
 )
 @click.option("--page", type=click.Path(dir_okay=False, path_type=Path), help="Draw the history into this HTML file.")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
+@output_option
 @click.pass_context
 def check(
     context: click.Context,
@@ -132,7 +133,7 @@ def check(
     page: Path | None,
     output: str | None,
 ) -> None:
-    """Judge histories: linearizable or not, key by key, and if not, why.
+    """Judge whether histories are linearizable, and if not, say why.
 
     FILE: JSON lines of a chaos run (or the run's directory), EDN of Jepsen, Knossos or Elle, Jepsen's history.txt or
     log (or the directory of its store), Porcupine's records as JSON, or CSV, each also packed by gzip; - is the

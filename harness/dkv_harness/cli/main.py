@@ -6,6 +6,7 @@ Most verbs print the cluster's state afterwards.
 from __future__ import annotations
 
 import functools
+import inspect
 import random
 import shlex
 import signal
@@ -22,10 +23,12 @@ from click.core import ParameterSource
 import dkv
 from dkv.errors import VerbExit, exit_codes
 from dkv.runtime import linux
+from dkv.runtime.command_line import CommandsByTask
 from dkv_harness import terminal
 from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check
+from dkv_harness.cli.options import output_option
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
@@ -68,6 +71,15 @@ OF_ANY_SYSTEM = frozenset(
 """The verbs that work for any system. The others need dkv's fault ports, members or files."""
 UP_OF_DKV = ("groups", "replicas", "zones", "fault_ports", "encrypted", "tls", "tokens")
 
+TASKS = {
+    "Run a local cluster": "up status ui top logs down clean",
+    "Test under faults": "chaos check report scenario sweep doctor",
+    "Stop and start nodes": "kill start stop restart roll pause resume",
+    "Break links, disks and processors": "partition isolate heal cut slow slow-disk throttle corrupt",
+    "Change the cluster": "add remove leave transfer move",
+    "Measure": "loadtests bench compare",
+}
+
 Body = Callable[..., None]
 
 
@@ -80,7 +92,7 @@ def _wrong_usage() -> Iterator[None]:
         raise
 
 
-class Verbs(click.Group):
+class Verbs(CommandsByTask):
     """The group of all verbs. A command line that click refuses ends with the exit code ``VerbExit.USAGE``."""
 
     def make_context(self, *arguments: Any, **extra: Any) -> click.Context:
@@ -95,33 +107,43 @@ class Verbs(click.Group):
             sys.exit(VerbExit.INTERRUPTED)
 
 
-@click.group(cls=Verbs, epilog=exit_codes("dkv-harness"), context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
-@click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["table", "json"]),
-    default="table",
-    help="Text for people, or JSON for programs.",
+@click.group(
+    cls=Verbs, tasks=TASKS, epilog=exit_codes("dkv-harness"), context_settings={"help_option_names": ["-h", "--help"]}
 )
+@click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
+@output_option
 @click.version_option(dkv.__version__, prog_name="dkv-harness")
 @click.pass_context
-def verbs(context: click.Context, directory: str | None, output: str) -> None:
-    """Start a local dkv cluster, inject faults, change its members, and see its state."""
+def verbs(context: click.Context, directory: str | None, output: str | None) -> None:
+    """Start a local dkv cluster, inject faults, and judge what happens.
+
+    \b
+    Examples:
+      dkv-harness up 5 --detach
+      dkv-harness kill leader
+      dkv-harness down
+      dkv-harness chaos --help      each command has its own help
+    """
     context.obj = {"directory": directory, "output": output}
 
 
-def verb(name: str) -> Callable[[Body], click.Command]:
-    """Register a function as the verb ``name``.
+def _help(name: str, body: Body, example: str) -> str:
+    paragraphs = [inspect.getdoc(body) or ""]
+    if "selector" in inspect.signature(body).parameters or "SELECTOR" in paragraphs[0]:
+        paragraphs.append(SELECTOR)
+    paragraphs += [f"`{fault}` is the same command." for fault, its in commands.FAULT_NAMES.items() if its == name]
+    return "\n\n".join([*paragraphs, f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
+
+
+def verb(name: str, example: str = "") -> Callable[[Body], click.Command]:
+    """Register a function as the verb ``name``. ``example`` has the arguments of the example in its help.
 
     The function gets ``view`` and ``run_dir`` before its own arguments, and may raise HarnessError.
     """
 
     def decorate(body: Body) -> click.Command:
         @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
-        @click.option(
-            "-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs."
-        )
+        @output_option
         @functools.wraps(body)
         def run(directory: str | None, output: str | None, **arguments: Any) -> None:
             given = click.get_current_context().obj
@@ -136,7 +158,7 @@ def verb(name: str) -> Callable[[Body], click.Command]:
                 view.failed(error)
                 sys.exit(error.exit_code)
 
-        return verbs.command(name, epilog=exit_codes("dkv-harness"))(run)
+        return verbs.command(name, help=_help(name, body, example), epilog=exit_codes("dkv-harness"))(run)
 
     return decorate
 
@@ -179,7 +201,7 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     _act(view, run_dir, lambda cluster: commands.carry_out(cluster, command, name, *words))
 
 
-@verb("up")
+@verb("up", "5 --detach")
 @click.argument("count", type=click.IntRange(1), required=False)
 @click.option("-d", "--detach", is_flag=True, help="Run in the background: return once the cluster serves.")
 @click.option(
@@ -241,7 +263,7 @@ def up(
     tokens: bool,
     force: bool,
 ) -> None:
-    """Start COUNT nodes (default 3), or the stopped cluster of the run directory from its data."""
+    """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory goes on from its data."""
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)
@@ -409,7 +431,7 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
 
 
 @verb("ui")
-@click.option("--port", type=click.IntRange(0, 65535), default=0, help="[default: a free one]")
+@click.option("--port", type=click.IntRange(0, 65535), default=0, help="The port of the page. [default: a free one]")
 @click.option(
     "--bind",
     default="127.0.0.1",
@@ -425,7 +447,7 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     server.ui(run_dir, view, port, options, bind, _ask_status)
 
 
-@verb("logs")
+@verb("logs", "leader --follow")
 @click.argument("selector", default="all")
 @click.option("-f", "--follow", is_flag=True, help="Print new lines until Ctrl-C.")
 @click.option(
@@ -459,7 +481,7 @@ def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: i
         view_module.follow(run_dir, names, emit)
 
 
-@verb("kill")
+@verb("kill", "leader")
 @click.argument("selector")
 @click.option("-s", "--signal", "signal_name", default="KILL", show_default=True, help="A name or a number.")
 def kill(view: View, run_dir: RunDir, selector: str, signal_name: str) -> None:
@@ -477,51 +499,51 @@ def _signal_number(text: str) -> int:
         raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
 
 
-def _process_verb(name: str, summary: str) -> None:
+def _process_verb(name: str, example: str, summary: str) -> None:
     def body(view: View, run_dir: RunDir, selector: str) -> None:
         _command(view, run_dir, name, selector)
 
-    body.__doc__ = f"{summary}\n\n{SELECTOR}"
-    verb(name)(click.argument("selector")(body))
+    body.__doc__ = summary
+    verb(name, example)(click.argument("selector")(body))
 
 
-_process_verb("stop", "End nodes gracefully (SIGTERM).")
-_process_verb("start", "Start stopped nodes from their data, and wait until they are ready.")
-_process_verb("restart", "Stop nodes, all at once, and start them again.")
-_process_verb("roll", "Restart nodes one after the other, each when the last is ready.")
-_process_verb("pause", "Freeze nodes (SIGSTOP): they answer nothing until they are resumed.")
-_process_verb("resume", "Resume paused nodes (SIGCONT).")
-_process_verb("leave", "Have one node leave the cluster and end by itself.")
+_process_verb("stop", "n2", "End nodes gracefully (SIGTERM).")
+_process_verb("start", "all", "Start stopped nodes from their data. Wait until they are ready.")
+_process_verb("restart", "n1,n2", "Stop nodes, all at once, and start them again.")
+_process_verb("roll", "all", "Restart nodes one after the other, each when the last is ready.")
+_process_verb("pause", "leader", "Freeze nodes (SIGSTOP). They answer nothing until they are resumed.")
+_process_verb("resume", "all", "Resume paused nodes (SIGCONT).")
+_process_verb("leave", "n3", "Have one node leave the cluster and end by itself.")
 
 
 @verb("add")
 def add(view: View, run_dir: RunDir) -> None:
-    """Add a node, and wait until it votes and has its share of the groups."""
+    """Add a node to the cluster. Wait until it votes and has its share of the groups."""
     _command(view, run_dir, "add")
 
 
-@verb("remove")
+@verb("remove", "n3")
 @click.argument("name")
 def remove(view: View, run_dir: RunDir, name: str) -> None:
-    """Take the node NAME out of the cluster, dead or alive, and stop its process."""
+    """Take the node NAME out of the cluster, dead or alive. Stop its process."""
     _command(view, run_dir, "remove", name)
 
 
-@verb("transfer")
+@verb("transfer", "n2")
 @click.argument("name", required=False)
 @click.option("--group", type=click.IntRange(1), help="The group whose leadership moves. [default: 1]")
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
-    """Hand the leadership to the node NAME, or to the follower that is most up to date."""
+    """Hand the leadership to the node NAME. Without NAME, to the follower that is most up to date."""
     if group is None:
         _command(view, run_dir, "transfer", *([name] if name else []))
     else:
         _act(view, run_dir, lambda cluster: moves.move_leader(cluster, group, name))
 
 
-@verb("move")
+@verb("move", "0-15 3")
 @click.argument("words", metavar="SLOTS GROUP | GROUP FROM TO", nargs=-1, required=True)
 def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
-    """Move slots to another group, or a group's replica to another node, while the cluster serves.
+    """Move slots to another group, or a replica to another node. The cluster goes on serving.
 
     \b
       move 17 3         slot 17 goes to group 3
@@ -538,7 +560,7 @@ def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
             raise UsageError("move takes slots and a group (move 17 3), or a group and two nodes (move 3 n1 n4)")
 
 
-@verb("partition")
+@verb("partition", "n1,n2/n3,n4,n5")
 @click.argument("sides", metavar="SIDE[/SIDE...]")
 def partition(view: View, run_dir: RunDir, sides: str) -> None:
     """Cut the links between groups of nodes: n1,n2/n3,n4,n5. A single SIDE is cut off from the rest.
@@ -548,18 +570,18 @@ def partition(view: View, run_dir: RunDir, sides: str) -> None:
     _command(view, run_dir, "partition", sides)
 
 
-@verb("isolate")
+@verb("isolate", "leader")
 @click.argument("selector")
 def isolate(view: View, run_dir: RunDir, selector: str) -> None:
     """Cut every link of each selected node, besides what is cut already."""
     _command(view, run_dir, "isolate", selector)
 
 
-@verb("slow")
+@verb("slow", "n1 n2 50ms")
 @click.argument("ends", metavar="SELECTOR [SELECTOR]", nargs=-1, required=True)
 @click.argument("delay", metavar="DELAY")
 def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None:
-    """Delay messages between two nodes (slow n1 n2 50ms), or all of the selected ones (slow leader 50ms).
+    """Delay the messages between two nodes. With one SELECTOR, delay all messages of those nodes.
 
     The delay applies in each direction, so a round trip grows by twice the DELAY. 0ms removes it.
     """
@@ -568,23 +590,23 @@ def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None
     _command(view, run_dir, "slow", *ends, delay)
 
 
-@verb("slow-disk")
+@verb("slow-disk", "leader 200ms")
 @click.argument("selector")
 @click.argument("delay", metavar="DELAY")
 def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
-    """Make each flush of the selected nodes take longer (slow-disk leader 200ms). 0ms or `heal` takes it back."""
+    """Make each flush of the selected nodes take longer. 0ms or `heal` takes it back."""
     _command(view, run_dir, "slow-disk", selector, delay)
 
 
-@verb("throttle")
+@verb("throttle", "leader 10%")
 @click.argument("selector")
 @click.argument("share", metavar="SHARE")
 def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
-    """Let the selected nodes run for only a share of every 100 ms (throttle leader 10%). 100% or `heal` ends it."""
+    """Let the selected nodes run for only a share of every 100 ms. 100% or `heal` ends it."""
     _command(view, run_dir, "throttle", selector, share)
 
 
-@verb("cut")
+@verb("cut", "n1 n2")
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
 def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
@@ -595,7 +617,7 @@ def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
 @verb("heal")
 @click.argument("ends", metavar="[FROM TO]", nargs=-1)
 def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
-    """Heal all faults of links, clocks and disks, disarm crash points, and end throttling.
+    """Heal all faults of links, clocks and disks. Also disarm crash points, and end throttling.
 
     With FROM and TO, each a SELECTOR, only that direction of the link is healed.
     """
@@ -604,7 +626,7 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
     _command(view, run_dir, "heal", *ends)
 
 
-@verb("corrupt")
+@verb("corrupt", "n3 --kind flip-bit")
 @click.argument("name", metavar="NODE")
 @click.option(
     "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: drawn]"
@@ -638,11 +660,7 @@ def corrupt(
       cut-file     the file loses its end
       lose-file    the file is deleted
 
-    \b
-    Example:
-      dkv-harness kill n3
-      dkv-harness corrupt n3 --kind flip-bit
-      dkv-harness start n3
+    `kill` or `stop` the node first, and `start` it afterwards.
     """
     seed = random.randrange(SEEDS) if seed is None else seed
     aim = Aim(DamageKind(kind) if kind else None, file, offset)
@@ -663,12 +681,5 @@ def clean(view: View, run_dir: RunDir) -> None:
 
 for _fault, _verb in commands.FAULT_NAMES.items():
     verbs.add_command(verbs.commands[_verb], _fault)
-verbs.add_command(bench)
-verbs.add_command(chaos)
-verbs.add_command(check)
-verbs.add_command(compare)
-verbs.add_command(doctor)
-verbs.add_command(loadtests)
-verbs.add_command(report)
-verbs.add_command(scenario)
-verbs.add_command(sweep)
+for _own in (bench, chaos, check, compare, doctor, loadtests, report, scenario, sweep):
+    verbs.add_command(_own)

@@ -9,16 +9,22 @@ from pathlib import Path
 import click
 
 from dkv.errors import exit_codes
+from dkv_harness.cli.options import output_option
 from dkv_harness.errors import HarnessError, in_words
 from dkv_harness.exits import wants_json
 
 
 @click.command("report", epilog=exit_codes("dkv-harness"))
 @click.argument("run", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
+@output_option
 @click.pass_context
 def report(context: click.Context, run: Path, output: str | None) -> None:
-    """Write report.html, report.txt and junit.xml of the chaos run in the directory RUN."""
+    """Write the reports of a chaos run again. They are report.html, report.txt and junit.xml in the directory RUN.
+
+    \b
+    Example:
+      dkv-harness report runs/nightly
+    """
     from dkv_harness.report import files  # Imported late, so that the other subcommands start quickly.
 
     as_json = wants_json(context, output)

@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from dkv.errors import exit_codes
+from dkv_harness.cli.options import output_option, port_offset_option
 from dkv_harness.cluster.layout import GROUPS_MAX
-from dkv_harness.cluster.ports import OFFSET_MAX
 from dkv_harness.exits import ended, wants_json
 
 
@@ -21,7 +21,7 @@ from dkv_harness.exits import ended, wants_json
     type=click.Path(exists=True, path_type=Path),
     help="The version that an upgrade begins with: a wheel, a checkout or a virtual environment.",
 )
-@click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True)
+@click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True, help="The size of the cluster.")
 @click.option(
     "--groups",
     type=click.IntRange(1, GROUPS_MAX),
@@ -31,12 +31,12 @@ from dkv_harness.exits import ended, wants_json
 @click.option("--tls", is_flag=True, help="As in `dkv-harness chaos`, without renewals.")
 @click.option("--tokens", is_flag=True, help="As in `dkv-harness chaos`.")
 @click.option("--node-command", help="The command that starts a node; in an upgrade, of the new version.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
+@port_offset_option
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-NAME).")
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
+@output_option
 @click.pass_context
 def scenario(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Go through an operator's procedure on a cluster of its own, under load, and judge it.
+    """Judge an upgrade, a restore or a recovery under load. Each has a cluster of its own.
 
     \b
     upgrade  restart one node after the other with this version, followers first
@@ -44,6 +44,10 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
     recover  lose a majority, make a new cluster of what survives
 
     After a restore or a recovery the lost nodes return, and no client may be served by both clusters.
+
+    \b
+    Example:
+      dkv-harness scenario restore --nodes 5
     """
     if options["name"] == "upgrade" and options["older"] is None:
         raise click.UsageError("An upgrade needs the version to begin with: --from WHEEL, or --from FOLDER.")

@@ -8,12 +8,12 @@ from typing import Any
 import click
 
 from dkv.errors import exit_codes
-from dkv_harness.cluster.ports import OFFSET_MAX
+from dkv_harness.cli.options import output_option, port_offset_option
 from dkv_harness.exits import ended, wants_json
 
 
 @click.command("sweep", epilog=exit_codes("dkv-harness sweep"))
-@click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True)
+@click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True, help="The size of the cluster.")
 @click.option(
     "--fsyncs",
     type=click.IntRange(0, 1000),
@@ -22,7 +22,13 @@ from dkv_harness.exits import ended, wants_json
     help="Crash at the 1st, 2nd, … fsync, up to this one.",
 )
 @click.option("--points", default="all", show_default=True, help="Crash points: names with commas, all, or none.")
-@click.option("--on", type=click.Choice(["leader", "follower", "both"]), default="both", show_default=True)
+@click.option(
+    "--on",
+    type=click.Choice(["leader", "follower", "both"]),
+    default="both",
+    show_default=True,
+    help="Which node crashes.",
+)
 @click.option(
     "--power/--no-power",
     default=None,
@@ -32,19 +38,23 @@ from dkv_harness.exits import ended, wants_json
     "--only", multiple=True, metavar="CRASH", help="Only this crash, by its name, such as fsync@7/leader/power."
 )
 @click.option("--node-command", help="The command that starts a node.")
-@click.option("--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`.")
+@port_offset_option
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
     help="Directory for the run (default: a temporary one, deleted if all is valid).",
 )
-@click.option("-o", "--output", type=click.Choice(["table", "json"]), help="Text for people, or JSON for programs.")
+@output_option
 @click.pass_context
 def sweep(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Crash a node at every crash point and at one fsync after the other, and check that it lost nothing.
+    """Crash a node at every crash point and fsync, and look for losses.
 
     After each crash, the restarted node is the only connected one that had the last acknowledged writes. The verdict
     is unknown if a crash point was not reached.
+
+    \b
+    Example:
+      dkv-harness sweep --on leader --fsyncs 10
     """
 
     def work(as_json: bool) -> int:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain
 
+from dkv.notation import quoted, seconds_in
 from dkv_harness.cluster import links
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.links import Broken
@@ -18,7 +19,6 @@ from dkv_harness.system import Link, Shape
 
 DELAY_S_MAX = 60.0
 """The longest delay that can be injected. It exceeds every timeout in dkv, so a slower link would act as a cut one."""
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s)")
 
 
 def current_faults(run_dir: RunDir) -> Broken:
@@ -107,10 +107,9 @@ def parse_share(text: str) -> float:
 
 def parse_duration(text: str) -> float:
     """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError."""
-    match = _DURATION.fullmatch(text)
-    if match is None:
-        raise UsageError(f"{text!r} is not a duration: write 50ms or 1.5s")
-    seconds = float(match[1]) * (0.001 if match[2] == "ms" else 1.0)
+    seconds = seconds_in(text)
+    if not (seconds >= 0 and text[-1].isalpha()):  # A bare 50 is more likely meant as milliseconds than as seconds.
+        raise UsageError(f"{quoted(text)} is not a duration: write 50ms or 1.5s")
     if seconds > DELAY_S_MAX:
         raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")
     return seconds

@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from dkv.notation import seconds_in
 from dkv.runtime.user_files import expand_home
 from dkv_harness.cluster import flood, partitions, selectors
 from dkv_harness.cluster.commands import FAULT_NAMES
@@ -53,7 +54,7 @@ _NAME = r"n[1-9]\d*"
 _TERM = f"({_NAME}|{'|'.join(selectors.ROLES)}|leader:[1-9]\\d*)"
 _PATTERNS = {"NAME": _NAME, "SELECTOR": f"{_TERM}(,{_TERM})*", "SIDES": f"{_TERM}([,/]{_TERM})*"}
 _PARSERS: Mapping[str, Callable[[str], float]] = {"DELAY": partitions.parse_duration, "SHARE": partitions.parse_share}
-_AT = re.compile(r"at (\d{1,9}(?:\.\d+)?)(s|m) (.*)")
+_AT = re.compile(r"at (\d{1,9}(?:\.\d+)?(?:ms|s|m|h)) (.*)")
 
 
 class Event(NamedTuple):
@@ -120,7 +121,7 @@ def _read(name: str) -> str:
 
 def _event(text: str) -> Event:
     timed = _AT.fullmatch(text)
-    event = Event(timed[3], float(timed[1]) * (60 if timed[2] == "m" else 1)) if timed else Event(text)
+    event = Event(timed[2], seconds_in(timed[1])) if timed else Event(text)
     verb, words = event.verb, event.words
     if verb not in FORMS:
         raise ValueError(

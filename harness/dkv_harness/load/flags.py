@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from dkv.notation import quoted, seconds_in
 from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import Event, parse_events, parts_of
 from dkv_harness.load import limit
@@ -75,7 +76,7 @@ def add_flags(parser: Any) -> None:
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
     events = "churn, slow, all, busy, @FILE, or the testbed's commands, such as 'kill leader; start all'"
     add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
-    add("--dkv-event-time", "seconds of a window after its command", type=float, default=WINDOW_S)
+    add("--dkv-event-time", "seconds of a window after its command", type=_seconds, default=WINDOW_S)
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
@@ -84,14 +85,20 @@ def add_flags(parser: Any) -> None:
     add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
     add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
-    add("--dkv-think-time", "seconds between a user's requests", type=float, default=0.02)
-    add("--dkv-timeout", "seconds that a user waits for a reply", type=float, default=5.0)
+    add("--dkv-think-time", "seconds between a user's requests", type=_seconds, default=0.02)
+    add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=5.0)
     add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
     add(
         "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
     )
     add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
-    add("--dkv-step-time", "seconds at each rate, to find the limit", type=float, default=5.0)
+    add("--dkv-step-time", "seconds at each rate, to find the limit", type=_seconds, default=5.0)
+
+
+def _seconds(text: str) -> float:
+    if math.isnan(seconds := seconds_in(text)):
+        raise argparse.ArgumentTypeError(f"{quoted(text)} is neither seconds nor a time such as 500ms, 30s or 5m")
+    return seconds
 
 
 def _workload(text: str) -> str:

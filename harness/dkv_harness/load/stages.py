@@ -8,14 +8,15 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-_STAGE = re.compile(r"(\d{1,6})([smh]):(\d{1,6})")
-_UNIT_S = {"s": 1, "m": 60, "h": 3600}
+from dkv.notation import quoted, seconds_in
+
+_STAGE = re.compile(r"(\d{1,6}(?:\.\d+)?(?:ms|s|m|h)):(\d{1,6})")
 
 
 class Stage(NamedTuple):
     """One stage of a ramp: over ``duration_s``, the level moves linearly from the previous one (or 0) to ``level``."""
 
-    duration_s: int
+    duration_s: float
     level: int
 
 
@@ -24,8 +25,8 @@ def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> li
     stages = []
     for part in text.split(","):
         if (match := _STAGE.fullmatch(part.strip())) is None:
-            raise ValueError(f"{flag}: {part!r} is not TIME:{what}; a ramp looks like 30s:100,2m:100,10s:0")
-        stages.append(Stage(int(match[1]) * _UNIT_S[match[2]], int(match[3])))
+            raise ValueError(f"{flag}: {quoted(part)} is not TIME:{what}; a ramp looks like 30s:100,2m:100,10s:0")
+        stages.append(Stage(seconds_in(match[1]), int(match[2])))
     if not mean_level(stages):
         raise ValueError(f"{flag}: {text} makes no load; it needs some time above 0, as in 30s:100")
     return stages

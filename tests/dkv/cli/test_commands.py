@@ -51,6 +51,21 @@ def test_text_and_json(node: Any, args: list[str], text: str, document: Any) -> 
     assert (as_json.exit_code, json.loads(as_json.stdout)) == (0, document)
 
 
+@pytest.mark.parametrize("may_read", [True, False])
+def test_incr_shows_the_value_that_is_no_integer(node: Any, may_read: bool) -> None:
+    refuse(node, 409, "NOT_AN_INTEGER")
+    refusal = node.script[0]
+    if may_read:
+        script(node, val="41\n", revision=7, found=True)
+    else:
+        refuse(node, 403, "FORBIDDEN")
+    node.script.insert(0, refusal)
+    result = run("incr", "lines", "-n", node.address)
+    assert result.exit_code == 1
+    assert "[NOT_AN_INTEGER, not_applied]" in result.stderr
+    assert (r"'41\n'" in result.stderr) == may_read
+
+
 def test_leave_asks_the_node_itself(node: Any) -> None:
     script(node, nodes=[{"name": "n4", "rest": node.address}])
     left = run("leave", "n4", "-n", node.address)

@@ -416,6 +416,13 @@ def test_a_time_may_be_a_timedelta(node: Any, connect: Connect) -> None:
     assert Terms.of("jobs", ttl, timedelta(0), "me") == Terms("jobs", 86_400.5, 0.0, "me")
 
 
+def test_a_refusal_shows_its_text_unless_that_may_be_a_secret(node: Any, connect: Connect) -> None:
+    with pytest.raises(BadRequest, match="ttl is '5m';"):
+        connect(node.address)("set", "k", "v", ttl="5m")
+    with pytest.raises(BadRequest, match="token is of type str;"):
+        connect(node.address)("unlock", "jobs", token="secret")
+
+
 class Colour(StrEnum):
     RED = "red"
 

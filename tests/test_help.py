@@ -1,0 +1,97 @@
+"""Both command lines: the lists of commands, the examples, and the options for a time."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import shlex
+
+import click
+import pytest
+from click.testing import CliRunner
+from dkv_harness.cli.main import verbs
+from dkv_harness.cluster.commands import FAULT_NAMES
+from dkv_harness.cluster.partitions import parse_duration
+from dkv_harness.experiment.event_list import FORMS, parse_events
+from dkv_harness.load import flags
+from dkv_harness.load.stages import parse_stages
+
+from dkv.cli.main import program
+
+
+def command_at(path: str) -> click.Command:
+    name, *words = path.split()
+    command = program if name == "dkv" else verbs
+    for word in words:
+        command = command.get_command(click.Context(command), word)
+    return command
+
+
+def help_of(path: str) -> str:
+    return CliRunner().invoke(command_at(path), ["--help"], terminal_width=80).output
+
+
+@pytest.mark.parametrize("path", ["dkv", "dkv shards", "dkv token", "dkv-harness"])
+def test_each_command_is_listed_once_with_a_whole_sentence(path: str) -> None:
+    group, listed = command_at(path), help_of(path).partition("Options:")[2]
+    rows = re.findall(r"^  ([a-z][a-z-]*)  +(.*(?:\n    .*)*)", listed, re.MULTILINE)
+    assert sorted(name for name, _ in rows) == sorted({*group.list_commands(click.Context(group))} - {*FAULT_NAMES})
+    assert [text for _, text in rows if not re.fullmatch(r"[A-Z].*[^.]\.", text, re.DOTALL)] == []
+    assert len({text for _, text in rows}) == len(rows)
+    assert [name for name, _ in rows if "Example" not in help_of(f"{path} {name}")] == []
+
+
+@pytest.mark.parametrize("name", sorted({*FORMS} & {*verbs.commands}))
+def test_a_verbs_example_is_a_valid_command(name: str) -> None:
+    example = verbs.commands[name].help.rpartition("dkv-harness ")[2]
+    verbs.commands[name].make_context(name, shlex.split(example)[1:])
+    assert [event.verb for event in parse_events(example)] == [name]
+
+
+def test_a_second_name_is_in_its_commands_help() -> None:
+    assert [second for second, name in FAULT_NAMES.items() if second not in help_of(f"dkv-harness {name}")] == []
+
+
+def test_keep_ttl_tells_of_a_missing_key() -> None:
+    assert re.search(r"--keep-ttl .* missing key.* permanent", " ".join(help_of("dkv set").split()))
+
+
+TIMES = {"3500ms": 3.5, "30s": 30, "5m": 300, ".5h": 1800, "7.5": 7.5, "1e1": 10}
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        *(f"dkv {name} --ttl" for name in ("set", "incr", "renew", "lock")),
+        *("dkv lock --wait", "dkv wait --timeout", "dkv-harness bench --seconds"),
+        *(f"dkv-harness chaos --{name}" for name in ("time", "every", "lasting", "writeback", "shrink-time")),
+    ],
+)
+def test_an_option_for_a_time_takes_units(words: str) -> None:
+    path, _, flag = words.rpartition(" ")
+    (option,) = [each for each in command_at(path).params if flag in each.opts]
+    assert {text: option.type(text) for text in TIMES} == TIMES
+    for wrong in ("", "s", "-5s", "5d", "5M", "1m30s", "1.2.3s", "nan", "5,5"):
+        with pytest.raises(click.BadParameter, match=f"'{wrong}' is not"):
+            option.type(wrong)
+
+
+@pytest.mark.parametrize("text", ["2999ms", "25h"])
+def test_a_unit_does_not_widen_the_range(text: str) -> None:
+    with pytest.raises(click.BadParameter, match="from 3, at most 86,400"):
+        verbs.commands["chaos"].make_context("chaos", ["--time", text])
+
+
+@pytest.mark.parametrize("name", ["dkv_timeout", "dkv_think_time", "dkv_step_time", "dkv_event_time"])
+def test_the_load_tests_times_take_units(name: str) -> None:
+    parser, flag = argparse.ArgumentParser(exit_on_error=False), f"--{name.replace('_', '-')}"
+    flags.add_flags(parser)
+    assert {text: getattr(parser.parse_args([flag, text]), name) for text in TIMES} == TIMES
+    with pytest.raises(argparse.ArgumentError, match="'soon' is neither"):
+        parser.parse_args([flag, "soon"])
+
+
+def test_ramps_events_and_delays_take_the_same_units() -> None:
+    assert parse_stages("500ms:1,1.5m:2") == [(0.5, 1), (90, 2)]
+    assert [event.at_s for event in parse_events("at 1500ms add; at 5m add")] == [1.5, 300]
+    assert parse_duration("1m") == 60
