@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, chdir, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -161,24 +161,19 @@ REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNOR
 REFUSAL_LINES = 500
 """How many of a log's last lines are searched for a refusal. A program may print its whole help after that line."""
 SEEDS = 2**31
-REPEATED = (
-    *("promise", "network", "node_command", "tls", "tokens"),
-    *("backups", "groups", "replicas", "fuse", "writeback_s", "flood"),
-)
-"""The fields of ``Setting`` that must be equal, in addition to the plan, for two runs to count as the same."""
 
 
 @dataclass(frozen=True)
 class Setting:
-    """The options that all runs of one command share."""
+    """The options that all runs of one command share, under the names of the command's parameters."""
 
     kernel: KernelNetwork | None
     network: str
-    node_command: str | None
-    port_offset: int
-    keep_going: bool
-    hold: bool
     as_json: bool
+    node_command: str | None = None
+    port_offset: int = 0
+    keep_going: bool = False
+    hold: bool = False
     promise: str | None = None
     tls: bool = False
     tokens: bool = False
@@ -192,6 +187,12 @@ class Setting:
     @property
     def layout(self) -> Layout:
         return Layout(self.groups, self.replicas)
+
+
+def _recorded(source: Setting | Manifest) -> dict[str, Any]:
+    """Return the options that both ``Setting`` and ``Manifest`` have. With the plan, they say how to repeat a run."""
+    names = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)}
+    return {name: getattr(source, name) for name in names}
 
 
 def chaos(*, as_json: bool, **options: Any) -> int:
@@ -286,34 +287,19 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         flood.parse(options["flood"])
     if former and MASK in (former.node_command or "") and not options["node_command"]:
         raise UsageError("the run has not kept the secret of its command: give --node-command once more")
-    fuse = bool(options.get("fuse") or (former and former.fuse))
-    writeback_s = _writeback_s(options.get("writeback_s"), system, former, fuse)
+    chosen = _recorded(former) if former else {}
+    chosen |= {each.name: options[each.name] for each in fields(Setting) if options.get(each.name)}
+    chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse")))
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
+    chosen["backups"] = usual_backups if options["backups"] is None else options["backups"]
     wanted = former.network if former and options["network"] == "auto" else options["network"]
-    network = {"auto": "hook" if obstacle() else "kernel"}.get(wanted, wanted)
+    chosen["network"] = network = {"auto": "hook" if obstacle() else "kernel"}.get(wanted, wanted)
     if network == "kernel" and not is_inside():
         try:
             enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
         except Refused as refusal:
             raise Refused(f"{refusal}; with `--network hook` dkv's nodes cut their links themselves") from None
-    return Setting(
-        kernel=KernelNetwork() if network == "kernel" else None,
-        network=network,
-        node_command=options["node_command"] or (former.node_command if former else None),
-        port_offset=options["port_offset"],
-        keep_going=options["keep_going"],
-        hold=options["hold"],
-        as_json=as_json,
-        promise=options["promise"] or (former.promise if former else None),
-        tls=options["tls"] or bool(former and former.tls),
-        tokens=options["tokens"] or bool(former and former.tokens),
-        backups=usual_backups if options["backups"] is None else options["backups"],
-        groups=former.groups if former else options["groups"] or 1,
-        replicas=former.replicas if former else options["replicas"],
-        fuse=fuse,
-        writeback_s=writeback_s,
-        flood=options.get("flood") or (former.flood if former else None),
-    )
+    return Setting(kernel=KernelNetwork() if network == "kernel" else None, as_json=as_json, **chosen)
 
 
 def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fuse: bool) -> float | None:
@@ -399,22 +385,8 @@ def execute(
     kinds = {fault.kind for fault in plan.faults}
     if setting.fuse or (not is_dkv and needs_disks(kinds)):
         mounts.require()  # Fail before the run's directory is created.
-    manifest = new_manifest(
-        plan,
-        versions,
-        network=setting.network,
-        promise=setting.promise,
-        node_command=setting.node_command,
-        tls=setting.tls,
-        tokens=setting.tokens,
-        backups=setting.backups,
-        groups=setting.groups,
-        replicas=setting.replicas,
-        fuse=setting.fuse,
-        writeback_s=setting.writeback_s,
-        flood=setting.flood,
-        started_in=str(Path.cwd()) if origin.relative_names(plan.system, setting.node_command) else None,
-    )
+    started_in = str(Path.cwd()) if origin.relative_names(plan.system, setting.node_command) else None
+    manifest = new_manifest(plan, versions, started_in=started_in, **_recorded(setting))
     files = RunFiles(out, manifest, plan, operations)
     target = build(
         plan.system,
@@ -468,8 +440,7 @@ def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
     def verdict_of(seed: int, path: Path) -> Verdict:
         pair = _drawn({**options, "seed": seed}, setting)
         if (former := load_manifest(path)) is not None:
-            same = all(getattr(former, name) == getattr(setting, name) for name in REPEATED)
-            if not same or to_json(load_plan(path)[0]) != to_json(pair[0]):
+            if _recorded(former) != _recorded(setting) or to_json(load_plan(path)[0]) != to_json(pair[0]):
                 raise UsageError(f"{path} holds a run with other options: give --out another directory")
             if (verdict := load_verdict(path)) is not None:
                 print(f"{path} was run before: its verdict is kept", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""``exchange`` is the testbed's only blocking HTTP client: it sends a request to a node and returns the whole reply.
+"""``exchange`` is a blocking HTTP client: it sends a request to a node and returns the whole reply.
 
 The subcommands, the observer, the live views and the backups of a chaos run use it, for one node or for many at once.
 It needs only the standard library, so that commands start fast.

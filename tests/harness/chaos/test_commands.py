@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import math
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from dkv_harness.chaos import commands
 from dkv_harness.chaos.run import Progress
+from dkv_harness.cli.chaos import chaos
 from dkv_harness.experiment import command
 from dkv_harness.history.records import Validity
 
@@ -97,3 +99,16 @@ def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.Mon
     )
     assert commands._run(None, (None, None), None, None, setting) == "a verdict"
     assert told == ["healed", "ran"]
+
+
+def test_a_repeated_run_keeps_its_options_unless_they_are_typed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commands, "obstacle", lambda: None)
+    kept = {"network": "hook", "node_command": "node", "promise": "serializable", "tls": True, "tokens": True}
+    kept |= {"backups": 2, "groups": 3, "replicas": 3, "fuse": True, "writeback_s": 30.0, "flood": "gets"}
+    former = replace(MANIFEST, system="dkv", **kept)
+    same = commands._setting(chaos.make_context("chaos", []).params, former, False)
+    assert commands._recorded(same) == kept
+    typed = chaos.make_context("chaos", ["--flood=scans", "--backups=0", "--writeback=never", "--hold"]).params
+    assert commands._setting(typed, former, False) == replace(
+        same, flood="scans", backups=0, writeback_s=None, hold=True
+    )
