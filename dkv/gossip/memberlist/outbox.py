@@ -117,11 +117,10 @@ class Outbox:
         get_broadcasts: GetBroadcasts,
         new_nonce: Callable[[], bytes],
         transmits_max: Callable[[], int],
-        compressed: bool,
     ) -> None:
         self.envelope = envelope
         self._broadcasts, self._get_broadcasts = broadcasts, get_broadcasts
-        self._new_nonce, self._transmits_max, self._compressed = new_nonce, transmits_max, compressed
+        self._new_nonce, self._transmits_max = new_nonce, transmits_max
         self._packets: list[tuple[bytes, Address]] = []
 
     def send(self, *messages: Message, address: Address) -> None:
@@ -168,7 +167,7 @@ class Outbox:
 
     def _enclose(self, parts: list[bytes], address: Address, checksum: bool) -> None:
         nonce = self._new_nonce() if self.envelope.keyring is not None else b""
-        data = encode_packet(parts, self.envelope, nonce=nonce, checksum=checksum, compressed=self._compressed)
+        data = encode_packet(parts, self.envelope, nonce=nonce, checksum=checksum)
         self._packets.append((data, address))
 
 

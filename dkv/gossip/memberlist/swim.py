@@ -65,7 +65,6 @@ class Swim:
         versions: Versions = OUR_VERSIONS,
         profile: Profile = LAN,
         envelope: Envelope = PLAIN,
-        compressed: bool = False,
         get_broadcasts: GetBroadcasts = lambda overhead_bytes, limit_bytes: [],
         has_broadcasts: Callable[[], bool] = lambda: False,
         local_state: Callable[[bool], bytes] = lambda join: b"",
@@ -91,9 +90,7 @@ class Swim:
         self._sequence = rng.getrandbits(31)
         self._timers, self._members, self._broadcasts = Timers(), Members(rng), Broadcasts()
         self._requests = Requests(self._timers)
-        self._outbox = Outbox(
-            envelope, self._broadcasts, get_broadcasts, new_nonce, self._transmits_max, compressed=compressed
-        )
+        self._outbox = Outbox(envelope, self._broadcasts, get_broadcasts, new_nonce, self._transmits_max)
         ourselves = NodeState(
             incarnation=1, node=name, address=address, state=State.ALIVE, meta=meta, versions=versions
         )

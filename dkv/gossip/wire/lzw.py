@@ -1,7 +1,7 @@
-"""LZW compression as in Go's compress/lzw, which memberlist uses.
+"""LZW decompression as in Go's compress/lzw, which memberlist uses.
 
 The variant has the least significant bit first, 8-bit literals, and codes of 9 to 12 bits. The decoder limits its
-output, since one kilobyte can expand to hundreds. The encoder's output equals Go's.
+output, since one kilobyte can expand to hundreds. Serf's agents compress; dkv never does.
 """
 
 from __future__ import annotations
@@ -57,63 +57,3 @@ def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
         elif len(table) >> width:
             width += 1
     raise BadPacket("LZW that ends too early")
-
-
-def lzw_compress(data: bytes) -> bytes:
-    """Compress ``data`` to exactly the bytes that Go's encoder gives."""
-    writer = _Writer()
-    writer.write(_CLEAR)
-    if data:
-        pending = data[0]
-        table: dict[int, int] = {}
-        for byte in data[1:]:
-            key = pending << 8 | byte
-            code = table.get(key)
-            if code is not None:
-                pending = code
-                continue
-            writer.write(pending)
-            pending = byte
-            if writer.advance():
-                table[key] = writer.newest
-            else:
-                table.clear()
-        writer.write(pending)
-        writer.advance()
-    writer.write(_END)
-    return writer.flush()
-
-
-class _Writer:
-    """Packs LZW codes into bytes. The width of a code follows from ``newest``, the number of the last table entry."""
-
-    __slots__ = ("_bit_count", "_bits", "_output", "_width", "newest")
-
-    def __init__(self) -> None:
-        self._output = bytearray()
-        self._bits = self._bit_count = 0
-        self._width, self.newest = _WIDTH_MIN, _END
-
-    def write(self, code: int) -> None:
-        self._bits |= code << self._bit_count
-        self._bit_count += self._width
-        while self._bit_count >= 8:
-            self._output.append(self._bits & 0xFF)
-            self._bits >>= 8
-            self._bit_count -= 8
-
-    def advance(self) -> bool:
-        """Count a new table entry. If the table is full, write the clear code instead and return False."""
-        self.newest += 1
-        if self.newest >> self._width:
-            self._width += 1
-        if self.newest < _CODE_MAX:
-            return True
-        self.write(_CLEAR)
-        self._width, self.newest = _WIDTH_MIN, _END
-        return False
-
-    def flush(self) -> bytes:
-        if self._bit_count:
-            self._output.append(self._bits)
-        return bytes(self._output)

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from dkv.gossip.wire import msgpack
 from dkv.gossip.wire.encryption import SEALED_OVERHEAD_BYTES, Keyring
 from dkv.gossip.wire.limits import (
     DATAGRAM_BYTES_MAX,
@@ -29,7 +28,7 @@ from dkv.gossip.wire.limits import (
     TooMuch,
     WrongLabel,
 )
-from dkv.gossip.wire.lzw import lzw_compress, lzw_decompress
+from dkv.gossip.wire.lzw import lzw_decompress
 from dkv.gossip.wire.messages import Message, MessageType, decode
 from dkv.gossip.wire.msgpack import Fields, fields_of
 from dkv.gossip.wire.particulars import U16_MAX
@@ -72,21 +71,14 @@ class Packet(NamedTuple):
 
 
 def encode_packet(
-    parts: Sequence[bytes],
-    envelope: Envelope = PLAIN,
-    *,
-    nonce: bytes = b"",
-    checksum: bool = False,
-    compressed: bool = False,
+    parts: Sequence[bytes], envelope: Envelope = PLAIN, *, nonce: bytes = b"", checksum: bool = False
 ) -> bytes:
     """Wrap 1 to 127 encoded messages into a datagram.
 
     With a keyring, ``nonce`` must be 12 fresh random bytes. Set ``checksum`` only if the receiver's highest protocol
-    version is 5 or more. With ``compressed``, the data is compressed if that makes it smaller.
+    version is 5 or more.
     """
     data = parts[0] if len(parts) == 1 else compound(parts)
-    if compressed:
-        data = min(data, compress(data), key=len)
     if checksum:
         data = _CRC.pack(MessageType.CRC, crc32(data)) + data
     if envelope.keyring is not None:
@@ -114,12 +106,6 @@ def compound(parts: Sequence[bytes]) -> bytes:
     assert all(0 < len(part) <= U16_MAX for part in parts), "an empty part in a compound, or one larger than a packet"
     head = bytes((MessageType.COMPOUND, len(parts)))
     return b"".join((head, struct.pack(f">{len(parts)}H", *map(len, parts)), *parts))
-
-
-def compress(data: bytes) -> bytes:
-    """Wrap a message or compound into a compressed message. Below 100 bytes this seldom saves anything."""
-    values = {"Algo": msgpack.integer(0), "Buf": msgpack.raw(lzw_compress(data))}
-    return bytes((MessageType.COMPRESS,)) + msgpack.fields(values)
 
 
 def decompress(fields: Fields, bytes_max: int) -> bytes:

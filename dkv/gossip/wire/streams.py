@@ -29,7 +29,7 @@ from dkv.gossip.wire.limits import (
 )
 from dkv.gossip.wire.messages import Ack, ErrorReply, MessageType, Ping, User
 from dkv.gossip.wire.msgpack import Fields, fields_of, skim
-from dkv.gossip.wire.packets import PLAIN, Envelope, compress, decompress, label_header
+from dkv.gossip.wire.packets import PLAIN, Envelope, decompress, label_header
 from dkv.gossip.wire.push_pull import NodeState, PushPull
 
 StreamMessage = Ping | Ack | PushPull | User | ErrorReply
@@ -50,14 +50,7 @@ Reading = Generator[None, None, T]
 """A parser written as a generator. It yields whenever it needs more bytes, and returns what it has read."""
 
 
-def encode_stream(
-    message: StreamMessage,
-    envelope: Envelope = PLAIN,
-    *,
-    dialling: bool,
-    nonce: bytes = b"",
-    compressed: bool = False,
-) -> bytes:
+def encode_stream(message: StreamMessage, envelope: Envelope = PLAIN, *, dialling: bool, nonce: bytes = b"") -> bytes:
     """Encode a message for TCP. Raises ``TooLarge``.
 
     ``dialling`` is set on the side that connected, whose message is the request. With a keyring, ``nonce`` must be 12
@@ -66,20 +59,15 @@ def encode_stream(
     data = _encode(message)
     if len(data) > STREAM_BYTES_MAX:
         raise TooLarge(f"a message of {len(data)} bytes over TCP, the limit is {STREAM_BYTES_MAX}")
-    if compressed:
-        data = compress(data)
+    return wrap_stream(data, envelope, dialling=dialling, nonce=nonce)
+
+
+def wrap_stream(data: bytes, envelope: Envelope, *, dialling: bool, nonce: bytes) -> bytes:
+    """Encrypt and label an encoded message, as far as the envelope asks for that."""
     if envelope.keyring is not None:
         frame = _FRAME.pack(MessageType.ENCRYPT, len(data) + SEALED_OVERHEAD_BYTES)
         data = frame + envelope.keyring.seal(data, nonce=nonce, associated=frame + envelope.label)
     return label_header(envelope.label) + data if dialling else data
-
-
-def decode_stream(data: bytes, envelope: Envelope = PLAIN, *, dialling: bool) -> StreamMessage:
-    """Decode one message, ignoring trailing bytes. Raises ``BadPacket`` if it is invalid or incomplete."""
-    message = StreamReader(envelope, dialling=dialling).feed(data)
-    if message is None:
-        raise BadPacket("a message that ends too early")
-    return message
 
 
 class StreamReader:

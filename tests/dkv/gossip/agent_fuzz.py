@@ -22,12 +22,13 @@ from typing import Any
 import psutil
 
 from dkv.gossip.agent.streams import NoAnswer
-from dkv.gossip.wire import lzw, messages, msgpack
+from dkv.gossip.wire import messages, msgpack
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.messages import MessageType
-from dkv.gossip.wire.packets import compound, compress, decode_packet
+from dkv.gossip.wire.packets import compound, decode_packet
 from dkv.gossip.wire.particulars import Address
 from tests.dkv.gossip.agents import QUICK, Ours, World, until, world
+from tests.dkv.gossip.peer_wire import compress, lzw_compress
 from tests.dkv.gossip.vectors import vectors
 
 FLIPS_PER_VECTOR = 200
@@ -115,7 +116,7 @@ def streams(rng: random.Random) -> Iterator[bytes]:
 
 def stream_bombs() -> Iterator[bytes]:
     for size in (1_000_000, 8_000_000):
-        yield compressed(lzw.lzw_compress(bytes(size)))
+        yield compressed(lzw_compress(bytes(size)))
     yield bytes((MessageType.ENCRYPT,)) + struct.pack(">I", 2**32 - 1) + bytes(100_000)
     nodes = {"Nodes": msgpack.integer(2**31 - 1), "UserStateLen": msgpack.integer(0), "Join": msgpack.boolean(True)}
     yield bytes((MessageType.PUSH_PULL,)) + msgpack.fields(nodes) + bytes(500_000)

@@ -24,11 +24,12 @@ from dkv.gossip.wire.internal_queries import (
 )
 from dkv.gossip.wire.limits import BadPacket
 from dkv.gossip.wire.messages import Address, Message, User
-from dkv.gossip.wire.packets import decode_packet, encode_packet
+from dkv.gossip.wire.packets import decode_packet
 from dkv.gossip.wire.particulars import decode_tags
 from dkv.gossip.wire.push_pull import PushPull, decode_state, encode_state
 from dkv.gossip.wire.serf_messages import decode_filter, encode_filter
-from dkv.gossip.wire.streams import decode_stream, encode_stream
+from dkv.gossip.wire.streams import encode_stream
+from tests.dkv.gossip.peer_wire import decode_stream, peer_packet
 from tests.dkv.gossip.vectors import Vector, vectors
 
 UDP, TCP = vectors("udp"), vectors("tcp")
@@ -190,7 +191,7 @@ def test_noise(kind: int, noise: bytes) -> None:
 INSIDE = [
     encode_member(Member(node="b", address=Address("10.0.0.1", 7946), tags={"role": "db"})),
     encode_key_response(KeyResponse(result=True, keys=("AAECAwQFBgcICQoLDA0ODw==",), primary_key="x")),
-    encode_packet([messages.encode(messages.Nack(sequence=2**32 - 1))], compressed=True),
+    peer_packet([messages.encode(messages.Nack(sequence=2**32 - 1))], compressed=True),
 ]
 
 

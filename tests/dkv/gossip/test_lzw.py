@@ -9,7 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.gossip.wire.limits import BadPacket
-from dkv.gossip.wire.lzw import lzw_compress, lzw_decompress
+from dkv.gossip.wire.lzw import lzw_decompress
+from tests.dkv.gossip.peer_wire import lzw_compress
 
 CLEAR, END = 256, 257
 

@@ -19,16 +19,9 @@ from dkv.gossip.wire.limits import (
     WRAPS_MAX,
     BadPacket,
 )
-from dkv.gossip.wire.messages import Ack, Message, MessageType, Nack, User
-from dkv.gossip.wire.packets import (
-    PART_OVERHEAD_BYTES,
-    Envelope,
-    Packet,
-    compound,
-    compress,
-    decode_packet,
-    encode_packet,
-)
+from dkv.gossip.wire.messages import Ack, Message, Nack, User
+from dkv.gossip.wire.packets import PART_OVERHEAD_BYTES, Envelope, Packet, compound, decode_packet, encode_packet
+from tests.dkv.gossip.peer_wire import compress, peer_packet
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 NONCE = bytes(NONCE_BYTES)
@@ -52,7 +45,7 @@ def with_checksum(data: bytes) -> bytes:
 def test_there_and_back(keyring: Keyring | None, label: bytes, checksum: bool, compressed: bool) -> None:
     envelope = Envelope(label, keyring)
     for count in (1, 2, 3):
-        data = encode_packet(PARTS[:count], envelope, nonce=NONCE, checksum=checksum, compressed=compressed)
+        data = peer_packet(PARTS[:count], envelope, nonce=NONCE, checksum=checksum, compressed=compressed)
         assert decode_packet(data, envelope) == Packet(SAID[:count])
 
 
@@ -216,11 +209,6 @@ def test_next_to_nothing(data: bytes) -> None:
 def test_what_old_agents_die_of_is_never_sent(parts: list[bytes]) -> None:
     with pytest.raises(AssertionError):
         compound(parts)
-
-
-def test_compression_is_for_what_it_makes_smaller() -> None:
-    assert encode_packet(PARTS[:1], compressed=True) == PARTS[0]
-    assert encode_packet([b"\x08" + b"a" * 500], compressed=True)[0] == MessageType.COMPRESS
 
 
 def test_all_types_of_message_go_through() -> None:

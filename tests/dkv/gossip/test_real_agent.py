@@ -23,7 +23,7 @@ from dkv.gossip.wire.encryption import NONCE_BYTES, Keyring, key_as_text
 from dkv.gossip.wire.internal_queries import Member as InternalMember
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.messages import Ack, Dead, ErrorReply, Message, Ping, User
-from dkv.gossip.wire.packets import PLAIN, Envelope, decode_packet, encode_packet
+from dkv.gossip.wire.packets import PLAIN, Envelope, decode_packet
 from dkv.gossip.wire.particulars import OUR_VERSIONS, Address, decode_tags, encode_tags
 from dkv.gossip.wire.push_pull import NodeState, PushPull, SerfState, State, decode_state, encode_state
 from dkv.gossip.wire.serf_messages import (
@@ -36,6 +36,7 @@ from dkv.gossip.wire.serf_messages import (
     UserEvent,
 )
 from dkv.gossip.wire.streams import NOT_DECRYPTABLE, NOT_ENCRYPTED, StreamMessage, StreamReader, encode_stream
+from tests.dkv.gossip.peer_wire import peer_packet
 from tests.free_ports import free_pair
 
 SERF = shutil.which("serf")
@@ -109,7 +110,7 @@ class Member:
 
     def send(self, *said: Message, to: Address | None = None, envelope: Envelope | None = None) -> None:
         parts = [messages.encode(message) for message in said]
-        data = encode_packet(
+        data = peer_packet(
             parts, envelope or self._agent.envelope, nonce=os.urandom(NONCE_BYTES), checksum=True, compressed=True
         )
         self._socket.sendto(data, to or self._agent.address)

@@ -19,19 +19,12 @@ from dkv.gossip.wire.limits import (
     BadPacket,
     TooLarge,
 )
-from dkv.gossip.wire.lzw import lzw_compress
 from dkv.gossip.wire.messages import Ack, ErrorReply, MessageType, Ping, User
 from dkv.gossip.wire.packets import PLAIN, Envelope
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
-from dkv.gossip.wire.streams import (
-    NOT_DECRYPTABLE,
-    NOT_ENCRYPTED,
-    StreamMessage,
-    StreamReader,
-    decode_stream,
-    encode_stream,
-)
+from dkv.gossip.wire.streams import NOT_DECRYPTABLE, NOT_ENCRYPTED, StreamMessage, StreamReader, encode_stream
+from tests.dkv.gossip.peer_wire import decode_stream, lzw_compress, peer_stream
 
 KEY, NONCE = b"k" * 16, bytes(NONCE_BYTES)
 ENVELOPES = {
@@ -59,7 +52,7 @@ MESSAGES: dict[str, StreamMessage] = {
 @pytest.mark.parametrize("compressed", [False, True])
 @pytest.mark.parametrize("dialling", [False, True])
 def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: bool, dialling: bool) -> None:
-    data = encode_stream(message, envelope, dialling=dialling, nonce=NONCE, compressed=compressed)
+    data = peer_stream(message, envelope, dialling=dialling, nonce=NONCE, compressed=compressed)
     assert decode_stream(data + b"more", envelope, dialling=not dialling) == message
     for size in range(0, len(data), 1 + len(data) // 50):
         with pytest.raises(BadPacket, match="too early"):
@@ -71,7 +64,7 @@ def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: 
 @given(st.sampled_from(sorted(MESSAGES)), st.sampled_from(sorted(ENVELOPES)), st.booleans(), st.data())
 def test_however_it_is_cut(name: str, envelope_name: str, compressed: bool, data: st.DataObject) -> None:
     message, envelope = MESSAGES[name], ENVELOPES[envelope_name]
-    stream = encode_stream(message, envelope, dialling=True, nonce=NONCE, compressed=compressed)
+    stream = peer_stream(message, envelope, dialling=True, nonce=NONCE, compressed=compressed)
     reader = StreamReader(envelope, dialling=False)
     done = 0
     while done < len(stream):
@@ -155,7 +148,7 @@ def test_a_frame_that_is_too_large_is_refused_at_its_length() -> None:
 
 
 def test_a_compression_inside_a_compression() -> None:
-    inner = encode_stream(MESSAGES["ping"], dialling=False, compressed=True)
+    inner = peer_stream(MESSAGES["ping"], dialling=False, compressed=True)
     values = {"Algo": msgpack.integer(0), "Buf": msgpack.raw(lzw_compress(inner))}
     with pytest.raises(BadPacket, match="type 9"):
         decode_stream(b"\x09" + msgpack.fields(values), dialling=False)

@@ -26,7 +26,8 @@ from dkv.gossip.wire.packets import decode_packet, encode_packet
 from dkv.gossip.wire.particulars import decode_tags, encode_tags
 from dkv.gossip.wire.push_pull import PushPull, decode_state, encode_state
 from dkv.gossip.wire.serf_messages import Query, QueryResponse, Relay
-from dkv.gossip.wire.streams import StreamReader, decode_stream, encode_stream
+from dkv.gossip.wire.streams import StreamReader, encode_stream
+from tests.dkv.gossip.peer_wire import decode_stream, lzw_compress, peer_packet, peer_stream
 from tests.dkv.gossip.telling import told
 from tests.dkv.gossip.vectors import Vector, named, vectors
 
@@ -99,7 +100,7 @@ def test_a_stream_is_complete_at_its_last_byte_however_it_is_cut(vector: Vector)
 def test_datagrams_as_agents_write_them(vector: Vector) -> None:
     wrapped = layers(vector.decoded)
     packet = decode_packet(vector.data, vector.envelope)
-    written = encode_packet(
+    written = peer_packet(
         [rewritten(message, vector) for message in packet.messages],
         vector.envelope,
         nonce=bytes.fromhex(wrapped["encrypted"]["nonce"]) if "encrypted" in wrapped else b"",
@@ -144,7 +145,7 @@ def test_streams_as_agents_write_them(vector: Vector) -> None:
         slots = exchange["user_state"]["body"]["Events_slots"]
         state = encode_state(decode_state(message.user_state), ring_slots=slots)
         assert state.hex() == message.user_state.hex()
-    written = encode_stream(
+    written = peer_stream(
         message,
         vector.envelope,
         dialling=not vector.dialling,
@@ -174,7 +175,7 @@ def test_what_we_write_of_the_python_members_streams_says_the_same(vector: Vecto
 def test_compression(vector: Vector) -> None:
     plain = bytes.fromhex(vector.decoded["plain_hex"])
     assert lzw.lzw_decompress(vector.data, len(plain)) == plain
-    assert lzw.lzw_compress(plain) == vector.data
+    assert lzw_compress(plain) == vector.data
 
 
 def test_the_keyring_file() -> None:

@@ -63,7 +63,6 @@ class Host:
             new_nonce=lambda: rng.randbytes(12),
             profile=settings.profile,
             envelope=settings.envelope,
-            compressed=settings.compressed,
             get_broadcasts=self._get_broadcasts,
             has_broadcasts=lambda: bool(self.user),
             local_state=lambda join: b"\x02\x80",

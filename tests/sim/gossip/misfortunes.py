@@ -37,7 +37,6 @@ def unlucky(seed: int) -> World:
             seed=seed,
             profile=rng.choice([LAN, LOCAL]),
             envelope=Envelope(b"label", Keyring(bytes(16))) if seed % 4 == 0 else Envelope(),
-            compressed=seed % 4 == 1,
             loss=rng.choice([0.0, 0.1, 0.3]),
             duplicate=rng.choice([0.0, 0.2]),
             delay_s=rng.choice([(0.0001, 0.001), (0.01, 0.3)]),

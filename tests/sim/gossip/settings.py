@@ -21,7 +21,6 @@ class Settings:
     seed: int = 0
     profile: Profile = LAN
     envelope: Envelope = PLAIN
-    compressed: bool = False
     settled: bool = False
     loss: float = 0.0
     duplicate: float = 0.0

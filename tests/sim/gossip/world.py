@@ -18,7 +18,8 @@ from dkv.gossip.memberlist.members import described
 from dkv.gossip.wire.packets import decode_packet
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, State
-from dkv.gossip.wire.streams import StreamMessage, decode_stream, encode_stream
+from dkv.gossip.wire.streams import StreamMessage, encode_stream
+from tests.dkv.gossip.peer_wire import decode_stream
 from tests.sim.gossip.host import PACKET_BYTES_MAX, Host
 from tests.sim.gossip.settings import Settings
 
