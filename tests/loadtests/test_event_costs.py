@@ -178,7 +178,7 @@ def test_a_rate_that_is_not_held_gives_one_to_try(ended: int, rate_per_s: float 
 
 
 def test_long_titles_and_codes_fit_120_columns() -> None:
-    long = EventWindow("roll all", 9, 9, 10, nodes=tuple(f"n{number}" for number in range(1, 16)))
+    long = EventWindow("roll all", 9, 9, 10, nodes=tuple(f"n{number}" for number in range(1, 30, 2)))
     shown = list(lines(rows(lambda at_s: (12.5, f"CODE_{round(at_s * 100) % 20}"), long), -3_000))
     assert max(map(len, shown)) <= 120
     assert all(word in " ".join(shown) for word in ("n15", "CODE_19"))

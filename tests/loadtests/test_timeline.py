@@ -5,7 +5,7 @@ from xml.etree import ElementTree
 
 import pytest
 from dkv_harness.load.chart import LEFT, RIGHT
-from dkv_harness.load.page import appended, section
+from dkv_harness.load.page import section, with_section
 from dkv_harness.load.timeline import Condition, Second, Span, Timeline, Usage
 
 KILLED = Condition("<n1> killed")
@@ -13,7 +13,7 @@ REPORT = "<body><script>'</body>'</script></body>"
 
 
 def with_timeline(report: str, timeline: Timeline) -> str:
-    return appended(report, section(timeline, ()))
+    return with_section(report, section(timeline, ()))
 
 
 def with_faults_at(*seconds: int) -> Timeline:
@@ -40,7 +40,7 @@ def test_the_seconds_of_workers_are_added_once() -> None:
 
 def test_a_fault_is_drawn_where_its_failures_are() -> None:
     page = with_timeline(REPORT, with_faults_at(105))
-    svg = ElementTree.fromstring(page[page.index("<svg") : page.index("</section>")])
+    svg = ElementTree.fromstring(page[page.index("<svg") : page.index("</div></section>")])
     (bar,) = svg.findall("{*}rect")
     assert (float(bar.get("x")), bar.findtext("{*}title")) == ((LEFT + RIGHT) / 2, "<n1> killed: 5.0 to 6.0 s")
     steps = svg.find(f"{{*}}path[@stroke='{bar.get('fill')}']").get("d")[1:].split("L")
@@ -50,7 +50,7 @@ def test_a_fault_is_drawn_where_its_failures_are() -> None:
 
 def test_the_chart_is_added_once_at_the_end_and_only_after_a_run() -> None:
     page = with_timeline(REPORT, with_faults_at())
-    assert page.startswith(REPORT.removesuffix("</body>") + "<section")
+    assert page.startswith(REPORT.removesuffix("</body>") + "<style>")
     assert with_timeline(page, with_faults_at()) == page
     assert with_timeline(REPORT, Timeline()) == REPORT
 

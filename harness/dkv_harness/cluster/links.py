@@ -14,8 +14,11 @@ from typing import Any
 
 import msgspec
 
+from dkv_harness.node_names import sides
 from dkv_harness.system import Link, Shape
 
+SPELLED_LINKS_MAX = 20
+"""The most directed links that are named one by one: all those of five nodes."""
 Document = dict[str, dict[str, dict[str, Any]]]
 """The body of one node's ``PUT /faults/links``: ``{peer: {"send" or "receive": {"cut" or a Shape field: value}}}``."""
 
@@ -108,5 +111,7 @@ def _fields(shape: Shape) -> dict[str, Any]:
 
 def _drawn(of: Collection[Link], both: str, one: str) -> list[str]:
     """Format links with the symbol ``both`` where both directions are given (``n1 ↮ n2``), and else with ``one``."""
+    if len(of) > SPELLED_LINKS_MAX:
+        return sides(of, both, one)
     pairs = [f"{a} {both} {b}" for a, b in sorted(of) if a < b and (b, a) in of]
     return pairs + [f"{a} {one} {b}" for a, b in sorted(of) if (b, a) not in of]

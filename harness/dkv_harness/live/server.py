@@ -21,6 +21,7 @@ from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.monitor import Adapted, dashboards
+from dkv_harness.report import theme
 from dkv_harness.report.page import embedded
 
 # ---- which requests are accepted
@@ -85,7 +86,7 @@ def render(first: First, nonce: str, assets: Mapping[str, str]) -> str:
     """
     parts = {
         "nonce": nonce,
-        "style": assets["page.css"],
+        "style": theme.stylesheet(assets["page.css"]),
         "logo": assets[LOGO],
         "first": embedded(msgspec.to_builtins(first)),
         "script": "(() => {{\n'use strict';\n{}\n}})();".format("\n".join(assets[name] for name in SCRIPTS)),
@@ -202,8 +203,7 @@ class Server:
     def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
         self._run_dir, self._broadcast, self._options = run_dir, broadcast, options
         self._token, self._name = secrets.token_urlsafe(), secrets.token_hex(8)
-        assets = resources.files(__package__) / "assets"
-        self._assets = {name: (assets / name).read_text("utf-8") for name in ASSETS}
+        self._assets = {name: theme.asset(__package__, name) for name in ASSETS}
         self._assets[LOGO] = (resources.files("dkv") / "docs" / LOGO).read_text("utf-8")
         app = web.Application(middlewares=[self._admit])
         app.add_routes(

@@ -3,28 +3,33 @@
 from __future__ import annotations
 
 import math
+import textwrap
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from html import escape
-from itertools import cycle
 
 from dkv_harness.load.timeline import Condition, Span, Timeline
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import Cost
+from dkv_harness.node_names import by_number, listed
 
-WIDTH, LEFT, RIGHT = 1150, 250, 1130
-PANEL, GAP, LANE = 100, 44, 22
-"""Heights in pixels: PANEL of a plot, GAP of the space for its title, and LANE of an event's or condition's row."""
-LABEL_CHARACTERS_MAX = 36
+WIDTH, LEFT, RIGHT = 1150, 56, 1120
+PANEL, GAP, TEXT, BAR = 100, 44, 20, 7
+"""Heights in pixels: of a plot, of the space for its title, of a line of text, and of an event's or condition's bar."""
+CHARACTER = 8
+"""A generous mean width of a label's characters, in pixels. Only the browser knows the true one."""
+ALIKE_MAX = 5
+"""If more nodes than this have the same fault, as in a rolling restart, they share one row."""
 UPPER_PANELS = 2
 """The number of plots above the rows of events: request rate and latency."""
 STEPS_MAX = 600
 """The most steps in a line of the chart. In a longer test, each step covers several seconds."""
-LEGEND_MAX = 6
-"""The most line names shown beside a plot's title. Every line also has its name as a tooltip."""
-GREEN, RED, BLUE, AMBER, GRID = "#15803d", "#dc2626", "#2563eb", "#b45309", "#d4d4d8"
-NODE_COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#946200", "#56b4e9", "#4d4d4d")
+GREEN, RED, AMBER, BLUE, BROWN = "var(--good)", "var(--bad)", "var(--warn)", "var(--p50)", "var(--p99)"
+GREY, FAINT, GRID = "var(--ink-3)", "var(--gone)", "var(--line)"
+NODE_COLOURS = (BLUE, BROWN, GREEN, "var(--fault)", "var(--ink)", "#cc79a7")
+"""The colours of the nodes that use most. The others are FAINT, and only their tooltips name them."""
 LATENCY = "Latency of successes, ms"
 """The title of the only plot with a logarithmic axis: an election takes a thousand times as long as a read."""
 
@@ -59,7 +64,7 @@ class Axis:
 def caption(timeline: Timeline) -> str:
     """Return the text to show above the chart."""
     began = datetime.fromtimestamp(min(timeline.users), UTC)
-    legend = "Events are brown, faults red and shaded; point at a bar or a line for details."
+    legend = "Events are amber, faults red and shaded; point at a bar or a line for details."
     return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. {legend}"
 
 
@@ -70,28 +75,50 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     """
     axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
     panels = _panels(timeline, axis)
-    spans = [_cost_span(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
-    events = [span.condition for span in spans]
-    lanes = events + sorted(dict.fromkeys(span.condition for span in timeline.spans), key=lambda each: each.is_fault)
-    spans += timeline.spans
-    lanes_top, lanes_height = UPPER_PANELS * (PANEL + GAP) + LANE, (len(lanes) + 2) * LANE
+    events = [_cost_span(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
+    lanes_top = UPPER_PANELS * (PANEL + GAP) + BAR
+    lanes, lanes_bottom = _lanes(axis, lanes_top, events, timeline.spans)
+    lanes_height = lanes_bottom - lanes_top + 2 * TEXT
     bottom = len(panels) * (PANEL + GAP) + lanes_height
     # The opacity is set on the SVG group, so that overlapping faults are no darker than a single one.
     shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
     parts = [f'<g opacity=".08">{shades}</g>', *_ticks(axis, bottom)]
-    parts += _ticks(axis, lanes_top + len(lanes) * LANE - 5)  # the bottom axis is a screen away from the events
+    parts += _ticks(axis, lanes_bottom + BAR)  # the bottom axis is a screen away from the events
     for number, (title, lines) in enumerate(panels.items()):
         parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * lanes_height, title, lines)
-    for number, lane in enumerate(lanes):
-        top, colour = lanes_top + number * LANE, AMBER if number < len(events) else ""
-        label = lane.label if len(lane.label) <= LABEL_CHARACTERS_MAX else lane.label[: LABEL_CHARACTERS_MAX - 1] + "…"
-        parts.append(_text(LEFT - 8, top + 12, label))
-        parts += [_bar(axis, span, top, LANE - 7, colour) for span in spans if span.condition == lane]
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" '
-        'font-family="system-ui, sans-serif" style="background:#fff" aria-label="Load and faults over time">'
-        f"{''.join(parts)}</svg>"
+        'fill="var(--ink)" style="background:var(--panel);font-family:var(--sans)" '
+        f'aria-label="Load and faults over time">{"".join(parts)}{lanes}</svg>'
     )
+
+
+def _lanes(axis: Axis, top: int, events: Sequence[Span], conditions: Sequence[Span]) -> tuple[str, int]:
+    """Draw a row for each event and condition, with its whole label above its first bar. Also return where they end."""
+    parts = []
+    for colour, spans in [*((AMBER, [event]) for event in events), *(("", each) for each in _alike(conditions))]:
+        labels = dict.fromkeys(span.condition.label for span in spans)
+        nodes = sorted((each.partition(" ")[0].rstrip(":") for each in labels), key=by_number)
+        label = spans[0].condition.label
+        if len(labels) > 1:
+            label = f"{listed(nodes)} {label.partition(' ')[2]}"
+        lines = textwrap.wrap(label, int((RIGHT - LEFT) / CHARACTER))
+        left = max(LEFT, min(axis.x(spans[0].from_s), RIGHT - CHARACTER * len(label)))
+        parts += [_text(left, top + TEXT * number - 3, line, "start") for number, line in enumerate(lines, 1)]
+        top += TEXT * len(lines) + BAR
+        parts.append(f'<path d="M{LEFT} {top - BAR / 2}H{RIGHT}" stroke="{GRID}"/>')
+        parts += [_bar(axis, span, top - BAR, BAR, colour) for span in spans]
+    return "".join(parts), top
+
+
+def _alike(spans: Sequence[Span]) -> list[list[Span]]:
+    """Divide spans into rows, with the faults last. A node's fault has a label that begins with that node."""
+    faults = {span.condition: span.condition.label.partition(" ")[2] for span in spans if span.condition.is_fault}
+    counts, rows = Counter(faults.values()), dict[str, list[Span]]()
+    for span in sorted(spans, key=lambda span: span.condition.is_fault):
+        fault = faults.get(span.condition, "")
+        rows.setdefault(fault if counts[fault] > ALIKE_MAX else span.condition.label, []).append(span)
+    return list(rows.values())
 
 
 def _cost_span(number: int, row: Cost) -> Span:
@@ -112,7 +139,7 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
             values[step.start] = percentiles_ms[per_cent]
     panels: dict[str, list[Line]] = {
         "Requests per second": [("succeeded", GREEN, rates[0]), ("failed", RED, rates[1])],
-        LATENCY: [("p50", BLUE, latencies[50]), ("p99", AMBER, latencies[99]), ("longest", "#71717a", latencies[100])],
+        LATENCY: [("p50", BLUE, latencies[50]), ("p99", BROWN, latencies[99]), ("longest", GREY, latencies[100])],
         "Users": [("running", BLUE, _means(axis, timeline.users))],
     }
     if timeline.cores:
@@ -120,13 +147,15 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
         panels["Memory, MiB"] = _by_node(axis, timeline.memory_bytes, 2**-20)
     if timeline.shares.seconds:
         busiest = {at: 100 * max(each.values()) / each.total() for at, each in timeline.shares.seconds.items()}
-        panels["Share of the requests, %"] = [("busiest node", AMBER, _means(axis, busiest))]
+        panels["Share of the requests, %"] = [("busiest node", BLUE, _means(axis, busiest))]
     return panels
 
 
 def _by_node(axis: Axis, nodes: Mapping[str, Mapping[int, float]], factor: float) -> list[Line]:
-    coloured = zip(sorted(nodes), cycle(NODE_COLOURS), strict=False)
-    return [(node, colour, _means(axis, nodes[node], factor)) for node, colour in coloured]
+    busiest = sorted(nodes, key=lambda node: -sum(nodes[node].values()))[: len(NODE_COLOURS)]
+    colours = dict(zip(sorted(busiest, key=by_number), NODE_COLOURS, strict=False))
+    colours |= {node: FAINT for node in nodes if node not in colours}
+    return [(node, colour, _means(axis, nodes[node], factor)) for node, colour in colours.items()]
 
 
 def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[int, float | None]:
@@ -136,21 +165,21 @@ def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[i
 
 def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]:
     marks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
-    named = lines[:LEGEND_MAX]
-    legend = "".join(f'<tspan dx="16" fill="{colour}">— {escape(name)}</tspan>' for name, colour, _ in named)
-    legend += " …" if len(named) < len(lines) else ""
+    named = [(name, colour) for name, colour, _ in lines if colour != FAINT]
+    named += [(wording.count(others, "other"), GREY)] if (others := len(lines) - len(named)) else []
+    legend = "".join(f'<tspan dx="16" fill="{colour}">— {escape(name)}</tspan>' for name, colour in named)
     yield f'<text x="{LEFT}" y="{top - 10}"><tspan font-weight="bold">{title}</tspan>{legend}</text>'
     for mark in marks:
         y = top + PANEL * (1 - share_of(mark))
         yield f'<path d="M{LEFT} {y:.1f}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, wording.short(mark))
-    for name, colour, values in lines:
+    for name, colour, values in reversed(lines):  # The first lies on top, so "longest" never hides p99.
         steps, pen = [], "M"
         for at, value in values.items():
             if value is not None:
                 end_s = min(at + axis.step_s, axis.seconds[-1])
                 steps.append(f"{pen}{axis.x(at)} {top + PANEL * (1 - share_of(value)):.1f}H{axis.x(end_s)}")
             pen = "M" if value is None else "L"
-        style = f'fill="none" stroke="{colour}" stroke-width="2"'
+        style = f'fill="none" stroke="{colour}" stroke-width="{1 if colour in (GREY, FAINT) else 2}"'
         yield f'<path d="{"".join(steps)}" {style}><title>{escape(name)}</title></path>'
 
 
@@ -165,9 +194,9 @@ def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], 
 
 
 def _ticks(axis: Axis, bottom: int) -> Iterator[str]:
-    yield f'<path d="M{LEFT} {bottom}H{RIGHT}" stroke="#71717a"/>'
+    yield f'<path d="M{LEFT} {bottom}H{RIGHT}" stroke="{GREY}"/>'
     for at in axis.seconds[:: _round_up(len(axis.seconds) / 12)]:
-        yield f'<path d="M{axis.x(at)} {bottom}v5" stroke="#71717a"/>'
+        yield f'<path d="M{axis.x(at)} {bottom}v5" stroke="{GREY}"/>'
         yield _text(axis.x(at), bottom + 20, f"{at - axis.seconds.start} s", "middle")
 
 

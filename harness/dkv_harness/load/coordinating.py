@@ -343,7 +343,7 @@ class CoordinatingRun(Run):
         """Add dkv's section to the report that Locust has just written. After SIGTERM it has written none."""
         path = Path(self.options.html_file)
         if path.is_file() and path.stat().st_mtime >= self.timeline.zero_s:
-            path.write_text(page.with_report(path.read_text("utf-8"), self.section()), "utf-8")
+            path.write_text(page.with_section(path.read_text("utf-8"), self.section()), "utf-8")
 
     def section(self) -> str:
         """Render dkv's section of the web UI and reports. During a test it shows what was missed so far."""

@@ -60,6 +60,7 @@ def add_flags(parser: Any) -> None:
     """Add dkv's flags to Locust's parser.
 
     Locust's web UI labels a flag with its name and its help text, so the help is short and does not repeat the name.
+    The fields have the order of the flags, so the commonest come first.
     """
     group = parser.add_argument_group("dkv")
 
@@ -68,14 +69,18 @@ def add_flags(parser: Any) -> None:
         # Only Locust's parser takes this as an argument; an argument group does not.
         action.include_in_web_ui = on_page
 
+    events = "churn, slow, all, busy, @FILE, or the testbed's commands, such as 'kill leader; start all'"
+    add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
+    add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
+    add(
+        "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
+    )
     add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
     add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
     add("--dkv-nodes", "start so many temporary nodes if there is no cluster", on_page=False, type=int)
     add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
-    events = "churn, slow, all, busy, @FILE, or the testbed's commands, such as 'kill leader; start all'"
-    add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
     add("--dkv-event-time", "seconds of a window after its command", type=_seconds, default=WINDOW_S)
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
@@ -87,10 +92,6 @@ def add_flags(parser: Any) -> None:
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
     add("--dkv-think-time", "seconds between a user's requests", type=_seconds, default=0.02)
     add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=5.0)
-    add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
-    add(
-        "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
-    )
     add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
     add("--dkv-step-time", "seconds at each rate, to find the limit", type=_seconds, default=5.0)
 

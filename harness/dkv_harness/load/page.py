@@ -16,20 +16,12 @@ from dkv_harness.load.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
 from dkv_harness.masking import masked
 from dkv_harness.measures import event_costs
 from dkv_harness.measures.event_costs import Cost
+from dkv_harness.report import theme
 
 MARK = 'id="dkv-timeline"'
+ROOT = '<div id="root">'
 ROUTE = "dkv/section"
-STYLE = (
-    "#dkv-timeline{max-width:1150px;margin:0 auto 70px;padding:0 16px;background:#fff;color:#18181b;"
-    "font-family:system-ui,sans-serif}#dkv-timeline h2{font-weight:400;font-size:1.5rem;margin:0}"
-    "#dkv-timeline p{margin:10px 0}#dkv-timeline table{border-collapse:collapse;width:100%;font-size:14px}"
-    "#dkv-timeline :is(td,th){padding:3px 8px;text-align:right;border-bottom:1px solid #e4e4e7}"
-    "#dkv-timeline :is(td,th):is(:nth-child(2),:last-child){text-align:left}"
-    "#dkv-timeline td:not(:nth-child(2),:last-child){white-space:nowrap}"
-)
-BANNER = "max-width:1118px;margin:12px auto;padding:8px 16px;font:16px/1.5 system-ui,sans-serif;overflow-wrap:anywhere"
-RED, GREEN = "background:#fee2e2;color:#7f1d1d", "background:#dcfce7;color:#14532d"
-AMBER = "background:#fef3c7;color:#78350f"
+RED, GREEN, AMBER = chart.RED, chart.GREEN, chart.AMBER
 PATH_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
     *("logfile", "tls_cert", "tls_key", "build_path"),
@@ -37,26 +29,20 @@ PATH_OPTIONS = (
 """The options that name a file or a module. The form has no field for them, but Locust takes any that is posted."""
 START_S = 0.2
 """How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
-SCRIPT = f"""<style>#root>div{{min-height:0!important}}</style><div id="dkv"></div><script>
-(async function refresh() {{
-  try {{
-    const reply = await fetch("{ROUTE}");
-    if (reply.ok && !reply.redirected) document.getElementById("dkv").innerHTML = await reply.text();
-  }} finally {{
-    setTimeout(refresh, 2000);
-  }}
-}})();
-</script>"""
-"""The script that refreshes dkv's section in the web UI, as often as Locust refreshes its own statistics."""
 
 
-def banner(title: str, lines: Sequence[str], colours: str = RED) -> str:
+def style(*more: str) -> str:
+    """Render the stylesheet of dkv's section, followed by the files ``more``."""
+    layout = "".join(theme.asset(__package__, name) for name in ("load.css", *more))
+    return f"<style>{theme.stylesheet(layout)}</style>"
+
+
+def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
     """Render a coloured box with a heading, or "" if it has no lines and is not green."""
-    if colours != GREEN and not lines:
+    if colour != GREEN and not lines:
         return ""
-    body = "".join(f"<div>{escape(line)}</div>" for line in lines)
-    style = f"{BANNER};{colours}"
-    return f'<div role="status" style="{style}"><b style="font-size:1.4em">{escape(title)}</b>{body}</div>'
+    body = f"<b>{escape(title)}</b>" + "".join(f"<div>{escape(line)}</div>" for line in lines)
+    return f'<div class="dkv"><div class="banner" role="status" style="--tone:{colour}">{body}</div></div>'
 
 
 def verdict_banner(verdict: Verdict) -> str:
@@ -67,32 +53,34 @@ def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = 
     """Render the table of events and the chart as HTML, or "" if nothing was recorded."""
     if not timeline.users:
         return ""
-    lines = [*event_costs.remarks(rows), *([CLOSED_LOOP] if rows and is_closed_loop else [])]
-    remarks = "".join(f"<p>{escape(line[0].upper() + line[1:])}.</p>" for line in lines)
+    legend = f"{event_costs.LEGEND}. The events' longest stall is marked"
+    lines = [legend, *event_costs.remarks(rows), *([CLOSED_LOOP] if is_closed_loop else [])]
+    remarks = " ".join(f"{escape(line[0].upper() + line[1:])}." for line in lines)
+    events = f'<div class="dkv">{_table(rows, timeline.zero_s)}<p>{remarks}</p></div>' if rows else ""
     return (
-        f"<section {MARK}><style>{STYLE}</style><h2>Load and Cluster Faults</h2>{_table(rows, timeline.zero_s)}"
-        f"{remarks}<p>{chart.caption(timeline)}</p>{chart.svg(timeline, rows)}</section>"
+        f'{events}<section class="dkv" {MARK}><h2>Load and faults</h2><p>{chart.caption(timeline)}</p>'
+        f'<div class="scroll">{chart.svg(timeline, rows)}</div></section>'
     )
 
 
 def _table(rows: Sequence[Cost], zero_s: float) -> str:
-    def row(tag: str, texts: Sequence[str]) -> str:
-        return f"<tr>{''.join(f'<{tag}>{escape(text)}</{tag}>' for text in texts)}</tr>"
-
-    body = "".join(row("td", event_costs.cells(number, cost, zero_s)) for number, cost in event_costs.numbered(rows))
-    return f"<table>{row('th', event_costs.TITLES)}{body}</table>" if rows else ""
-
-
-def appended(document: str, markup: str) -> str:
-    """Insert ``markup`` at the end of an HTML document's body, unless the document already has dkv's section."""
-    head, end, tail = document.rpartition("</body>")
-    return document if MARK in document else head + markup + end + tail
+    worst_ms = max((row.stall_ms or 0 for row in rows[1:]), default=0)
+    markup = "<tr>" + "".join(f"<th>{title}</th>" for title in event_costs.TITLES)
+    for number, row in event_costs.numbered(rows):
+        stalls_ms = {"write stall": row.write_stall_ms, "read stall": row.read_stall_ms} if number else {}
+        markup += "</tr><tr>"
+        for title, text in zip(event_costs.TITLES, map(escape, event_costs.cells(number, row, zero_s)), strict=True):
+            markup += f"<td><mark>{text}</mark></td>" if stalls_ms.get(title) == worst_ms else f"<td>{text}</td>"
+    return f'<div class="scroll"><table>{markup}</tr></table></div>'
 
 
-def with_report(document: str, markup: str) -> str:
-    """Put ``markup`` before Locust's own part of its HTML report, unless that has dkv's section."""
-    head, root, tail = document.partition('<div id="root">')
-    return head + markup + root + tail if root and MARK not in document else appended(document, markup)
+def with_section(document: str, markup: str, *styles: str) -> str:
+    """Put ``markup`` before Locust's own part of one of its pages, unless that page already has dkv's section."""
+    if not markup or MARK in document:
+        return document
+    head, root, tail = document.rpartition(ROOT if ROOT in document else "</body>")
+    script = f'<script type="module">{theme.asset(__package__, "locust.js")}</script>'
+    return head + style(*styles) + markup + script + root + tail
 
 
 def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> str:
@@ -119,9 +107,10 @@ def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], st
 
     def add_to(response: Any) -> Any:
         if response.status_code == 200 and flask.request.path.endswith("/stats/report"):
-            response.set_data(with_report(response.get_data(as_text=True), current()))
+            response.set_data(with_section(response.get_data(as_text=True), current()))
         elif response.status_code == 200 and flask.request.endpoint == "locust.index":
-            response.set_data(appended(response.get_data(as_text=True), SCRIPT))
+            live = f'<div id="dkv" data-route="{ROUTE}"></div>'
+            response.set_data(with_section(response.get_data(as_text=True), live, "locust.css"))
         elif response.status_code == 200 and flask.request.endpoint == "locust.swarm" and response.json["success"]:
             gevent.sleep(START_S)
             if refusal := on_start(flask.request.form):
@@ -143,3 +132,5 @@ def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], st
     base = getattr(web_ui.environment.parsed_options, "web_base_path", "") or ""
     web_ui.app.add_url_rule(f"{base}/{ROUTE}", "dkv_section", web_ui.auth_required_if_enabled(lambda: current()))
     web_ui.app.after_request(add_to)
+    # The form has its fields in the order of the template's JSON, which is then that of the flags.
+    web_ui.app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False}

@@ -23,7 +23,7 @@ from dkv_harness.errors import how_to_install
 from dkv_harness.history.records import Validity
 from dkv_harness.load import chart, limit
 from dkv_harness.load.flags import RAW, Plan
-from dkv_harness.load.page import section, verdict_banner
+from dkv_harness.load.page import section, style, verdict_banner
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.verdict import FAILED, PASSED, Verdict
 from dkv_harness.load.window import Window
@@ -33,6 +33,7 @@ from dkv_harness.measures.event_costs import kept_rows
 from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
+from dkv_harness.report import fields, theme
 from dkv_harness.workloads import ycsb
 
 PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
@@ -40,11 +41,6 @@ HISTORY = "recorded-clients"
 """The folder with the recorded clients' history and its page, if that is not linearizable."""
 ROUNDS_MAX = 10
 """The most stretches per test: enough for a confidence interval, yet each long enough to have a p99."""
-STYLE = (
-    "body{max-width:1150px;margin:2em auto;padding:0 1em;font:16px/1.5 system-ui,sans-serif;background:#fff;"
-    "color:#18181b}h1{font-size:1.7em}h1,h2{font-weight:500}pre{overflow-x:auto;background:#f4f4f5;padding:1em;font-size:13px}"
-    "body #dkv-timeline{padding:0;margin:0}img{max-width:100%}code{overflow-wrap:anywhere}"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +131,7 @@ def write(path: Path, outcome: Outcome) -> None:
         lacking = f"Some plots need matplotlib: {how_to_install('load')}."
     (path / PLOTS).mkdir(exist_ok=True)
     for stem, image in images.items():
-        write_atomically(path / PLOTS / f"{stem}.svg", image.encode())
+        write_atomically(path / PLOTS / f"{stem}.svg", theme.standalone(image).encode())
     write_atomically(path / PAGE, page(outcome, images, lacking).encode())
     write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
 
@@ -303,7 +299,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         "versions": ", ".join(manifest["versions"].values()),
         "load generator's host": f"{host['system']}, {host['processors']} processors, "
         f"load average before {wording.number(host['load_average_before'])}",
-        "begun": manifest["began"],
+        "begun": fields.in_words(manifest["began"], "began"),
     }
     yield from ((name, value) for name, value in facts.items() if value)
 
@@ -313,22 +309,23 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 
     Only the timeline is embedded as markup, and ``chart`` escapes its texts. The other plots are data URLs.
     """
-    title = escape(_title(outcome))
-    verdict = outcome.verdict
-    parts = [f"<h1>{title}</h1>{verdict_banner(verdict)}<p>{escape(abstract(outcome))} {escape(lacking)}</p>"]
+    title, verdict = escape(_title(outcome)), outcome.verdict
+    head = f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"
     if verdict.history and verdict.history.validity is Validity.INVALID:
-        parts.append(f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>')
+        head += f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>'
+    parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict)]
     for stem, image in images.items():
         if stem == "timeline":
             parts.append(section(outcome.timeline, verdict.costs, is_closed_loop=not verdict.plan.rate_per_s))
         else:
-            parts.append(f'<p><img alt="{stem}" src="data:image/svg+xml;base64,{b64encode(image.encode()).decode()}">')
+            source = f"data:image/svg+xml;base64,{b64encode(image.encode()).decode()}"
+            parts.append(f'<div class="dkv"><img alt="{stem}" src="{source}"></div>')
     table = escape("\n".join(outcome.figures))
-    facts = "".join(f"<li>{name}: {escape(value)}</li>" for name, value in _facts(outcome))
+    facts = "".join(f"<dt>{name}</dt><dd>{escape(value)}</dd>" for name, value in _facts(outcome) if name != "events")
     return (
         f'<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
-        f"<title>{title}</title><style>{STYLE}</style><body>{''.join(parts)}"
-        f"<h2>Figures</h2><pre>{table}</pre><h2>Set-up</h2><ul>{facts}</ul></body></html>\n"
+        f'<title>{title}</title>{style()}<body>{"".join(parts)}<div class="dkv"><h2>Figures</h2>'
+        f'<pre class="scroll">{table}</pre><h2>Set-up</h2><dl>{facts}</dl></div></body></html>\n'
     )
 
 

@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, field, replace
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from dkv_harness import node_names
 from dkv_harness.cluster.flood import Tally
 from dkv_harness.measures import wording
 from dkv_harness.measures.measurements import EventList, EventRow
@@ -138,7 +139,7 @@ class EventWindow:
     def title(self) -> str:
         """The command, followed by the affected nodes unless it names them all (it may name a role, such as leader)."""
         is_named = set(self.nodes) <= set(self.command.replace(",", " ").replace("/", " ").split())
-        return self.command if is_named else f"{self.command} ({', '.join(self.nodes)})"
+        return self.command if is_named else f"{self.command} ({node_names.listed(self.nodes, ', ')})"
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,7 +112,7 @@ HEAD_IN = 0.95
 """The height of the title, subtitle and legend, in inches."""
 FOOT_IN = 0.62
 LEGEND_COLUMNS = 5
-FONT_STACK = "system-ui, -apple-system, 'Segoe UI', Helvetica, Arial, sans-serif"
+FONT_STACK = "Roboto, Helvetica, Arial, sans-serif"
 FINDING_CHARACTERS_MAX = 112
 
 PAPER, INK, MUTED, GRID = "#ffffff", "#1f2328", "#59636e", "#e4e7eb"

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from importlib import resources
 from pathlib import Path
 
 from dkv_harness.errors import Refused
-from dkv_harness.report import logs, page, summary, text
+from dkv_harness.report import logs, page, summary, text, theme
 from dkv_harness.report.recording import FILES, Recording, parse
 
 PAGE, TEXT, JUNIT = "report.html", "report.txt", "junit.xml"
@@ -42,10 +41,9 @@ def _read(nodes: Path, name: str, start: int, end: int) -> bytes:
 
 def rendered(recording: Recording) -> dict[str, str]:
     """Render all reports, and return them by file name."""
-    assets = resources.files(__package__) / "assets"
     plain = text.render(recording)
     return {
-        PAGE: page.render(recording, plain, {name: (assets / name).read_text("utf-8") for name in page.ASSETS}),
+        PAGE: page.render(recording, plain, {name: theme.asset(__package__, name) for name in page.ASSETS}),
         TEXT: plain,
         JUNIT: text.render_junit(recording, plain),
     }

@@ -19,7 +19,7 @@ from typing import Any
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, NodeSample, Validity
-from dkv_harness.report import statistics, summary
+from dkv_harness.report import fields, statistics, summary, theme
 from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import describe, lanes
 from dkv_harness.report.recording import Recording
@@ -257,7 +257,7 @@ def render(recording: Recording, plain: str, assets: Mapping[str, str]) -> str:
     script = "\n".join(assets[name] for name in SCRIPTS)
     parts = {
         "title": html.escape(clean(title(recording))),
-        "style": assets["report.css"],
+        "style": theme.stylesheet(assets["report.css"]),
         "text": html.escape(plain),
         "data": embedded(document(recording)),
         "script": f"(() => {{\n'use strict';\n{script}\n}})();",
@@ -322,7 +322,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
         "command": summary.command(recording),
         "replay": summary.replay(recording),
         "manifest": recording.manifest,
-        "statistics": summary.particulars(recording),
+        "set_up": summary.set_up(recording),
         "assumptions": [
             {"name": assumption.name, "held": assumption.held, "sentence": assumption.sentence}
             for assumption in verdict.assumptions
@@ -335,6 +335,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
                 "key": check.key,
                 "time_s": check.time_s,
                 "detail": check.detail,
+                "detail_in_words": fields.in_words(check.detail),
             }
             for check in verdict.checks
         ],

@@ -17,6 +17,7 @@ from dkv_harness.history.events import Header
 from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Validity, Verdict
 from dkv_harness.history.text import NoText, clean
+from dkv_harness.node_names import by_number
 from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import paired
 from dkv_harness.report.statistics import Band, bands
@@ -61,11 +62,6 @@ class Recording:
         names |= {sample.node for sample in self.samples}
         names |= {name for band in self.faults for name in band.nodes}
         return tuple(sorted(names, key=by_number))
-
-
-def by_number(node: str) -> tuple[int, str]:
-    """A sort key that puts n2 before n10."""
-    return len(node), node
 
 
 def parse(directory: str, files: Mapping[str, bytes]) -> Recording:

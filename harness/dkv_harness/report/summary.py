@@ -8,12 +8,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from dkv_harness import node_names
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity
-from dkv_harness.report import statistics
+from dkv_harness.report import fields, statistics
 from dkv_harness.report.operations import answered, mismatched
-from dkv_harness.report.recording import Recording, by_number
+from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
 from dkv_harness.terminal import duration
 
@@ -99,20 +100,9 @@ def moment_s(recording: Recording) -> float:
 
 def where(band: Band) -> str:
     """Format a fault's nodes and links: ``n1``, ``n1 ↔ n2 n3``, ``n3; n1 → n2``. A node in a link is not repeated."""
-    both = {(source, target) for source, target in band.links if (target, source) in band.links}
-    named = {node for link in band.links for node in link}
-    parts = [others] if (others := " ".join(node for node in band.nodes if node not in named)) else []
-    if len(named) > 2 and len(both) == len(named) * (len(named) - 1):
-        return "; ".join([*parts, f"all links among {' '.join(sorted(named, key=by_number))}"])
-    order = [*band.nodes, *sorted(named, key=by_number)]
-    both = {(source, target) for source, target in both if order.index(source) < order.index(target)}
-    for arrow, links in (("↔", both), ("→", {link for link in band.links if link[::-1] not in band.links})):
-        sources: dict[str, list[str]] = {}
-        for node in sorted({source for source, _ in links}, key=by_number):
-            targets = sorted((target for source, target in links if source == node), key=by_number)
-            sources.setdefault(" ".join(targets), []).append(node)
-        parts += [f"{' '.join(nodes)} {arrow} {targets}" for targets, nodes in sources.items()]
-    return "; ".join(parts)
+    linked = {node for link in band.links for node in link}
+    others = node_names.listed(node for node in band.nodes if node not in linked)
+    return "; ".join(filter(None, [others, *node_names.sides(band.links, "↔", "→", band.nodes)]))
 
 
 def figures(recording: Recording) -> tuple[Figure, ...]:
@@ -168,6 +158,14 @@ def _fired(recording: Recording) -> str:
 def particulars(recording: Recording) -> dict[str, Any]:
     """Return the verdict's statistics, except those that the figures and tables already show."""
     return {name: value for name, value in recording.verdict.statistics.items() if name not in TOLD_ABOVE}
+
+
+def set_up(recording: Recording) -> list[tuple[str, str]]:
+    """Return the rows of the page's last table. What the page's top shows, and what was switched off, is left out."""
+    given = {**recording.manifest, **particulars(recording), "command": command(recording)}
+    given["planned operations"] = given.pop("late", None)
+    above = {*dict(facts(recording)), "again", "backups", "operations", "elapsed_s"}
+    return fields.rows({name: value for name, value in given.items() if name not in above and value is not False})
 
 
 def _percent(share: float) -> str:

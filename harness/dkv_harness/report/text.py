@@ -7,7 +7,6 @@ test case for each check: a violated check is a failure, and an undecided one is
 from __future__ import annotations
 
 import itertools
-import json
 import re
 import textwrap
 import xml.etree.ElementTree as ElementTree
@@ -15,10 +14,11 @@ from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import LOG_POLL_S, Check, Validity
-from dkv_harness.report import statistics, summary
+from dkv_harness.node_names import by_number
+from dkv_harness.report import fields, statistics, summary
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
-from dkv_harness.report.recording import Recording, by_number
+from dkv_harness.report.recording import Recording
 from dkv_harness.terminal import clean, duration, shortened, table
 
 COLUMNS = 120
@@ -57,7 +57,7 @@ def render(recording: Recording) -> str:
             "checks",
             table([(c.name, "not run" if c.why_not_run else str(c.validity), c.sentence) for c in verdict.checks]),
         ),
-        ("details", [clean(f"{c.name}: {json.dumps(c.detail)}") for c in verdict.checks if c.detail]),
+        ("details", [clean(f"{c.name}: {fields.in_words(c.detail)}") for c in verdict.checks if c.detail]),
         ("faults", faults(recording)),
         ("latency", _latency(recording)),
     ]

@@ -14,6 +14,7 @@ from dkv_harness.live.dashboard import Condition, cards
 from dkv_harness.live.polls import Poll
 from dkv_harness.live.screen import table
 from dkv_harness.live.timeline import Timeline
+from dkv_harness.report import theme
 
 from tests.harness.live.polls import poll, status
 
@@ -63,10 +64,10 @@ def test_a_leader_of_an_older_term_is_not_shown_as_the_leader() -> None:
     assert [card.name for card in cards(seen) if card.leads] == ["n2"]
 
 
-@pytest.mark.parametrize(("package", "name"), [("live", "page"), ("report", "report")])
-def test_no_term_has_the_colour_of_trouble(package: str, name: str) -> None:
+@pytest.mark.parametrize("package", ["live", "report"])
+def test_no_term_has_the_colour_of_trouble(package: str) -> None:
     assets = resources.files(f"dkv_harness.{package}") / "assets"
-    colours = re.findall(r"--term-\d: #(\w{6});", (assets / f"{name}.css").read_text())
+    colours = re.findall(r"--term-\d: #(\w{6});", theme.stylesheet())
     assert any(f"TERM_COLOURS = {len(colours)};" in each.read_text() for each in assets.iterdir())
     for colour in colours:
         hue, _, _ = colorsys.rgb_to_hls(*(part / 255 for part in bytes.fromhex(colour)))

@@ -7,12 +7,16 @@ const CONTROLS = [
   { verb: 'pause', name: 'pause', able: (card) => card.state === 'running' },
   { verb: 'resume', name: 'resume', able: (card) => card.state === 'paused' },
   { verb: 'isolate', name: 'isolate', able: (card, dashboard) => card.pid && dashboard.can_cut },
-  { verb: 'transfer', name: 'make it lead', able: (card, dashboard) => !dashboard.adapted && (dashboard.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
+  { verb: 'transfer', name: 'transfer to', able: (card, dashboard) => !dashboard.adapted && (dashboard.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
   { verb: 'heal', name: 'heal all', able: (_, dashboard) => dashboard.can_cut, ofAll: true },
 ];
+/** With more nodes, the cards and the table of links no longer fit a screen's width. */
+const FEW_NODES_MAX = 9;
 let selected = null;
 
 function showCards(dashboard) {
+  document.body.classList.toggle('many', dashboard.cards.length > FEW_NODES_MAX);
+  document.body.style.setProperty('--nodes', dashboard.cards.length);
   document.querySelector('main').style.setProperty('--name-length', Math.max(2, ...dashboard.cards.map((card) => card.name.length)));
   if (!dashboard.cards.some((card) => card.name === selected)) selected = dashboard.cards[0]?.name ?? null;
   keep(byId('cards'), dashboard.cards, (card) => card.name, createCard, updateCard);
@@ -41,15 +45,16 @@ function updateCard(element, card) {
   const known = card.pid && card.memory_bytes !== null;
   write(usage, known ? `${card.cpu_percent.toFixed(0)} % cpu, ${(card.memory_bytes / 2 ** 20).toFixed(0)} MiB` : '–');
   write(rest, card.rest);
+  element.title = [gossip, lag, usage, rest].map((part) => part.textContent).join('\n');
 }
 
 function createButton(control) {
-  const children = [control.name, make('code')];
-  return make('button', { type: 'button', children, onclick: () => act(control.verb, control.ofAll ? [] : [selected]) });
+  return make('button', { type: 'button', onclick: () => act(control.verb, control.ofAll ? [] : [selected]) });
 }
 
 function updateButton(button, control, card, dashboard) {
-  write(button.lastChild, commandLine(control.verb, control.ofAll ? [] : [card.name]));
+  write(button, control.ofAll ? control.name : `${control.name} ${card.name}`);
+  button.title = commandLine(control.verb, control.ofAll ? [] : [card.name]);
   button.disabled = !control.able(card, dashboard);
 }
 
@@ -58,6 +63,7 @@ function showLogs(dashboard) {
   const low = Math.min(...known.map((card) => card.first));
   const high = Math.max(...known.map((card) => card.last));
   write(byId('axis'), known.length ? `index ${grouped(low)} to ${grouped(high)}` : '');
+  byId('key').style.setProperty('--term', termColour(Math.max(0, ...known.map((card) => card.term))));
   const parts = ['last', 'commit', 'applied', 'edge'];
   const create = (card) => make('div', {
     className: 'row',
@@ -69,6 +75,7 @@ function showLogs(dashboard) {
   });
   keep(byId('logs'), dashboard.cards, (card) => card.name, create, (row, card) => {
     const [, track, lag] = row.children;
+    row.style.setProperty('--term', termColour(card.term));
     const span = Math.max(1, high - low);
     for (const bar of track.children) {
       const index = bar.className === 'edge' ? card.checkpoint : card[bar.className];
@@ -76,7 +83,6 @@ function showLogs(dashboard) {
       bar.style.left = percent(((bar.className === 'edge' ? index : card.first) - low) / span);
       if (bar.className === 'edge') continue;
       bar.style.width = percent((index - card.first) / span);
-      if (bar.className !== 'last') bar.style.backgroundColor = termColour(card.term);
     }
     write(lag, card.term === null ? '' : card.lag ? `${grouped(card.lag)} behind` : grouped(card.applied));
   });

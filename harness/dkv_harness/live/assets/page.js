@@ -24,7 +24,7 @@ async function act(verb, nodes, group) {
     const reply = await fetch('deeds', { method: 'POST', headers, body: JSON.stringify({ verb, nodes, group }) });
     const answer = await reply.json();
     told.className = reply.ok ? '' : 'refused';
-    write(told, answer.told.join(' · '));
+    write(told, `${commandLine(verb, nodes, group)}: ${answer.told.join(' · ')}`);
   } catch {
     told.className = 'refused';
     write(told, 'No answer from dkv-harness: whether it was done, the picture above will tell.');

@@ -56,7 +56,7 @@ function checks(show) {
       || { valid: 'nothing wrong was found', invalid: 'violated', unknown: 'not decided' }[check.validity],
       check.time_s === null || check.validity === 'valid' ? ''
         : element('button.beside', { type: 'button', onclick: () => show(check) }, `show ${moment(check.time_s, 1e-3)}`),
-      Object.keys(check.detail).length ? element('small.detail', {}, inWords(check.detail)) : ''),
+      element('small.detail', {}, check.detail_in_words)),
   ]);
   if (!rows.length) return '';
   const held = told.answer.assumptions.filter((one) => one.held);
@@ -69,13 +69,13 @@ function faultTable(show) {
   const rows = told.faults.map((fault, k) => {
     const { after_set_s: set, after_heal_s: heal } = told.recoveries[k];
     return [
-      element('button.link', { type: 'button', onclick: () => show(fault) }, fault.kind), fault.where,
+      element('button.link', { type: 'button', onclick: () => show(fault) }, fault.kind), element('span', {}, fault.where),
       moment(fault.began_s, 0.01), fault.healed_s === null ? 'not healed' : moment(fault.healed_s, 0.01), FIRED[fault.fired],
       set === null ? 'never' : span(set), heal === null ? '–' : span(heal), fault.detail,
     ];
   });
   const head = ['fault', 'nodes', 'from', 'to', 'probe', 'first ok after', 'after healing', ''];
-  return element('section', {}, element('h2', {}, 'Faults'), table(head, rows, ['', '', 'number', 'number', '', 'number', 'number', 'wide']));
+  return element('section', {}, element('h2', {}, 'Faults'), table(head, rows, ['', 'nodes', 'number', 'number', '', 'number', 'number', 'wide']));
 }
 
 function latencyTable() {
@@ -84,16 +84,7 @@ function latencyTable() {
     table(['', 'ok', 'p50', 'p99', 'slowest'], rows, ['', 'number', 'number', 'number', 'number'])) : '';
 }
 
-/** Whatever a manifest or a check's detail holds, without the punctuation of JSON. */
-function inWords(given) {
-  if (Array.isArray(given)) return given.map(inWords).join(' ');
-  if (given === null || typeof given !== 'object') return String(given);
-  const nested = (one) => (one !== null && typeof one === 'object' && !Array.isArray(one) ? `(${inWords(one)})` : inWords(one));
-  return Object.entries(given).map(([key, one]) => `${key} ${nested(one)}`).join(', ');
-}
-
-function particulars() {
-  const given = { ...told.answer.manifest, ...told.answer.statistics };
-  const rows = Object.entries(given).map(([key, one]) => [key, inWords(one)]);
-  return rows.length ? element('section', {}, element('h2', {}, 'Run'), table(['', ''], rows, ['name', 'wide'])) : '';
+function setUp() {
+  const rows = told.answer.set_up;
+  return rows.length ? element('section', {}, element('h2', {}, 'Set-up'), table(['', ''], rows, ['name', 'wide'])) : '';
 }

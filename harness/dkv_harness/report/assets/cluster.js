@@ -8,7 +8,10 @@ const LETTER = 0.0068; // of a wide screen's time axis
 
 const isOnLinks = (fault, node) => fault.links.some((link) => link.includes(node));
 const isOn = (fault, node) => isOnLinks(fault, node) || fault.nodes.includes(node);
-const faultName = (fault) => `${fault.kind} ${clipped(fault.where, 30)} ${PROBED[fault.fired]}`.trim();
+/** Many nodes are counted. The tooltip and the table of faults name them. */
+const briefly = (fault) => (fault.where.length <= 30 ? fault.where
+  : fault.links.length ? `of ${fault.links.length} links` : `of ${fault.nodes.length} nodes`);
+const faultName = (fault) => `${fault.kind} ${briefly(fault)} ${PROBED[fault.fired]}`.trim();
 
 const faultRow = (() => {
   const free = [];
@@ -70,8 +73,8 @@ function drawFaultName(pen, k, x, right, y) {
 const GAP_ROW = 15; // the gaps' lengths, above the row of leaders
 const LEADER_ROW = GAP_ROW + 25;
 const ROLE = 16;
-const COMMIT = 13;
-const NODE_ROW = ROLE + COMMIT + 9;
+const COMMIT = told.nodes.length > 9 ? 6 : 13;
+const NODE_ROW = ROLE + COMMIT + 7;
 const termInk = (term) => colour.term[term % TERM_COLOURS];
 
 const seenNodes = told.nodes.filter((node) => nodes.get(node).samples.length);

@@ -207,7 +207,7 @@ const stories = told.stories.map((story) => element('section', {},
   storyOf(story)));
 page.append(answer(jumps), assumptions(), ...stories,
   recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no poll of a node.'), checks(showCheck), faultTable(showFault),
-  element('div.pair', {}, latencyTable(), particulars()), tip);
+  element('div.pair', {}, latencyTable(), setUp()), tip);
 
 if (!readAddress() && violation) {
   setWindow(...timesOf(violation));

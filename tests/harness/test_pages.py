@@ -1,0 +1,133 @@
+"""What the pages share: words for fields, nodes and links, and a layout that holds 25 nodes at any width."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from dataclasses import replace
+from itertools import permutations, product
+from pathlib import Path
+from random import Random
+
+import pytest
+from dkv_harness.cluster.links import Broken, around, between
+from dkv_harness.cluster.survey import State
+from dkv_harness.live import server
+from dkv_harness.live.timeline import Timeline as Watched
+from dkv_harness.load import chart, results
+from dkv_harness.load.timeline import Condition, Span, Usage
+from dkv_harness.measures.event_costs import EventWindow, Request, costs
+from dkv_harness.node_names import sides
+from dkv_harness.report import fields, files, theme
+
+from tests.browser import browser, program
+from tests.harness.live.polls import poll, status
+from tests.harness.report import synthetic
+from tests.loadtests.test_results import outcome
+
+NODES = tuple(f"n{number}" for number in range(1, 26))
+ODD_FROM_EVEN = between([NODES[::2], NODES[1::2]])
+
+
+@pytest.mark.parametrize(
+    ("given", "words"),
+    [
+        ({"promise": None, "git": "", "nodes": [], "undone": 0}, "undone 0"),
+        ({"memory_bytes": 25273532416, "log_bytes": 1023}, "memory 23.5 GiB, log 1023 B"),
+        ({"first_write_s": 0.00612, "sent_per_s": 1200}, "first write 0.006 s, sent 1,200 a second"),
+        ({"restored": [{"node": "n1"}, {"tls": True}]}, "restored node n1; TLS yes"),
+        ({"began": "2026-12-28T09:39:57+00:00"}, "began 2026-12-28 09:39:57 UTC"),
+    ],
+)
+def test_fields_are_put_into_words(given: dict[str, object], words: str) -> None:
+    assert fields.in_words(given) == words
+
+
+@pytest.mark.parametrize(
+    ("cuts", "words"),
+    [
+        (around(["n3"], NODES), "n3 ↮ n1 n2 n4..n25"),
+        (between([NODES[:10:2], NODES[1:10:2]]), "n1 n3 n5 n7 n9 ↮ n2 n4 n6 n8 n10"),
+        (around(NODES, NODES), "all links among n1..n25"),
+        (frozenset(product(NODES[1:], ["n1"])), "n2..n25 ↛ n1"),
+    ],
+)
+def test_many_cuts_are_told_by_their_sides(cuts: frozenset[tuple[str, str]], words: str) -> None:
+    assert Broken(cuts).sentences() == [f"cut: {words}"]
+
+
+def test_the_sides_name_each_link_once() -> None:
+    rng = Random(1)
+    for _ in range(300):
+        links, told = rng.sample([*permutations(NODES[:5], 2)], rng.randrange(13, 20)), []
+        for part in sides(links, "=", ">", [rng.choice(NODES[:5])]):
+            left, right = map(str.split, re.split("[=>]", part))
+            told += [*product(left, right), *(product(right, left) if "=" in part else ())]
+        assert sorted(told) == sorted(links)
+
+
+def large_load() -> results.Outcome:
+    made = outcome(2)
+    for at_s in range(113, 130):
+        made.timeline.note_poll(at_s, [Condition.of("n1", "leads")], 5)
+        made.timeline.used(at_s, {name: Usage(at_s * n / 99, n * 2**20) for n, name in enumerate(NODES, 1)})
+    made.timeline.spans += [Span(Condition.of(name, "stopped"), n, n + 0.5) for n, name in enumerate(NODES, 103)]
+    made.timeline.spans += [Span(Condition(Broken(ODD_FROM_EVEN).sentences()[0]), 128, 129)]
+    requests = [Request(100 + n / 10, 0.7 if n == 41 else 0.002, n % 2 == 1, "BUSY" * (n == 75)) for n in range(90)]
+    windows = [EventWindow("quiet", 100, 100, 103), EventWindow("kill n1", 103, 103, 106)]
+    windows.append(EventWindow("roll all", 106, 106, 109, nodes=NODES))
+    return replace(made, verdict=replace(made.verdict, costs=costs(requests, windows)))
+
+
+def large_live_page() -> str:
+    watched = Watched()
+    for at_s in range(100, 110):
+        leader, term, ended = ("n1", 7, {}) if at_s < 105 else ("n13", 8, {"n1": State.KILLED})
+        told = {name: status(name, leader, term, voters=NODES) for name in NODES if name not in ended}
+        dashboard = watched.see(poll(at_s, names=NODES, statuses=told, ended=ended, cuts=around(["n7"], NODES)))
+    assets = {name: theme.asset("dkv_harness.live", name) for name in server.ASSETS} | {server.LOGO: ""}
+    return server.render(server.First(dashboard, [], "", ""), "", assets)
+
+
+def test_the_longest_stall_is_marked_and_p99_lies_on_top() -> None:
+    page = results.page(large_load(), {"timeline": ""})
+    assert re.findall("<mark>(.*?)</mark>", page) == ["700 ms"]
+    assert page.index("<title>longest") < page.index("<title>p99")
+    assert len(re.findall("stopped</text>", page)) == 1
+
+
+def test_a_kept_chart_needs_no_stylesheet() -> None:
+    assert not re.search(r"var\(|light-dark", theme.standalone(chart.svg(large_load().timeline)))
+
+
+CLIPPED = """[
+  ...[...document.querySelectorAll('html, button')].filter(each => each.scrollWidth > each.clientWidth),
+  ...[...document.querySelectorAll('.dkv text')].filter(each => {
+    const [own, all] = [each, each.ownerSVGElement].map(one => one.getBoundingClientRect());
+    return own.left < all.left || own.right > all.right;
+  }),
+].map(each => each.outerHTML.slice(0, 200))"""
+LOOK = "['fontFamily', 'color', 'backgroundColor'].map(name => getComputedStyle(document.body)[name]).join()"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_pages_of_25_nodes_look_alike_and_clip_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(synthetic, "NODES", NODES)
+    synthetic.write(tmp_path / "chaos", duration_s=9, rate=20)
+    (live := tmp_path / "live.html").write_text(large_live_page(), "utf-8")
+    (load := tmp_path / "load.html").write_text(results.page(large_load(), {"timeline": ""}), "utf-8")
+    pages = {live: "#feed li", load: ".dkv dl", files.write(tmp_path / "chaos"): ".pair table"}
+
+    async def looks(width: int, *, dark: bool) -> set[str]:
+        found = set()
+        async with browser(program() or "") as page:
+            await page.open(width, 800, dark=dark)
+            for path, last in pages.items():
+                await page.visit(path.as_uri(), f"document.querySelector('{last}')")
+                assert await page.evaluate(CLIPPED) == [], path
+                found.add(await page.evaluate(LOOK))
+        return found
+
+    (light,), (dark,) = asyncio.run(looks(1280, dark=False)), asyncio.run(looks(400, dark=True))
+    assert light != dark
