@@ -1,0 +1,74 @@
+"""Sphinx's settings for the manual: ``sphinx-build -c dkv/docs/site . build/manual``, in the root of the checkout.
+
+The pages stay plain Markdown. The navigation is made from the README's table of pages, so there is only one such list.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from typing import Any
+
+from dkv import __version__
+from dkv.errors import DkvError
+
+project = "dkv"
+release = __version__
+extensions = ["myst_parser", "sphinx.ext.autodoc"]
+
+root_doc = "README"
+include_patterns = ["README.md", "dkv/docs/**", "harness/docs/**", "results/**"]
+exclude_patterns = [".*", "build", "runs", "results/runs"]
+myst_heading_anchors = 4
+highlight_language = "none"
+smartquotes = False  # They would turn the two hyphens of a flag into a dash.
+
+autodoc_default_options = {"members": True, "undoc-members": True, "inherited-members": "str, BaseException"}
+autodoc_member_order = "bysource"
+python_use_unqualified_type_names = True
+python_maximum_signature_line_length = 110
+add_module_names = False
+toc_object_entries_show_parents = "hide"
+
+html_theme = "furo"
+html_title = f"dkv {release}"
+html_logo = "../logo.svg"
+html_static_path = ["manual.css"]
+html_css_files = ["manual.css"]
+html_copy_source = False
+html_show_search_summary = False  # Its excerpts are fetched, which browsers refuse to a page from a file.
+html_show_copyright = False
+
+REFERENCE = [f"dkv/docs/site/{name}" for name in ("client", "errors", "fixture", "adapters")]
+
+
+def setup(app: Any) -> None:
+    app.connect("source-read", add_navigation)
+    app.connect("autodoc-process-docstring", add_error_code)
+    app.connect("build-finished", add_index_page)
+
+
+def add_navigation(app: Any, page: str, source: list[str]) -> None:
+    """Give the README a section of the navigation for each row of its table. Links alone lead to the kept runs."""
+    if page == root_doc:
+        for caption, links in re.findall(r"^\| \*\*(.+?)\*\* \|(.+)", source[0], flags=re.MULTILINE):
+            source[0] += _toctree(caption, [f"{a} <{b}>" for a, b in re.findall(r"\[(.+?)\]\((.+?)\)", links)])
+        source[0] += _toctree("Reference", REFERENCE)
+    elif page.startswith("results/"):
+        app.env.metadata[page].update(orphan=True, nosearch=True)
+
+
+def _toctree(caption: str, entries: list[str]) -> str:
+    return "\n".join(["", "```{toctree}", ":hidden:", f":caption: {caption}", "", *entries, "```", ""])
+
+
+def add_error_code(app: Any, kind: str, name: str, value: object, options: object, lines: list[str]) -> None:
+    """End each error's text with its code and outcome, which are attributes that it may inherit."""
+    if isinstance(value, type) and issubclass(value, DkvError) and value is not DkvError:
+        lines += ["", f"Code ``{value.code}``, usual outcome ``{value.default_outcome}``.", ""]
+
+
+def add_index_page(app: Any, error: Exception | None) -> None:
+    """Copy the first page to the name that web servers look for."""
+    if error is None and app.builder.name == "html":
+        shutil.copy(app.outdir / f"{root_doc}.html", app.outdir / "index.html")

@@ -1,0 +1,86 @@
+"""The manual builds as a site by the README's command: whole, without a dead link, and usable without a network."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote, urlsplit
+
+import dkv_harness.systems
+import pytest
+
+import dkv.client
+from tests.browser import browser, program
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parent.parent
+PLANTED = "# Planted\n\n[a page](no-such-page.md) [a heading](install.md#no-such-heading)\n"
+"""A page with two dead links, which the navigation lacks. With it, one build also shows that the checks can fail."""
+
+
+class Site(NamedTuple):
+    folder: Path
+    warnings: list[str]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Site:
+    checkout = tmp_path_factory.mktemp("site").resolve() / "a checkout"
+    for folder in ("dkv", "harness", "loadtests", "results", "tests"):
+        shutil.copytree(ROOT / folder, checkout / folder, ignore=shutil.ignore_patterns("runs", "__pycache__"))
+    shutil.copy(ROOT / "README.md", checkout)
+    (checkout / "dkv/docs/planted.md").write_text(PLANTED)
+    (line,) = re.findall(r"^sphinx-build (.*)", (ROOT / "README.md").read_text(), flags=re.MULTILINE)
+    arguments = shlex.split(line, comments=True)
+    command = [sys.executable, "-P", "-m", "sphinx", "--quiet", "--warning-file", "warnings.txt", *arguments]
+    done = subprocess.run(command, cwd=checkout, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return Site(checkout / arguments[-1], (checkout / "warnings.txt").read_text().splitlines())
+
+
+def test_only_the_planted_page_gets_warnings(site: Site) -> None:
+    assert [line for line in site.warnings if "planted.md" not in line] == []
+    for mistake in ("no-such-page", "no-such-heading", "toc.not_included"):
+        assert any(mistake in line for line in site.warnings), mistake
+
+
+def test_links_lead_somewhere_and_nothing_is_loaded_from_elsewhere(site: Site) -> None:
+    pages = {path: path.read_text() for path in site.folder.rglob("*.html") if "_downloads" not in path.parts}
+    anchors = {path: {"", *re.findall(r'\bid="([^"]+)"', text)} for path, text in pages.items()}
+    dead = set()
+    for path, text in pages.items():
+        for tag, link in set(re.findall(r'<(a|img|link|script)\b[^>]*\b(?:href|src)="([^"]+)"', text)):
+            url = urlsplit(link)
+            if url.netloc:
+                assert tag == "a", f"{path.name} loads {link}"
+                continue
+            target = (path.parent / unquote(url.path)).resolve() if url.path else path
+            if not target.is_file() or unquote(url.fragment) not in anchors.get(target, {""}):
+                dead.add((path.name, link))
+    assert dead == {("planted.html", "no-such-page.md"), ("planted.html", "install.html#no-such-heading")}
+
+
+def test_the_reference_has_every_public_name(site: Site) -> None:
+    text = "".join(path.read_text() for path in (site.folder / "dkv/docs/site").glob("*.html"))
+    described = set(re.findall(r'\bid="([\w.]+)"', text.replace('id="dkv.errors.', 'id="dkv.client.')))
+    public = {f"{module.__name__}.{name}" for module in (dkv.client, dkv_harness.systems) for name in module.__all__}
+    for client in (dkv.client.Client, dkv.client.AsyncClient):
+        public |= {f"dkv.client.{client.__name__}.{name}" for name in dir(client) if not name.startswith("_")}
+    public |= {"dkv_harness.pytest_plugin.dkv_cluster", "dkv_harness.fixtures.cluster.ClusterUnderTest.kill"}
+    assert public - described == set()
+
+
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+@pytest.mark.asyncio
+async def test_search_needs_no_server(site: Site) -> None:
+    async with browser(program() or "") as page:
+        await page.open(1280, 800)
+        found = "document.querySelector('#search-results a[href*=http-api]')"
+        await page.visit(f"{(site.folder / 'search.html').as_uri()}?q=fencing", found)
+        assert page.complaints == []
