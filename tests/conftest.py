@@ -86,6 +86,7 @@ def pytest_collection_finish() -> None:
     """Modules and ten thousand tests stay to the end, and each full collection of garbage would go through them."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(20_000)  # Simulations and Hypothesis make many objects that die young.
     gc.enable()
 
 

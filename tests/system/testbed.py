@@ -57,7 +57,8 @@ class Testbed:
 
     def down(self) -> None:
         """End every process; harmless when nothing runs."""
-        self.verb("down")
+        if self.run_dir.supervisor_pid() is not None:
+            self.verb("down")
 
     def survey(self) -> Survey:
         """How it stands now."""

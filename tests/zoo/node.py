@@ -6,15 +6,20 @@ functions that some mutant replaces.
 
 from __future__ import annotations
 
+import gc
+import os
 import sys
 
 from dkv.errors import VerdictExit
-from tests.zoo.mutant import watching
-from tests.zoo.mutants import MUTANTS
 
 
 def main() -> None:
     """Exit code 64 for a mutant that there is not; else dkv's own."""
+    gc.disable()  # The mutants import the whole node. These two lines make that as quick as in ``dkv serve``.
+    os.environ.setdefault("SSL_CERT_FILE", os.devnull)
+    from tests.zoo.mutant import watching
+    from tests.zoo.mutants import MUTANTS
+
     arguments = sys.argv[1:]
     if arguments[:1] == ["--mutant"]:
         name = arguments[1] if len(arguments) > 1 else ""

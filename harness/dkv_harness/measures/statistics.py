@@ -306,8 +306,9 @@ def counts_of(encoded: str) -> Counter[int]:
     """Decode a sample's histogram into a mapping from latency in µs to the number of operations."""
     from hdrh.histogram import HdrHistogram
 
-    recorded = HdrHistogram.decode(encoded).get_recorded_iterator()
-    return Counter({item.value_iterated_to: item.count_at_value_iterated_to for item in recorded})
+    decoded = HdrHistogram.decode(encoded)  # Its own iterator is slow at the many empty buckets.
+    filled = [(decoded.get_value_from_index(index), count) for index, count in enumerate(decoded.counts) if count]
+    return Counter({decoded.get_highest_equivalent_value(value): count for value, count in filled})
 
 
 def p99_ms(counts: Mapping[int, int]) -> float:

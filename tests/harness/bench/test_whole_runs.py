@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import cache
 from random import Random
 from typing import Any
 
@@ -25,13 +24,6 @@ Stretch = tuple[dict[int, int], int]
 QUIET: Stretch = ({1_000: 190, 2_000: 10}, 0)
 QUICK: Stretch = ({500: 200}, 0)
 DEAD: Stretch = ({}, 200)
-cached_counts_of = cache(statistics.counts_of)
-
-
-@pytest.fixture(autouse=True)
-def _decode_each_histogram_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The runs repeat a few histograms, and decoding them would take most of the time."""
-    monkeypatch.setattr(statistics, "counts_of", lambda encoded: cached_counts_of(encoded).copy())
 
 
 def samples(*stretches: Stretch) -> tuple[Sample, ...]:
