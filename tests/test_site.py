@@ -74,6 +74,7 @@ def test_the_reference_has_every_public_name(site: Site) -> None:
         public |= {f"dkv.client.{client.__name__}.{name}" for name in dir(client) if not name.startswith("_")}
     public |= {"dkv_harness.pytest_plugin.dkv_cluster", "dkv_harness.fixtures.cluster.ClusterUnderTest.kill"}
     assert public - described == set()
+    assert re.findall(r"~\w+\.[\w.]+", text) == [], "Sphinx shows a signature that it cannot parse as raw text"
 
 
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")

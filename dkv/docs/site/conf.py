@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import time
 from typing import Any
 
 from dkv import __version__
@@ -33,6 +34,7 @@ toc_object_entries_show_parents = "hide"
 html_theme = "furo"
 html_title = f"dkv {release}"
 html_logo = "../logo.svg"
+html_theme_options = {"sidebar_hide_name": True}
 html_static_path = ["manual.css"]
 html_css_files = ["manual.css"]
 html_copy_source = False
@@ -45,6 +47,7 @@ REFERENCE = [f"dkv/docs/site/{name}" for name in ("client", "errors", "fixture",
 def setup(app: Any) -> None:
     app.connect("source-read", add_navigation)
     app.connect("autodoc-process-docstring", add_error_code)
+    app.connect("autodoc-process-signature", tidy_signature)
     app.connect("build-finished", add_index_page)
 
 
@@ -63,9 +66,22 @@ def _toctree(caption: str, entries: list[str]) -> str:
 
 
 def add_error_code(app: Any, kind: str, name: str, value: object, options: object, lines: list[str]) -> None:
-    """End each error's text with its code and outcome, which are attributes that it may inherit."""
-    if isinstance(value, type) and issubclass(value, DkvError) and value is not DkvError:
-        lines += ["", f"Code ``{value.code}``, usual outcome ``{value.default_outcome}``.", ""]
+    """End each error's text with its code. Drop a module's own docstring, which is for contributors."""
+    if kind == "module":
+        lines.clear()
+    elif isinstance(value, type) and issubclass(value, DkvError) and value is not DkvError:
+        lines += ["", f"Its ``code`` is ``{value.code}``.", ""]
+
+
+def tidy_signature(
+    app: Any, kind: str, name: str, value: object, options: object, arguments: str | None, returns: str | None
+) -> tuple[str, str | None] | None:
+    """Hide the arguments of errors, which users only catch, and rewrite the default that Sphinx cannot parse."""
+    if not arguments:
+        return None
+    if isinstance(value, type) and issubclass(value, DkvError):
+        return "", None
+    return arguments.replace(repr(time.monotonic), "time.monotonic"), returns
 
 
 def add_index_page(app: Any, error: Exception | None) -> None:
