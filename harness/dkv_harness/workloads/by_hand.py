@@ -12,6 +12,7 @@ from typing import Any, Self, TypeVar
 
 from dkv_harness.history.events import EventType
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown
+from dkv_harness.workloads.frozen_time import SteadyLoop, check_loop_clock
 from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION
 from dkv_harness.workloads.recorder import Actor, Recorder
 
@@ -76,6 +77,7 @@ class AsyncStoreClient:
         await self.close()
 
     async def _recorded(self, f: str, key: str, value: Any, act: Callable[[Client], Awaitable[T]]) -> T:
+        check_loop_clock()
         client, actor = self._idle.pop() if self._idle else (self._make(), self._recorder.actor())
         actor.invoke(f, key, value)
         try:
@@ -96,7 +98,7 @@ class StoreClient:
 
     def __init__(self, client: AsyncStoreClient) -> None:
         # With a factory, the runner does not replace the thread's current loop, which may be pytest-asyncio's.
-        self._client, self._runner = client, asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._client, self._runner = client, asyncio.Runner(loop_factory=SteadyLoop)
         self._is_closed = False
 
     def get(self, key: str) -> str | None:

@@ -16,6 +16,7 @@ from dkv import client as users
 from dkv.client import AsyncClient, Client
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, EventType
+from dkv_harness.workloads.frozen_time import check_clock, check_loop_clock
 from dkv_harness.workloads.recorder import Recorder
 
 OPERATIONS = {"get": "read", "set": "write", "delete": "delete"}
@@ -41,6 +42,8 @@ class RecordedClient:
         made: Client
 
         def hear(event: users.Event) -> None:
+            if event.type is users.EventType.INVOKE:
+                check_clock()
             self.hear(event)
             if event.type is users.EventType.INFO:
                 made.process = next(self._processes)
@@ -57,9 +60,10 @@ class RecordedClient:
         made: AsyncClient
 
         def hear(event: users.Event) -> None:
-            self.hear(event)
             if event.type is users.EventType.INVOKE:
+                check_loop_clock()
                 made.process = next(self._processes)
+            self.hear(event)
 
         made = AsyncClient(
             addresses, timeout_s, history=hear, process=next(self._processes), clock=self._clock, token=token, ca=ca

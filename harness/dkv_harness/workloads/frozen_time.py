@@ -1,0 +1,48 @@
+"""Keeps the pytest fixture and its clients from hanging in a test that has frozen Python's clocks."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from types import FunctionType
+
+from dkv_harness.cluster.awake_clock import steady_s
+from dkv_harness.errors import UsageError
+
+TICK_S = 0.001
+CALLERS = 5
+"""freezegun gives the real time if an ignored module is among this many callers."""
+FROZEN = (
+    "{} stands still, as under freezegun, so timeouts would be wrong and nothing was done: write "
+    'freeze_time(…, ignore=["dkv"], real_asyncio=True), or use time-machine'
+)
+
+
+class SteadyLoop(asyncio.SelectorEventLoop):
+    """An event loop whose clock cannot be frozen."""
+
+    def time(self) -> float:
+        return steady_s()
+
+
+def check_clock() -> None:
+    """Raise UsageError if dkv's modules see a monotonic clock that stands still."""
+    before_s = time.monotonic()
+    if time.monotonic() == before_s:
+        time.sleep(TICK_S)
+        if time.monotonic() == before_s:
+            raise UsageError(FROZEN.format("time.monotonic()"))
+
+
+def check_loop_clock() -> None:
+    """Raise UsageError also if the running loop, when it runs its timers, sees another time than dkv's modules do."""
+    check_clock()
+    clock = asyncio.get_running_loop().time
+    read_outside = FunctionType(_read.__code__, {})  # Without globals, a function belongs to no module.
+    if not clock() <= read_outside(read_outside, clock, CALLERS) <= clock():
+        raise UsageError(FROZEN.format("the event loop's clock"))
+
+
+def _read(again: Callable[..., float], clock: Callable[[], float], depth: int) -> float:
+    return again(again, clock, depth - 1) if depth else clock()
