@@ -13,6 +13,8 @@ from dkv_harness.cluster import startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.operator import GRACE_S
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.status import NO_VOTE
+from dkv_harness.cluster.survey import Survey
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.targets import OPEN, NoCluster, Target
 
@@ -30,7 +32,9 @@ class Temporary:
             startup.check_room(count)
             plan = startup.prepare(run_dir, count, None, PORT_OFFSET, fault_ports=True)
             self._supervisor = startup.launch(run_dir, plan.held, attached=True)
-            startup.wait_serving(Cluster(run_dir, random.Random(), lambda _: None), self._supervisor, time.time())
+            cluster = Cluster(run_dir, random.Random(), lambda _: None)
+            startup.wait_serving(cluster, self._supervisor, time.time())  # It may give up on the votes.
+            cluster.wait(all_vote, startup.VOTERS_S, "the votes of all nodes")
         except BaseException as error:
             self.stop()
             if isinstance(error, HarnessError):
@@ -45,3 +49,9 @@ class Temporary:
         if supervisor is not None:
             startup.give_up(supervisor, GRACE_S)
         shutil.rmtree(self._run_dir.path, ignore_errors=True)
+
+
+def all_vote(survey: Survey) -> bool:
+    """Whether all nodes are voters, and know that. The leader counts a new voter before that node hears of it."""
+    voters = set(survey.voters) - {name for name, trouble in survey.troubles if trouble.code == NO_VOTE}
+    return all(member.status and member.name in voters for member in survey.members)
