@@ -120,6 +120,33 @@ def test_a_term_allows_only_the_failures_that_it_names(required: str, held: bool
     assert verdict(misbehaving("fails"), required, events).held is held
 
 
+@pytest.mark.parametrize(
+    ("requests", "held"),
+    [
+        ([(2, "pay", ""), (9, "pay", "HTTP_500")], False),
+        ([(2, "pay", ""), (9, "pay", "HTTP_500"), (9.1, "pay", "")], True),
+        ([(2, "pay", ""), (6.5, "pay", "HTTP_500")], True),
+        ([(2, "pay", ""), (9, "pay", "HTTP_500"), (9, "buy", "HTTP_500")], True),
+        ([(9, "/cart/4711", "HTTP_500")], True),
+    ],
+)
+def test_the_successes_of_other_routes_do_not_show_that_a_rare_one_has_recovered(requests: list, held: bool) -> None:
+    ledger, worker = loaded(lambda *_: USUAL, Plan()), Ledger(0)
+    for at_s, name, code in requests:
+        worker.note(at_s, 0.01, "POST", name, code)
+    ledger.add(json.loads(json.dumps(worker.take())))
+    assert judge(ledger, RESTART, Plan()).held is held
+
+
+def test_a_term_judges_all_requests_that_its_name_fits() -> None:
+    ledger, plan = Ledger(0), plan_of("get.failures<2")
+    ledger.require(plan.terms)
+    for name, code in product(("get", "kv:get"), ("", "TIMEOUT")):
+        ledger.note(1, 0.01, "GET", name, code)
+    assert judge(ledger, Happened(), plan).causes == {Cause.TERM}
+    assert [line.split()[:2] for line in ledger.window.latencies.lines(1)[1:3]] == [["get", "1"], ["kv:get", "1"]]
+
+
 @pytest.mark.parametrize(("required", "held"), [("", True), ("failures=0,max<1s,slow=0%", True), ("stall<9s", False)])
 def test_silence_counts_for_stalls_alone(required: str, held: bool) -> None:
     ledger = loaded(lambda *_: USUAL, Plan())
@@ -170,6 +197,8 @@ def test_the_exit_code_follows_from_the_causes(causes: list[Cause], code: int) -
         ("kill n1; start n2", math.inf),
         ("kill n1; start n1", 4.5),
         ("kill n1; remove n1", 2.5),
+        ("remove n1; stop n1", 2.5),
+        ("remove n1; stop n2", math.inf),
         ("pause n1; kill n1; start n1", 5.5),
         ("isolate n1; transfer n2", math.inf),
         ("isolate n1; heal", 2.5),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -11,7 +12,7 @@ from typing import Any
 
 import gevent
 import pytest
-from dkv_harness.load.targets import OPEN, Target
+from dkv_harness.load.targets import OPEN, Access, Target, of_master
 from dkv_harness.load.timeline import Condition
 from dkv_harness.load.verdict import Cause
 from gevent import GreenletExit
@@ -241,3 +242,70 @@ def test_a_locustfile_may_count_and_reset_without_events(make: Make, resets: boo
     run.end()
     run.decide()
     assert run.verdict.causes == causes
+
+
+def test_a_listener_that_prepares_data_may_reset_its_requests(make: Make) -> None:
+    run = make()
+    run.starting()
+    run.record("/old-cart", 1.5, "not found")
+    run.environment.stats.reset_all()
+    run.begin()
+    assert run.latencies.failures == {}
+
+
+def test_an_exception_fails_only_its_own_test(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    run, causes = make(), []
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
+    for _ in range(2):
+        run.environment.events.test_start.fire()
+        run.end()
+        run.report()
+        causes.append(run.verdict.causes)
+    assert causes == [{Cause.LISTENER_RAISED}, set()]
+
+
+def test_the_time_of_a_test_lasts_as_long_as_its_workers_send(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    from dkv_harness.load.coordinating import MasterRun
+    from dkv_harness.load.sending import WorkerRun
+
+    environment = make().environment
+    environment.runner = SimpleNamespace(register_message=lambda *_: None, user_count=0)
+    worker, master = WorkerRun(environment), MasterRun(environment)
+    for now_s, worker.is_running in ((5, True), (9, False)):
+        monkeypatch.setattr("time.time", lambda now_s=now_s: now_s)
+        worker.send(report := {})
+        master.receive(report)
+    assert master.window.ended_s == 5
+
+
+@pytest.mark.parametrize("has_login", [False, True])
+def test_a_typed_host_gets_the_token_only_behind_a_login(
+    make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_login: bool
+) -> None:
+    def tokens_of(host: str) -> set[str | None]:
+        sent.clear()
+        run.environment.host = run.options.host = host  # As Locust's page does.
+        run.prepare()
+        return {*sent, run.access.token, of_master(run.cluster.description, None, os.environ).access.token}
+
+    sent = list[str | None]()
+    (tmp_path / "token").write_text("open-sesame")
+    monkeypatch.setenv("DKV_TOKEN_FILE", str(tmp_path / "token"))
+    monkeypatch.setattr(Access, "get", lambda access, *_: sent.append(access.token) or {})
+    run = make()
+    run.environment.web_ui = SimpleNamespace(web_login=has_login)
+    for typed in ("127.0.0.1:8", f"{NODE},{SHOP}"):
+        assert tokens_of(typed) == {"open-sesame" if has_login else None}
+        assert tokens_of("http://127.0.0.1:2") == {"open-sesame"}
+
+
+def test_the_page_gives_our_users_no_proxy(make: Make) -> None:
+    from dkv_harness.load.choices import limit_user_settings
+
+    environment = make().environment
+    (user,) = environment.user_classes
+    environment.available_user_classes, environment.available_user_tasks = {"Ours": user}, {"Ours": []}
+    limit_user_settings(environment)
+    environment.update_user_class({"user_class_name": "Ours", "weight": 7, "proxy_host": "127.0.0.1"})
+    assert (user.weight, user.proxy_host) == (7, None)

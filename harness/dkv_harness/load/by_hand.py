@@ -125,6 +125,8 @@ def ended_s(act: Act, acts: Sequence[Act]) -> float:
     if act.verb not in _ENDED_BY:
         return act.done_s
     left = set(act.nodes)
+    if any(each.verb == "remove" and each.nodes == act.nodes and each.done_s <= act.began_s for each in acts):
+        return act.done_s  # ``remove`` stops the node afterwards, when it is no member any more.
     for later in acts:
         has_left = later.verb in ("leave", "remove") and act.nodes
         if later.done_s > act.done_s and (later.verb in _ENDED_BY[act.verb] or has_left):

@@ -17,7 +17,7 @@ from gevent import GreenletExit, getcurrent
 from locust.clients import HttpSession
 from locust.contrib.fasthttp import FastHttpSession
 
-from dkv_harness.load.ledger import Wait
+from dkv_harness.load.ledger import Ledger, Wait
 
 Name = str | Callable[[], str]
 
@@ -30,7 +30,8 @@ class Calls:
         """The beginning, the method and the name of each request."""
         self.silent: dict[object, tuple[float, str, Name]] = {}
         """For each user of another kind that is within a task: when its silence began, and its last request."""
-        self.on_abandoned: Callable[[Wait], None] = lambda _: None
+        self.ledger = Ledger(0)
+        """That of the current test."""
         self.user_ended_s = 0.0
         """The wall-clock time at which a user last ended."""
 
@@ -44,7 +45,7 @@ class Calls:
         """End the current greenlet's call. If Locust has stopped the user by ``error``, the request stays open."""
         call = self.open.pop(getcurrent(), None)
         if call and isinstance(error, GreenletExit):
-            self.on_abandoned(wait_of(call))
+            self.ledger.abandoned.append(wait_of(call))
 
 
 CALLS = Calls()
@@ -80,7 +81,8 @@ def _request(inner: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return inner(session, method, url, name, *more, **options)
         except GreenletExit as error:
-            if getcurrent() is getattr(session.user, "greenlet", None):  # A locustfile may kill greenlets of its own.
+            # While the test runs, a locustfile may kill greenlets of its own.
+            if CALLS.ledger.is_stopping or getcurrent() is getattr(session.user, "greenlet", None):
                 CALLS.close(error)
             raise
         finally:

@@ -39,6 +39,21 @@ def is_ours(user: Any) -> bool:
     return hasattr(user, "take_turn")
 
 
+def limit_user_settings(environment: Any) -> None:
+    """Let the page change only those attributes of dkv's users for which it has fields.
+
+    Locust sets any attribute that is posted, and a visitor's ``proxy_host`` would get the token.
+    """
+    update = environment.update_user_class
+
+    def update_fields(settings: dict[str, Any]) -> None:
+        user = environment.available_user_classes[settings["user_class_name"]]
+        fields = {"user_class_name", *(user.json() if is_ours(user) else settings)}
+        update({name: value for name, value in settings.items() if name in fields})
+
+    environment.update_user_class = update_fields
+
+
 def follow_ramp(environment: Any, options: Any) -> None:
     """Install ``--dkv-ramp``, if given, as Locust's load shape. Raises ValueError if it is invalid or there is one."""
     if not options.dkv_ramp:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import sys
 import time
 from abc import abstractmethod
@@ -66,6 +67,7 @@ class CoordinatingRun(Run):
             hooks.quit.add_listener(self.draw)
         if self.environment.web_ui:
             page.extend(self.environment.web_ui, self.section, self._on_form)
+            choices.limit_user_settings(self.environment)
         super().listen(hooks)
 
     @abstractmethod
@@ -81,6 +83,8 @@ class CoordinatingRun(Run):
     def starting(self, **_: Any) -> None:
         self.refusal, self._started_s = "", time.monotonic()
         with self._ending:
+            if self.verdict is not None:  # Locust would hold an exception against all later tests of the page.
+                locust.log.unhandled_greenlet_exception = False
             self._is_starting = True
             super().starting()
 
@@ -131,6 +135,7 @@ class CoordinatingRun(Run):
     def _clear(self) -> None:
         super()._clear()
         self._users_max = self._added_before = 0
+        self._stopped_s = math.inf
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
@@ -202,6 +207,7 @@ class CoordinatingRun(Run):
 
     def reset(self, **_: Any) -> None:
         """Reset dkv's statistics along with Locust's. The chart is kept, and a search for the limit is not affected."""
+        super().reset()
         if self.is_running and not self.plan.finds_limit:
             self.cut()
             self.timeline.shares.take()
@@ -227,6 +233,7 @@ class CoordinatingRun(Run):
             stopped = f"it was stopped after {ran_s:.1f} s"
             self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
         super()._stop()
+        self._stopped_s = time.time()
 
     def _is_cut_short(self, ran_s: float) -> bool:
         """Whether the test has a planned end, and has not reached it. The rows tell that of a list of events."""
@@ -289,7 +296,7 @@ class CoordinatingRun(Run):
             )
 
     def _happened(self) -> Happened:
-        events, code = self._events.happened(self.window.ended_s), self.environment.process_exit_code
+        events, code = self._events.happened(self._stopped_s), self.environment.process_exit_code
         return replace(events, steps=self._course.steps, troubles=[*self._all_troubles()], own_exit_code=code)
 
     def _judge(self) -> None:
@@ -399,6 +406,9 @@ class MasterRun(CoordinatingRun):
         """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""
         if LEDGER in data:
             self.ledger.add(data[LEDGER])
+            # Users without a rate keep sending until the master has cleaned up, and has told their worker to quit.
+            if data[LEDGER]["is_running"] and not self.plan.rate_per_s:
+                self.window.ended_s = time.time()
         elif "stats_total" in data:
             self.window.counts[BY_LOCUST] += data["stats_total"]["num_failures"]
 
@@ -412,8 +422,6 @@ class MasterRun(CoordinatingRun):
             self._troubles.append(Reason(Cause.NO_LOAD, "the last worker was lost, which ended the test early"))
         self._workers.share(0, {})
         super()._stop()
-        if not self.plan.rate_per_s:
-            self.window.ended_s = time.time()  # The workers' users kept sending while reports were collected.
 
     def _has_no_sequel(self) -> bool:
         return self._lost_workers or super()._has_no_sequel()

@@ -168,19 +168,27 @@ def _of_failures(
     lasting = sum(each.began_s + each.took_s > from_s for each in hung)
     for writes in (False, True):
         counts = {at_s: count for (at_s, kind), count in failed_at.items() if kind == writes and at_s > from_s}
-        if counts and not _have_ended(sorted(counts), window.answered_s[writes]):
+        if counts and not _have_ended(sorted(counts), window, writes):
             lasting += sum(counts.values())
     if lasting and not any(term.event in (None, EACH_EVENT, len(plan.events)) for term in terms):
         yield Reason(Cause.NO_RECOVERY, f"{lasting:,} failed on the whole cluster, up to the test's end; {ALLOW}")
 
 
-def _have_ended(failed_s: Sequence[float], answered_s: float) -> bool:
-    """Whether failures at these times have ended, if the last success was at ``answered_s``.
+def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool:
+    """Whether the failures of writes, or else of reads, at these times have ended.
 
-    One later success does not show that: only one route may be broken, or one process of the application.
+    One later success does not show that: only one route may be broken, or one process of the application. So one of the
+    names that failed must have recovered. A name without any success is left out, since it may be a URL that came once.
     """
-    gaps_s = [max(ENDED_S_MIN, ENDED_GAPS * (later - earlier)) for earlier, later in pairwise(failed_s)]
-    return answered_s - failed_s[-1] > max(gaps_s, default=ENDED_S_MIN)
+    answered_s, last_failed_s = (
+        {name: at_s for (name, *kind), at_s in window.last_s.items() if kind == [writes, has_failed]}
+        for has_failed in (False, True)
+    )
+    names = [name for name, at_s in last_failed_s.items() if name in answered_s and round(at_s, 1) >= failed_s[0]]
+    if names and not any(answered_s[name] > last_failed_s[name] for name in names):
+        return False
+    gaps_s = [ENDED_GAPS * (later - earlier) for earlier, later in pairwise(failed_s)]
+    return max(answered_s.values(), default=0) - failed_s[-1] > max([ENDED_S_MIN, *gaps_s])
 
 
 def _of_load(window: Window, happened: Happened, plan: Plan) -> Iterator[Reason]:

@@ -84,13 +84,7 @@ class Latencies:
 
     def histogram(self, name: str | None = None) -> Any:
         """Return an HDR histogram of the latencies of answered requests, and the ages of open ones."""
-        return statistics.histogram(self._micros(name))
-
-    def _micros(self, name: str | None) -> Counter[int]:
-        together: Counter[int] = Counter()
-        for counts in (*_called(name, self._answered), *_called(name, self._open)):
-            together.update(counts)
-        return together
+        return statistics.histogram(_sum(*_called(name, self._answered), *_called(name, self._open)))
 
     def slowest_s(self, name: str | None = None) -> float:
         """Return the longest latency of a success; 0 if there was none."""
@@ -107,7 +101,10 @@ class Latencies:
         rows = [["succeeded", "requests", "per s", *(f"p{percentile:g}" for percentile in PERCENTILES), "max"]]
         names = sorted({name for name, _ in self._answered})
         for name in [*names, *([None] if len(names) > 1 else [])]:
-            count, times = self.successes(name), map(wording.duration, _percentiles_ms(self._micros(name)))
+            answered, waiting = (
+                _sum(*(part[key] for key in part if name in (None, key[0]))) for part in (self._answered, self._open)
+            )
+            count, times = answered.total(), map(wording.duration, _percentiles_ms(answered + waiting))
             rows.append([name or "all", str(count), f"{count / seconds:.1f}", *times])
         failed = [(name, str(count), code) for (name, code), count in sorted(self.failures.items())]
         lines = table(rows, 1)
@@ -127,6 +124,12 @@ def _percentiles_ms(counts: Mapping[int, int]) -> list[float]:
 
 
 def _called(name: str | None, rows: Counts) -> Iterator[Mapping[Any, int]]:
-    """Yield the counts of the requests that have this very name, or else of those that can be spelled so."""
-    keys = [key for key in rows if name in (None, key[0])] or [key for key in rows if name in spellings(*key)]
-    return (rows[key] for key in keys)
+    """Yield the counts of the requests that can be spelled so."""
+    return (counts for key, counts in rows.items() if name in (None, *spellings(*key)))
+
+
+def _sum(*parts: Mapping[int, int]) -> Counter[int]:
+    together = Counter[int]()
+    for counts in parts:
+        together.update(counts)
+    return together

@@ -86,11 +86,12 @@ class Ledger:
             window.latencies.failed(name, code, method)
             if not has_term:
                 window.failed_at[round(now_s, 1), writes] += 1
+                window.last_s[name, writes, True] = now_s
         else:
             if took_s is not None:
                 window.latencies.succeeded(name, took_s, method)
             if not self.is_stopping:  # Locust's ``measure`` reports a success when its user is killed.
-                window.answered_s[writes] = now_s
+                window.last_s[name, writes, False] = now_s
         if self.keeps_seconds:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:

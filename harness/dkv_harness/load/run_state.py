@@ -177,8 +177,10 @@ class Run(ABC):
             logging.getLogger(__name__).info("Resetting stats")
             self.environment.runner.stats.reset_all()
 
-    def reset(self, **_: Any) -> None:  # noqa: B027
-        """Reset dkv's statistics along with Locust's. A worker keeps none."""
+    def reset(self, **_: Any) -> None:
+        """Reset dkv's statistics along with Locust's. Before the load, that drops the requests that prepared data."""
+        if not self.is_running and not self.ledger.is_stopping:
+            self.ledger.cut()
 
     def collect(self) -> None:
         """Bring the ledger up to now."""

@@ -39,7 +39,7 @@ class SendingRun(Run):
     def _start(self) -> None:
         super()._start()
         plan, options = self.plan, self.options
-        CALLS.on_abandoned = lambda wait: self.ledger.abandoned.append(wait)
+        CALLS.ledger = self.ledger
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
@@ -133,7 +133,7 @@ class WorkerRun(SendingRun):
     def send(self, data: dict[str, Any], **_: Any) -> None:
         """Move the measurements since the last report into ``data``, which is sent to the master."""
         self.collect()
-        data[LEDGER] = self.ledger.take()
+        data[LEDGER] = self.ledger.take() | {"is_running": self.is_running}
 
     def end(self, **_: Any) -> None:
         super().end()

@@ -23,7 +23,7 @@ from dkv_harness.load.replies import document
 from dkv_harness.masking import hide
 
 ASK_S = 3.0
-VARIABLE = "DKV_NODES"
+VARIABLE, TOKEN_VARIABLE = "DKV_NODES", "DKV_TOKEN_FILE"
 
 
 class NoCluster(Exception):
@@ -74,6 +74,7 @@ class Target:
     - ``source``: where the addresses came from, for messages.
     - ``run_dir``: the testbed's run directory, if the testbed runs the cluster.
     - ``follows``: whether membership changes are followed during the test. An explicit list of addresses is not.
+    - ``is_typed``: whether only a visitor of Locust's page has named the cluster, which therefore gets no token.
     """
 
     addresses: tuple[str, ...]
@@ -81,10 +82,11 @@ class Target:
     source: str
     run_dir: RunDir | None = None
     follows: bool = False
+    is_typed: bool = False
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
         """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
-        kind = "temporary" if is_temporary else "testbed" if self.run_dir else "named"
+        kind = "temporary" if is_temporary else "typed" if self.is_typed else "testbed" if self.run_dir else "named"
         return {"addresses": self.addresses, "kind": kind, "scheme": self.access.scheme, "follows": self.follows}
 
 
@@ -112,6 +114,11 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
     return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
 
 
+def typed_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """Find the cluster of a host that a visitor of Locust's page has typed. Raises NoCluster."""
+    return replace(find_target(host, run_dir, {**environ, TOKEN_VARIABLE: ""}), is_typed=True)
+
+
 def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
     access, addresses = find_access(text, None, environ), _given(text, source)
     if len(addresses) > 1:
@@ -126,6 +133,8 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
     The token in a testbed's run directory is used only if all addresses belong to that directory's nodes.
     """
     addresses = tuple(description["addresses"])
+    if description["kind"] == "typed":
+        environ = {**environ, TOKEN_VARIABLE: ""}
     if description["kind"] == "temporary" or not addresses:
         access = OPEN
     else:
@@ -142,7 +151,7 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
     Without ``host``, they default to the testbed's own files. They are not flags, because a master sends its flags to
     the workers and shows them in the web UI.
     """
-    token_file, ca = environ.get("DKV_TOKEN_FILE") or None, environ.get("DKV_TLS_CA") or None
+    token_file, ca = environ.get(TOKEN_VARIABLE) or None, environ.get("DKV_TLS_CA") or None
     if not host:
         directory = _directory(run_dir)
         token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
@@ -198,7 +207,10 @@ def _members(address: str, access: Access) -> tuple[list[str], bool]:
     try:
         reply = access.get(address, "/nodes", ASK_S)
         if reply.get("code") == "UNAUTHORIZED":
-            raise NoCluster(f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE")
+            raise NoCluster(
+                f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE, and the node by "
+                "--host or DKV_NODES. A host that is typed into the page gets no token"
+            )
         members = advertised(reply)
     except ssl.SSLError as error:
         raise NoCluster(f"no TLS with the node at {address}: {error}; DKV_TLS_CA names its authority") from error

@@ -53,6 +53,9 @@ class UnderLoad:
         self.health = Health(lambda: self.nodes)
         self._host: str | None = None
         """Locust's ``host`` as ``aim`` has left it."""
+        self._given_host = getattr(options, "host", None)
+        self._own_urls: dict[str, str] = {}
+        """For each node that the command line has led to: its URL, and the host (or "") by which it was found."""
         self.description: Any = None
         """The cluster, as a worker's ``follow_master`` takes it."""
         self._for_application = False
@@ -124,7 +127,7 @@ class UnderLoad:
     def _aim_at_dkv(self, host: str, may_start: bool) -> str:
         options = self._options
         try:
-            target = targets.find_target("" if self._for_application else host, options.dkv_run_dir, os.environ)
+            target = self._find("" if self._for_application else host)
         except NoneNamed:
             # An application would not know a temporary cluster, so it gets one only on request.
             is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
@@ -139,6 +142,17 @@ class UnderLoad:
         self.description = target.for_workers(is_temporary=is_temporary)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
+
+    def _find(self, host: str) -> Target:
+        """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
+        options, page = self._options, self._environment.web_ui
+        if host and page and getattr(options, "host", None) != self._given_host and not page.web_login:
+            if host not in self._own_urls:
+                return targets.typed_target(host, options.dkv_run_dir, os.environ)
+            host = self._own_urls[host]
+        target = targets.find_target(host, options.dkv_run_dir, os.environ)
+        self._own_urls |= {f"{target.access.scheme}://{address}": host for address in target.addresses}
+        return target
 
     def _started(self) -> Target:
         if self._temporary is None:

@@ -40,8 +40,8 @@ class Window:
         self.latencies = Latencies()
         self.failed_at: Counter[tuple[float, bool]] = Counter()
         """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
-        self.answered_s = [0.0, 0.0]
-        """When the last read and the last write succeeded."""
+        self.last_s: dict[tuple[str, bool, bool], float] = {}
+        """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
         self.late_micros: Counter[int] = Counter()
@@ -89,14 +89,15 @@ class Window:
     def encode(self) -> dict[str, Any]:
         """Return the measurements as plain values, for the master's ``add``."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
-        times = {"failed_at": [(*key, count) for key, count in self.failed_at.items()], "answered_s": self.answered_s}
+        times = {"failed_at": [*self.failed_at.items()], "last_s": [*self.last_s.items()]}
         return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
 
     def add(self, encoded: dict[str, Any]) -> None:
         """Add the measurements that a worker's ``encode`` returned."""
         self.latencies.add(encoded)
-        self.failed_at.update({(at_s, writes): count for at_s, writes, count in encoded["failed_at"]})
-        self.answered_s = [max(pair) for pair in zip(self.answered_s, encoded["answered_s"], strict=True)]
+        self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
+        for key, at_s in encoded["last_s"]:
+            self.last_s[tuple(key)] = max(at_s, self.last_s.get(tuple(key), 0))
         for process, cpu_s in encoded["cpu_s"].items():
             self.cpu_s[process] += cpu_s
         self.late_micros.update(dict(encoded["late"]))
