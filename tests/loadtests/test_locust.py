@@ -12,11 +12,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.system.test_locust_habits import AFTER
+from tests.system.test_locust_verdicts import wait
+
 pytestmark = pytest.mark.slow
 
 FAKE_NODE = Path(__file__).parent.parent / "harness" / "fake_node.py"
 PORT_OFFSET = str(1000 + os.getpid() % 30 * 100)
 RUN_S = 90.0
+BOTH_KINDS = "min(map(env.dkv.latencies.successes, ('get', 'set'))) > 20"
 
 
 def harness(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -24,9 +28,9 @@ def harness(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str
     return subprocess.run(command, capture_output=True, text=True, timeout=RUN_S, check=False)
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Path]:
-    directory = tmp_path / "run"
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("fakes") / "run"
     node_command = shlex.join([sys.executable, str(FAKE_NODE)])
     assert (
         harness(directory, "up", "3", "-d", "--node-command", node_command, "--port-offset", PORT_OFFSET).returncode
@@ -38,15 +42,16 @@ def cluster(tmp_path: Path) -> Iterator[Path]:
 
 def locust(
     directory: Path,
-    seconds: int,
     *arguments: str,
+    until: str = BOTH_KINDS,
     users: str = "loadtests/",
     project: Path | None = None,
     stderr: int = subprocess.STDOUT,
 ) -> subprocess.Popen[str]:
-    command = [sys.executable, "-m", "locust", "-f", users, "--headless", "-u", "5", "-r", "5", "--only-summary"]
+    (ending := directory.with_name("until.py")).write_text(AFTER % until)
+    command = [sys.executable, "-m", "locust", "-f", f"{users},{ending}", "--headless", "-u", "5", "-r", "5"]
     return subprocess.Popen(
-        [*command, "-t", f"{seconds}s", *arguments],
+        [*command, "--only-summary", "-t", "60s", *arguments],
         cwd=project,
         stdout=subprocess.PIPE,
         stderr=stderr,
@@ -56,10 +61,13 @@ def locust(
 
 
 @pytest.mark.parametrize("processes", [(), ("--processes", "2")], ids=["one process", "two"])
-def test_a_quiet_run_has_no_failures(cluster: Path, processes: tuple[str, ...]) -> None:
-    run = locust(cluster, 3, "--dkv-timeout", str(RUN_S), *processes)  # it may be slow: that is no failure
-    out, _ = run.communicate(timeout=RUN_S)
+def test_a_quiet_run_has_no_failures_and_with_json_its_table_stands_beside_one_value(
+    cluster: Path, processes: tuple[str, ...]
+) -> None:
+    run = locust(cluster, "--json", "--dkv-timeout", str(RUN_S), *processes, stderr=subprocess.PIPE)
+    value, out = run.communicate(timeout=RUN_S)
     assert run.returncode == 0, out
+    assert {entry["name"] for entry in json.loads(value)} <= {"kv:get", "kv:set", "kv:delete"}
     assert "no failures" in out
     assert "Traceback" not in out
     assert "dkv: 3 nodes" in out
@@ -75,7 +83,7 @@ def test_the_users_come_with_the_package(cluster: Path, tmp_path: Path) -> None:
         [sys.executable, "-m", "dkv_harness", "loadtests"], cwd=project, capture_output=True, text=True, timeout=RUN_S
     )
     assert told.returncode == 0, told.stderr
-    run = locust(cluster, 3, "--dkv-timeout", str(RUN_S), "--dkv-keys", "5", users=told.stdout.strip(), project=project)
+    run = locust(cluster, "--dkv-timeout", str(RUN_S), "--dkv-keys", "5", users=told.stdout.strip(), project=project)
     out, _ = run.communicate(timeout=RUN_S)
     assert run.returncode == 0, out
     assert "no failures" in out
@@ -95,20 +103,14 @@ def test_load_tests_that_import_the_parts_go_on_working() -> None:
     assert "--dkv-value-size" in done.stdout
 
 
-@pytest.mark.parametrize("processes", [(), ("--processes", "2")], ids=["one process", "two"])
-def test_with_json_standard_output_is_one_value_and_the_table_stands_beside_it(
-    cluster: Path, processes: tuple[str, ...]
-) -> None:
-    run = locust(cluster, 3, "--json", *processes, stderr=subprocess.PIPE)
-    out, beside = run.communicate(timeout=RUN_S)
-    assert {entry["name"] for entry in json.loads(out)} <= {"kv:get", "kv:set", "kv:delete"}
-    assert "dkv: 3 nodes" in beside
-
-
-def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path) -> None:
-    run = locust(cluster, 6, "WriteHeavyUser")
+def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path, tmp_path: Path) -> None:
+    loads = tmp_path / "loads"
+    until = f"open({str(loads)!r}, 'w').close() or (env.stats.num_failures and env.stats.num_requests > 500)"
+    run = locust(cluster, "WriteHeavyUser", until=until)
+    wait(loads.exists)
     harness(cluster, "kill", "leader")
     out, _ = run.communicate(timeout=RUN_S)
+    harness(cluster, "start", "all")
     assert "Traceback" not in out
     assert "dkv: 3 nodes" in out
     table = out.partition("dkv: 3 nodes")[2]
@@ -117,7 +119,7 @@ def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path) ->
 
 
 def test_without_a_cluster_it_says_what_to_do(tmp_path: Path) -> None:
-    run = locust(tmp_path, 3)
+    run = locust(tmp_path / "none")
     out, _ = run.communicate(timeout=RUN_S)
     assert run.returncode == 1
     assert "start one with `dkv-harness up`" in out

@@ -20,6 +20,17 @@ def testbed(tmp_path: Path) -> Iterator[Testbed]:
     testbed.down()
 
 
+@pytest.fixture(scope="module")
+def one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Testbed]:
+    """A running cluster that the tests of a file share."""
+    testbed = Testbed(tmp_path_factory.mktemp("one-node") / "run")
+    try:
+        testbed.up(1)
+        yield testbed
+    finally:
+        testbed.down()
+
+
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
     """Start a node; all are killed at the end."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import signal
 import sys
 import threading
@@ -58,16 +59,6 @@ def shop() -> Iterator[Shop]:
         server.shutdown()
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Testbed]:
-    testbed = Testbed(tmp_path_factory.mktemp("applications") / "run")
-    try:
-        testbed.up(1)
-        yield testbed
-    finally:
-        testbed.down()
-
-
 USERS = """
 import gevent, urllib.request
 from locust import FastHttpUser, HttpUser, User, constant, events
@@ -91,6 +82,14 @@ def call_and_stop(self):
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{self.host}/ok").close()
     raise StopUser
 
+def in_a_greenlet(self):
+    child = gevent.spawn(self.client.post, "/hang", name="child")
+    try:
+        child.join()
+    finally:
+        child.kill()
+
+user("Parent", HttpUser, in_a_greenlet)
 user("Browser", HttpUser, lambda self: self.client.get("/ok", name="look"))
 user("Buyer", HttpUser, lambda self: self.client.post("/hang", params={"a": 1}))
 user("FastBuyer", FastHttpUser, lambda self: self.client.post("/hang", name="buy"))
@@ -111,11 +110,11 @@ WORKERS = pytest.mark.parametrize("workers", ["", "--processes 2"], ids=["one pr
 def locust(folder: Path, users: str, flags: str, until: str = "False") -> tuple[int, str]:
     (folder / "locustfile.py").write_text(USERS + AFTER % until)
     count = len(users.split())
-    return run(folder, *LOCUST, *f"{users} --headless --only-summary -u {count} -r {count} {flags}".split())
+    return run(folder, *LOCUST, *shlex.split(f"{users} --headless --only-summary -u {count} -r {count} {flags}"))
 
 
-def with_event(cluster: Testbed, window_s: float) -> str:
-    return f"--dkv-run-dir {cluster.run_dir.path} --dkv-events heal --dkv-event-time {window_s}"
+def with_event(one_node: Testbed, window_s: float) -> str:
+    return f"--dkv-run-dir {shlex.quote(str(one_node.run_dir.path))} --dkv-events heal --dkv-event-time {window_s}"
 
 
 @WORKERS
@@ -123,12 +122,13 @@ def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
     shop: Shop, tmp_path: Path, workers: str
 ) -> None:
     flags = f"-H http://ann:sesame@{shop.address} --word hunter2 --dkv-out out --dkv-require look.p50<60s {workers}"
-    users = "Browser Buyer FastBuyer Failing Unreported Sleeper"
+    users = "Browser Buyer FastBuyer Failing Unreported Sleeper Parent"
     code, out = locust(
         tmp_path, users, flags, "env.dkv.latencies.successes() > 50 + 30 * env.dkv.latencies.slowest_s()"
     )
     ours = out.partition("closed loop")[2].partition("verdict: FAILED")[0]
-    assert (code, re.findall(r"^(\S+) +(\d+) +UNANSWERED", ours, re.M)) == (1, [("/hang?a=1", "1"), ("buy", "1")]), out
+    hung = [("/hang?a=1", "1"), ("buy", "1"), ("child", "1")]
+    assert (code, re.findall(r"^(\S+) +(\d+) +UNANSWERED", ours, re.M)) == (1, hung), out
     assert "requirement held: look.p50<60s" in ours
     by_locust = int(re.search(r"Aggregated +\d+ +(\d+)", out)[1])
     assert int(re.search(r"^/fail\?k=\*\*\* +(\d+)", ours, re.M)[1]) >= by_locust > 0
@@ -139,31 +139,31 @@ def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
 
 @WORKERS
 def test_an_event_excuses_neither_a_hang_nor_failures_that_last(
-    shop: Shop, cluster: Testbed, tmp_path: Path, workers: str
+    shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
-    before = len(acts.read(cluster.run_dir, 0))
-    shop.is_broken = lambda: len(acts.read(cluster.run_dir, 0)) > before
-    flags = f"-H http://{shop.address} {with_event(cluster, 2)} --dkv-require write-stall<1s {workers}"
+    before = len(acts.read(one_node.run_dir, 0))
+    shop.is_broken = lambda: len(acts.read(one_node.run_dir, 0)) > before
+    flags = f"-H http://{shop.address} {with_event(one_node, 2)} --dkv-require write-stall<1s {workers}"
     code, out = locust(tmp_path, "Browser Buyer Failing", flags)
     assert (code, "MISSED: write-stall<1s (was " in out, "on the whole cluster" in out) == (1, True, True), out
 
 
 @pytest.mark.parametrize(("user", "told"), [("Sleeper", r"was [\d.]+s"), ("Resting", "nothing to measure")])
 def test_another_kind_of_user_is_silent_only_within_a_task(
-    shop: Shop, cluster: Testbed, tmp_path: Path, user: str, told: str
+    shop: Shop, one_node: Testbed, tmp_path: Path, user: str, told: str
 ) -> None:
-    flags = f"-H {shop.address} {with_event(cluster, 0.5)} --dkv-require failures=0,stall<1s"
+    flags = f"-H {shop.address} {with_event(one_node, 0.5)} --dkv-require failures=0,stall<1s"
     _, out = locust(tmp_path, f"Finisher {user}", flags)
     assert re.search(rf"requirement held: failures=0.*requirement MISSED: stall<1s \({told} in", out, re.S), out
 
 
-def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, cluster: Testbed, tmp_path: Path) -> None:
-    code, out = locust(tmp_path, "Finisher", f"-H {shop.address} {with_event(cluster, 1)} --dkv-require stall<1s")
+def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, one_node: Testbed, tmp_path: Path) -> None:
+    code, out = locust(tmp_path, "Finisher", f"-H {shop.address} {with_event(one_node, 1)} --dkv-require stall<1s")
     assert (code, re.findall(r".*MISSED: [^:\n]*", out)) == (1, ["load MISSED: all users had stopped before event 1"])
     assert shop.asked == {"/ok": 1}
 
 
-def test_the_page_reads_no_file_and_passes_a_kill_by_hand(cluster: Testbed, tmp_path: Path) -> None:
+def test_the_page_reads_no_file_and_passes_a_kill_by_hand(one_node: Testbed, tmp_path: Path) -> None:
     def ask(path: str, **form: object) -> str:
         url, data = f"http://127.0.0.1:{port}{path}", urlencode(form).encode() or None
         with suppress(OSError), build_opener(ProxyHandler({})).open(url, data, PATIENCE_S) as reply:
@@ -175,16 +175,16 @@ def test_the_page_reads_no_file_and_passes_a_kill_by_hand(cluster: Testbed, tmp_
 
     port, _ = free_pair()
     (tmp_path / "private").write_text("sesame")
-    flags = f"-f {LOADTESTS} --web-host 127.0.0.1 --web-port {port} --dkv-timeout 60"
-    with started(tmp_path, *LOCUST, *flags.split(), DKV_RUN_DIR=str(cluster.run_dir.path)):
+    flags = f"--web-host 127.0.0.1 --web-port {port} --dkv-timeout 60"
+    with started(tmp_path, *LOCUST, "-f", str(LOADTESTS), *flags.split(), DKV_RUN_DIR=str(one_node.run_dir.path)):
         wait(lambda: ask("/"))
         refusal = ask("/swarm", user_count=1, spawn_rate=1, dkv_events="@private")
         assert ("only on the command line" in refusal, "sesame" in refusal + ask("/dkv/section")) == (True, False)
         ask("/swarm", user_count=1, spawn_rate=1)
         wait(lambda: total("num_requests") > 50)
-        cluster.cluster.kill("n1", signal.SIGKILL)
+        one_node.cluster.kill("n1", signal.SIGKILL)
         wait(lambda: total("num_failures"))
-        cluster.cluster.start("n1")
+        one_node.cluster.start("n1")
         succeeded = total("num_requests") - total("num_failures")
         wait(lambda: total("num_requests") - total("num_failures") > succeeded + 100)
         ask("/stop", now=1)
@@ -194,7 +194,7 @@ def test_the_page_reads_no_file_and_passes_a_kill_by_hand(cluster: Testbed, tmp_
 
 def test_chaos_keeps_no_secret_of_its_node_command_and_a_replay_asks_for_it(tmp_path: Path) -> None:
     chaos = (sys.executable, "-m", "dkv_harness", "chaos", "--network", "hook")
-    command = f"env URL=http://ann:sesame@shop MY_TOKEN=hunter2 {sys.executable} -m dkv serve"
+    command = f"env URL=http://ann:sesame@shop MY_TOKEN=hunter2 {shlex.quote(sys.executable)} -m dkv serve"
     flags = "--nodes 1 --time 3 --rate 20 --faults none --out out --node-command"
     _, out = run(tmp_path, *chaos, *flags.split(), command)
     assert "MY_TOKEN=***" in (tmp_path / "out" / "report.txt").read_text()

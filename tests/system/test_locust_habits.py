@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlencode
@@ -54,13 +55,8 @@ def init(environment, **_):
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    testbed = Testbed(tmp_path_factory.mktemp("locust") / "run")
-    try:
-        testbed.up(1)
-        yield testbed.addresses[0]
-    finally:
-        testbed.down()
+def node(one_node: Testbed) -> str:
+    return one_node.addresses[0]
 
 
 def clean(**more: str) -> dict[str, str]:
@@ -243,7 +239,7 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
 
 
 def test_a_ramped_rate_ends_the_test(node: str, tmp_path: Path) -> None:
-    flags = "--headless --only-summary --dkv-rate 2s:40"
+    flags = "--headless --only-summary --dkv-rate 1s:40"
     _, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), "--dkv-timeout", "60")
     assert "a second offered on average" in out, out
 
@@ -277,18 +273,15 @@ def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None
         assert client.get("load:00000004") == "v" * 1_000
 
 
-def test_events_with_workers_give_a_table_and_leave_nothing_slowed(tmp_path: Path) -> None:
-    testbed = Testbed(tmp_path / "run")
+def test_events_with_workers_give_a_table_and_leave_nothing_slowed(
+    one_node: Testbed, node: str, tmp_path: Path
+) -> None:
     flags = "--headless --only-summary --processes 2 --dkv-rate 40 --dkv-timeout 60 --dkv-out out --dkv-require"
     more = ("1.write-stall<300ms", "--dkv-events", "at 1s slow-disk leader 300ms")
-    try:
-        testbed.up(1)
-        command = (*LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
-        code, out = run(tmp_path, *command, "--dkv-run-dir", str(testbed.run_dir.path))
-        assert partitions.current_faults(testbed.run_dir).sentences() == []
-        refused = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "--headless", *more[1:], "-H", testbed.addresses[0])
-    finally:
-        testbed.down()
+    command = (*LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more, "--dkv-event-time", "2")
+    code, out = run(tmp_path, *command, "--dkv-run-dir", str(one_node.run_dir.path))
+    assert partitions.current_faults(one_node.run_dir).sentences() == []
+    refused = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "--headless", *more[1:], "-H", node)
     assert (code, "requirement MISSED: 1.write-stall<300ms (was " in out) == (1, True), out
     assert "recorded clients: linearizable, and none of " in out, out
     _, slowed = (row.cost for row in recording.read(tmp_path / "out").events)
@@ -322,7 +315,7 @@ node.main()
 @pytest.mark.plain
 def test_a_run_that_lost_a_write_is_red_although_no_request_failed(tmp_path: Path) -> None:
     (tmp_path / "forgetful.py").write_text(FORGETFUL)
-    command = f"{sys.executable} {tmp_path / 'forgetful.py'} serve"
+    command = shlex.join([sys.executable, str(tmp_path / "forgetful.py"), "serve"])
     testbed = Testbed(tmp_path / "run", command, {"PYTHONPATH": str(Path(__file__).parents[2])})
     flags = "--headless --only-summary --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1 --dkv-require failures=0"
     more = ("--dkv-events", "at 2s heal", "--dkv-run-dir", str(testbed.run_dir.path))
@@ -354,9 +347,11 @@ class Counted(KvUser):
 """A locustfile that makes exactly 350 requests, so that none is under way when the test ends."""
 
 
-def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_counter(tmp_path: Path) -> None:
+def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_counter(
+    one_node: Testbed, node: str, tmp_path: Path
+) -> None:
     def served() -> int:
-        with build_opener(ProxyHandler({})).open(f"http://{testbed.addresses[0]}/metrics", timeout=PATIENCE_S) as reply:
+        with build_opener(ProxyHandler({})).open(f"http://{node}/metrics", timeout=PATIENCE_S) as reply:
             counts = re.findall(r'^dkv_http_requests_total\{.*route="/"[,}].* (\S+)$', reply.read().decode(), re.M)
         return round(sum(map(float, counts)))
 
@@ -366,28 +361,23 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
             assert time.monotonic() < until_s, "Locust makes no load"
             time.sleep(0.1)
 
-    testbed = Testbed(tmp_path / "run")
     flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --dkv-run-dir"
     (tmp_path / "counted.py").write_text(COUNTED + AFTER % "env.dkv.latencies.successes() >= 350")
-    command = (*LOCUST, "-f", "counted.py", *flags.split(), str(testbed.run_dir.path))
-    try:
-        testbed.up(1)
-        before, pid = served(), observe.survey(testbed.run_dir).members[0].pid
-        with subprocess.Popen(command, cwd=tmp_path, env=clean(), stdout=subprocess.PIPE, text=True) as locust:
-            try:
-                wait_for(before + 125)
-                began_s = time.monotonic()
-                os.kill(pid, signal.SIGSTOP)
-                time.sleep(2)
-                os.kill(pid, signal.SIGCONT)
-                wait_for(before + 350)
-                at_most_ms = (time.monotonic() - began_s) * 1e3
-                out = locust.communicate(timeout=PATIENCE_S)[0]
-            finally:
-                locust.kill()
-        counted = served() - before
-    finally:
-        testbed.down()
+    command = (*LOCUST, "-f", "counted.py", *flags.split(), str(one_node.run_dir.path))
+    before, pid = served(), observe.survey(one_node.run_dir).members[0].pid
+    with subprocess.Popen(command, cwd=tmp_path, env=clean(), stdout=subprocess.PIPE, text=True) as locust:
+        try:
+            wait_for(before + 125)
+            began_s = time.monotonic()
+            os.kill(pid, signal.SIGSTOP)
+            time.sleep(2)
+            os.kill(pid, signal.SIGCONT)
+            wait_for(before + 350)
+            at_most_ms = (time.monotonic() - began_s) * 1e3
+            out = locust.communicate(timeout=PATIENCE_S)[0]
+        finally:
+            locust.kill()
+    counted = served() - before
     rows = [row.cost for row in recording.read(tmp_path / "out").events]
     assert "pause n1, by hand" in [row["command"] for row in rows], out
     at_least_ms = 1_000 if any(row["delayed_by_generator"] for row in rows) else 1_900

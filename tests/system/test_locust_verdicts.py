@@ -28,6 +28,15 @@ pytestmark = pytest.mark.slow
 SHOP = Path(__file__).parents[2] / "harness" / "docs" / "shop"
 
 
+@pytest.fixture
+def testbed(one_node: Testbed) -> Testbed:
+    """The file's node, without the faults and acts of earlier tests."""
+    partitions.heal(one_node.cluster)
+    one_node.healthy()
+    one_node.run_dir.acts.unlink()
+    return one_node
+
+
 def wait(condition: Callable[[], object]) -> None:
     until_s = time.monotonic() + PATIENCE_S
     while not condition():
@@ -58,7 +67,6 @@ def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed,
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    testbed.up(1)
     partitions.slow_disk(testbed.cluster, "n1", "1ms")
     port, _ = free_pair()
     flags = f"-H http://127.0.0.1:{port} -u 10 -r 10 --dkv-event-time 2 --dkv-require 1.stall<1s --dkv-out out"
@@ -78,7 +86,6 @@ def test_events_go_on_while_locust_stands_still_and_a_crash_fails_the_test(testb
     def has_done(verb: str) -> bool:
         return any(act.verb == verb for act in acts.read(testbed.run_dir, 0))
 
-    testbed.up(1)
     command = locust(testbed, "at 1s pause n1; at 2s resume n1; at 600s heal", "--dkv-rate 5 --dkv-out out")
     with started(tmp_path, *command) as process:
         wait(lambda: has_done("pause"))
@@ -112,7 +119,6 @@ class Slow(KvUser):
 
 
 def test_a_rate_that_is_not_held_ends_the_test_before_any_event(testbed: Testbed, tmp_path: Path) -> None:
-    testbed.up(1)
     (file := tmp_path / "one.py").write_text(ONE_USER)
     code, out = run(tmp_path, *locust(testbed, "kill n1", "--dkv-event-time 2 --dkv-require stall<1s", file))
     assert (code, "try --dkv-rate " in out, acts.read(testbed.run_dir, 0)) == (1, True, []), out
@@ -121,7 +127,6 @@ def test_a_rate_that_is_not_held_ends_the_test_before_any_event(testbed: Testbed
 
 
 def test_a_master_ends_when_its_last_worker_hangs_and_takes_it_along(testbed: Testbed, tmp_path: Path) -> None:
-    testbed.up(1)
     with started(tmp_path, *locust(testbed, "at 1s heal; at 600s heal", "--dkv-rate 5 --processes 1")) as process:
         wait(lambda: acts.read(testbed.run_dir, 0))
         (worker,) = (child for child in psutil.Process(process.pid).children() if "--processes" in child.cmdline())
