@@ -7,16 +7,13 @@ import sys
 from typing import Any
 
 from dkv_harness import signals, terminal
+from dkv_harness.cli.main import verbs
 from dkv_harness.errors import explained
 
 
 def main() -> None:
     """Run the subcommand that the command line names, and exit with its exit code."""
-    gc.disable()  # Imports make no garbage. Frozen, their objects are spared later collections too, as those at exit.
-    from dkv_harness.cli.main import verbs
-
-    gc.freeze()
-    gc.enable()
+    gc.freeze()  # The objects of the imports are spared all later collections, such as those at exit.
     terminal.prepare()
     signals.install()
     code: Any = 0
