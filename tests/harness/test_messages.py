@@ -18,7 +18,7 @@ import pytest
 from dkv_harness.cli.main import verbs
 
 ROOT = Path(dkv_harness.__file__).parent
-OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
+OPTION = re.compile(r'(?<![\w-])(?<!var\()(?<!style=")--[a-z][a-z-]*')  # Not the variables of CSS.
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
