@@ -14,12 +14,16 @@ from dkv.raft.contracts import NodeId
 from dkv.raft.messages import SnapshotChunk
 from dkv.raft.options import Options
 from dkv.raft.status import PeerProgress
+from dkv.runtime.clock import NEVER
 
 LEAD_FACTOR: Final = 4
 """Chunks grow as needed to send a snapshot this many times as fast as the log grows."""
 
 ROUND_TRIP_S: Final = 0.01
 """Each chunk takes a round trip. Where that is longer than this, chunks grow in proportion, which aims at 26 MB/s."""
+
+GROWTH_FACTOR: Final = 4
+"""For a long link, what a chunk has beyond the least size grows by at most this factor, as one timing proves little."""
 
 RETRY_SHARE: Final = 0.4
 """At the last chunk's speed, a larger chunk takes at most this share of ``snapshot_retry_s``. On a slow link it would
@@ -29,7 +33,9 @@ otherwise hold up the heartbeats, and be asked for again while it is still on it
 
 @dataclass(slots=True)
 class _Peer:
-    """A peer that needs the entries after ``index``. ``log_bytes`` is ``Log.appended_bytes`` at its first pull."""
+    """A peer that needs the entries after ``index``. ``log_bytes`` is ``Log.appended_bytes`` at its first pull, and
+    ``quickest_s`` the shortest time from a chunk to the pull of the next.
+    """
 
     index: int
     advanced_at: float
@@ -37,6 +43,7 @@ class _Peer:
     offset: int
     chunk_bytes: int
     size_bytes: int
+    quickest_s: float
 
 
 class CatchUp:
@@ -68,13 +75,24 @@ class CatchUp:
         took_s = now - peer.advanced_at
         timely_bytes = int(peer.chunk_bytes * RETRY_SHARE * options.snapshot_retry_s / took_s)
         lead_bytes = LEAD_FACTOR * (log_bytes - peer.log_bytes) - offset
-        wanted_bytes = max(lead_bytes, int(options.snapshot_chunk_bytes * took_s / ROUND_TRIP_S))
+        wanted_bytes = max(lead_bytes, self._long_link_bytes(peer, took_s))
         return max(options.snapshot_chunk_bytes, min(wanted_bytes, timely_bytes, options.append_bytes))
 
+    def _long_link_bytes(self, peer: _Peer, took_s: float) -> int:
+        """Return a size that makes up for the round trip, but holds the link at most a heartbeat's interval longer than
+        the least size does. On a long link a larger chunk takes hardly more time than the quickest; on a narrow one it
+        does.
+        """
+        least_bytes, heartbeat_s = self._options.snapshot_chunk_bytes, self._options.heartbeat_s
+        beyond_s = max(took_s - peer.quickest_s, heartbeat_s / GROWTH_FACTOR)
+        bytes_per_s = max(peer.chunk_bytes / took_s, (peer.chunk_bytes - least_bytes) / beyond_s)
+        return int(min(least_bytes * took_s / ROUND_TRIP_S, least_bytes + bytes_per_s * heartbeat_s))
+
     def sent(self, node: NodeId, chunk: SnapshotChunk, log_bytes: int, now: float) -> None:
-        if chunk.offset and node in self._peers:
-            log_bytes = self._peers[node].log_bytes
-        self._peers[node] = _Peer(chunk.index, now, log_bytes, chunk.offset, len(chunk.data), chunk.size_bytes)
+        peer = _Peer(chunk.index, now, log_bytes, chunk.offset, len(chunk.data), chunk.size_bytes, NEVER)
+        if chunk.offset and (before := self._peers.get(node)) is not None:
+            peer.log_bytes, peer.quickest_s = before.log_bytes, min(before.quickest_s, now - before.advanced_at)
+        self._peers[node] = peer
 
     def observe(self, progress: Mapping[NodeId, PeerProgress], commit_index: int, now: float) -> None:
         """Forget the peers that have caught up, or have stood still for ``snapshot_idle_s``."""
