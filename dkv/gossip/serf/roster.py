@@ -13,7 +13,7 @@ failed    alive            -                  stamp             left (member-lea
 ========  ===============  =================  ================  =================
 
 An intent that is not newer than the last one does nothing at all. Failed and left members are *reaped* (dropped from
-the list) after a day, or *pruned* earlier if a leave intent asks for that.
+the list) after a day, or *pruned* earlier if a leave intent asks for that. See also ``LEFT_KEPT``.
 """
 
 from __future__ import annotations
@@ -116,6 +116,12 @@ class RecentIntents:
 MEMBERS_MAX: Final = NODES_MAX
 """The most members listed. At the limit, the member that failed or left longest ago is dropped. SWIM's table has the
 same limit, but drops dead members within seconds.
+"""
+
+LEFT_KEPT: Final = 32
+LEFT_S_MIN: Final = 60.0
+"""Of the members that left, all but the last ``LEFT_KEPT`` are dropped after ``LEFT_S_MIN``, when SWIM has forgotten
+them. Otherwise a day of replaced nodes would weigh on every status and every push/pull.
 """
 
 _UNKNOWN_VERSIONS: Final = Versions(0, 0, 0, 0, 0, 0)
@@ -242,7 +248,9 @@ class Roster:
         self._recent.expire(now)
         limits = {Status.FAILED: failed_s, Status.LEFT: left_s}
         due = [entry for entry in self if entry.status in limits and now - entry.gone_since > limits[entry.status]]
-        return [self._forget(entry) for entry in due]
+        reaped = [self._forget(entry) for entry in due]
+        left = sorted((entry for entry in self if entry.status is Status.LEFT), key=lambda entry: entry.gone_since)
+        return reaped + [self._forget(entry) for entry in left[:-LEFT_KEPT] if now - entry.gone_since > LEFT_S_MIN]
 
     def _make_room(self) -> list[MemberEvent]:
         if len(self) < MEMBERS_MAX:

@@ -214,3 +214,15 @@ def test_the_clock_is_later_than_all_that_was_heard(heard: list[int]) -> None:
         assert clock.time > ltime
     assert clock.time == max([*heard, 0]) + 1
     assert not is_plausible(LTIME_MAX)
+
+
+def test_only_the_last_members_that_left_are_kept_for_long() -> None:
+    members = Roster("us", PRUNE_DELAY_S)
+    for number in range(roster.LEFT_KEPT + 3):
+        members.joined(told(f"n{number}"))
+        if number:
+            members.hear(leave(5, f"n{number}"), 0.0)
+        members.gone(f"n{number}", float(number))
+    limits = {"failed_s": 1000.0, "left_s": 1000.0}
+    assert members.reap(roster.LEFT_S_MIN, **limits) == []
+    assert [event.member.node for event in members.reap(500.0, **limits)] == ["n1", "n2"]
