@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
@@ -28,7 +29,12 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 0.1
-"""The interval at which the leader evaluates the autopilot: a third of the shortest stabilization time."""
+"""The interval at which the leader evaluates the autopilot while a member waits for its vote, or a change fails: a
+third of the shortest stabilization time.
+"""
+
+IDLE_INTERVAL_S: Final = 0.5
+"""The interval otherwise, unless there is news of the members, and the interval at which the leader checks its disk."""
 
 PROMOTE_S: Final = 600.0
 """The timeout for a member to catch up; a large snapshot takes minutes. ``dkv.raft.membership_change`` gives up earlier
@@ -143,7 +149,7 @@ class AutopilotRunner:
                 tenure, trouble = tenure or Tenure(self._clock.now()), self._succession.trouble
                 if tenure.is_over(self._clock.now(), has_room=trouble is None):
                     await self._resign(tenure, f"{trouble}")
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(IDLE_INTERVAL_S)
 
     async def _resign(self, tenure: Tenure, why: str) -> None:
         me = self._replica.me
@@ -164,23 +170,31 @@ class AutopilotRunner:
                 self._autopilot = None
                 await self._until_leader()
                 continue
+            self._membership.has_news.clear()
+            pause_s = POLL_INTERVAL_S
             if not self._membership.is_changing:
                 self._autopilot = self._autopilot or self._new_autopilot()
-                await self._evaluate(self._autopilot)
+                pause_s = await self._evaluate(self._autopilot)
                 await self._advance()
-            await asyncio.sleep(POLL_INTERVAL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await self._membership.has_news.wait()
 
-    async def _evaluate(self, autopilot: Autopilot) -> None:
-        evaluation = autopilot.evaluate(self._membership.picture(), self._clock.now())
+    async def _evaluate(self, autopilot: Autopilot) -> float:
+        """Carry out the change that is due, if any, and return the pause until the next evaluation."""
+        picture = self._membership.picture()
+        evaluation = autopilot.evaluate(picture, self._clock.now())
         for decision in evaluation.news:
             self._record_decision(decision)
         if evaluation.change is None:
-            return
+            return IDLE_INTERVAL_S if {*picture.members} <= {*picture.voters} else POLL_INTERVAL_S
         try:
             await self._carry_out(evaluation.change)
         except DkvError as error:
             autopilot.failed(evaluation.change)
             log.info("%s of %s failed: %s", evaluation.change.kind, evaluation.change.member, error)
+            return POLL_INTERVAL_S
+        return 0.0
 
     async def _advance(self) -> None:
         try:

@@ -115,6 +115,8 @@ class Membership:
         self._value_bytes_max = value_bytes_max
         self._gives_way = False
         self._reminders = Reminders()
+        self.has_news = asyncio.Event()
+        """Set when the directory or gossip's members change. The autopilot clears it."""
         self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
         """Moves a member's replicas of the other Raft groups to other nodes. Called before it loses its vote here."""
 
@@ -130,6 +132,7 @@ class Membership:
     def on_gossip_change(self) -> None:
         """Update the directory from gossip's members, and warn of nodes that belong to other clusters."""
         self._sightings = sightings(self._gossip.members())
+        self.has_news.set()
         ours = [each.member for each in self._sightings if each.is_alive and each.cluster == self._cluster]
         if self._directory.hear(ours):
             self.refresh()
@@ -193,6 +196,7 @@ class Membership:
         self._addresses = {identity: raft for identity, (raft, _) in staying.items()} | named
         self._links.set_addresses(self._addresses)
         self._remember(members)
+        self.has_news.set()
 
     def close(self) -> None:
         """Ignore later timers and gossip events, because the node's links and its writing thread are being stopped."""

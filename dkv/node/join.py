@@ -102,6 +102,9 @@ CALL_S = 5.0
 RETRY_S = 0.25
 """The pause between two rounds of join requests. An election takes about a second."""
 
+POLLS_PER_RETRY = 10
+"""How often a joiner looks, during that pause, whether gossip has found a cluster or its vote has arrived."""
+
 COMPLAIN_S, COMPLAIN_S_MAX = 5.0, 60.0
 """The first and the longest interval between the warnings that a node logs while it waits to join or found a cluster.
 The interval doubles each time.
@@ -201,7 +204,9 @@ class Joiner:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message
             warnings.make(f"not admitted yet, retrying: {problem}")
-            await asyncio.sleep(RETRY_S)
+            await _pause(
+                None if found.rest else lambda: search(self._gossip.members(), self._me.name, self._targets).rest
+            )
 
     async def _ask(self, target: str) -> JoinAnswer:
         """Send a join request to ``target``, following redirects to the leader."""
@@ -224,8 +229,13 @@ class Joiner:
 
         ``settled`` is set once the node has caught up, is listed with its current addresses, and is a voter.
         """
+
+        def votes() -> bool:
+            return components.replica.leader is not None and self._me.identity in components.replica.voters
+
         heard = asked = self._clock.now()
         while True:
+            had_vote = votes()
             if components.replica.leader is not None:
                 heard = asked = self._clock.now()
             elif not settled.is_set() and self._clock.now() - asked > ASK_AGAIN_S:
@@ -240,7 +250,10 @@ class Joiner:
                     await self._settle(components, settled, stop)
                 except DkvError as error:
                     log.info("not settled yet: %s", error)
-            await asyncio.sleep(POLL_INTERVAL_S if settled.is_set() else RETRY_S)
+            if settled.is_set():
+                await asyncio.sleep(POLL_INTERVAL_S)
+            else:
+                await _pause(None if had_vote else votes)
 
     async def _settle(self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]) -> None:
         deadline = self._clock.now() + CALL_S
@@ -305,6 +318,14 @@ class Joiner:
                     return False
                 listed = True
         return listed
+
+
+async def _pause(can_go_on: Callable[[], object] | None) -> None:
+    """Sleep for ``RETRY_S``, or until ``can_go_on`` returns something true."""
+    for _ in range(POLLS_PER_RETRY):
+        await asyncio.sleep(RETRY_S / POLLS_PER_RETRY)
+        if can_go_on is not None and can_go_on():
+            return
 
 
 class _Member(msgspec.Struct):

@@ -254,6 +254,7 @@ async def inside() -> AsyncIterator[Inside]:
 async def cluster(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
     monkeypatch.setattr(membership_module, "RETRY_S", 0.01)
     monkeypatch.setattr(autopilot_runner, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(autopilot_runner, "IDLE_INTERVAL_S", 0.001)
     cluster = Cluster(inside)
     await cluster.membership.write_me(inside.soon())
     cluster.membership.caught_up()
