@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from pathlib import Path
 
 import msgspec
@@ -160,6 +161,7 @@ def name_in(identity: str) -> str:
     return identity.rpartition(".")[0] or identity
 
 
+@lru_cache(maxsize=1024)  # Gossip's members are read several times a second, and seldom change.
 def checked(member: MemberInfo) -> MemberInfo:
     """Return ``member`` if its identity and addresses are valid. Raises ``BadRequest``."""
     if not NODE_ID.fullmatch(member.identity) or name_in(member.identity) != member.name:

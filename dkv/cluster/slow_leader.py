@@ -26,7 +26,7 @@ from dkv.raft.host import Host
 from dkv.raft.replica import Replica
 from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Samples, Slowness, SlownessDetector
 from dkv.raft.space import Room
-from dkv.runtime.clock import NEVER, Clock
+from dkv.runtime.clock import Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1
 """The reserved group number that marks a frame on a Raft link as a notice."""
@@ -39,9 +39,9 @@ TIMER_SAMPLES: Final = 7
 start of a checkpoint.
 """
 
-ASK_INTERVAL_S: Final = 0.15
-"""The minimum time between two requests for the peers' delays. If the nodes are at distant sites, they keep asking at
-this rate.
+CALM_FACTOR: Final = 5
+"""A node that leads nothing samples this many times less often while it is calm. Waking is most of an idle node's
+cost.
 """
 
 TRANSFER_S: Final = 2.0
@@ -75,7 +75,6 @@ class SlowLeader:
         self._detector = SlownessDetector(home.me, clock.now())
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
-        self._asked_at = -NEVER
         self.is_stopping = False
         self.is_loaded: Callable[[], bool] = lambda: False
         """Whether large requests wait at this node."""
@@ -109,7 +108,8 @@ class SlowLeader:
             return  # A later version may know more kinds of notices.
         self._detector.receive(sender, notice, self._clock.now())
         if isinstance(notice, Report) and notice.asks:
-            self._peers.measure()
+            if notice.measures:
+                self._peers.measure()
             self._send(sender, self._report(self._samples(), asks=False))
 
     def lost(self, node: NodeId) -> None:
@@ -130,9 +130,12 @@ class SlowLeader:
     async def _sample_timer(self) -> None:
         # This uses the machine's clock, because an injected clock fault delays no timer.
         interval_s, began, ran_s = self._rng.uniform(*SAMPLE_INTERVAL_S), time.monotonic(), time.thread_time()
+        if self._detector.is_calm and not self._host.leaders():
+            interval_s *= CALM_FACTOR
         await asyncio.sleep(interval_s)
         elapsed_s = time.monotonic() - began
         self._lags_s.append(max(0.0, elapsed_s - interval_s))
+        self._host.metrics.eventloop_lag.observe(self._lags_s[-1])
         self._cpu_waits_s.append(slowness.cpu_wait_s(self._lags_s[-1], time.thread_time() - ran_s, elapsed_s))
 
     def _samples(self) -> Samples:
@@ -140,14 +143,15 @@ class SlowLeader:
         return Samples(flushes_s, self._cpu_waits_s, self._lags_s, self._peers.round_trips_s())
 
     def _observe(self, samples: Samples, now: float) -> None:
-        voters, before = self._home.voters, self.slowness
-        if now - self._asked_at >= ASK_INTERVAL_S and self._detector.needs_reports(samples, voters):
-            self._asked_at = now
-            self._peers.measure()
-            report = self._report(samples, asks=True)
-            for node in voters:
-                self._send(node, report)
+        voters, before, led = self._home.voters, self.slowness, self._host.leaders()
         self._detector.observe(samples, voters, now, is_loaded=self.is_loaded())
+        if (inquiry := self._detector.inquiry(samples, voters, now, leads=bool(led))) is not None:
+            if inquiry.measures:
+                self._peers.measure()
+            # Only a handover is worth a ping on every link of every peer.
+            report = self._report(samples, asks=True, measures=inquiry.measures and bool(led))
+            for node in set(slowness.neighbours(self._home.me, voters)).union(*(each.voters for each in led)):
+                self._send(node, report)
         if (found := self.slowness) is not None and before is None:
             stays = ". It hands nothing over: an operator has chosen it, or the last handover did not help"
             why = found.describe(name_in(found.peer))
@@ -155,8 +159,8 @@ class SlowLeader:
         elif found is None and before is not None:
             log.info("this node is no longer slow")
 
-    def _report(self, samples: Samples, *, asks: bool) -> Report:
-        return Report(samples.worse(), self._host.space.room() is Room.ALL and not self.is_stopping, asks)
+    def _report(self, samples: Samples, *, asks: bool, measures: bool = False) -> Report:
+        return Report(samples.worse(), self._host.space.room() is Room.ALL and not self.is_stopping, asks, measures)
 
     def _send(self, node: NodeId, notice: Notice) -> None:
         if self._peers.is_up(node) and self._knows_notices(node):

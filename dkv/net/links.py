@@ -34,7 +34,9 @@ behind a long queue would make the peer seem silent.
 """
 
 RTT_WEIGHT = 0.125
-"""The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2)."""
+"""The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2), for each ping interval since the
+last sample.
+"""
 
 RTT_SAMPLES = 3
 """How many recent round-trip times are kept. The shortest of three has rarely been delayed by a queue."""
@@ -201,6 +203,8 @@ class Outbound(Link):
         """When the unanswered ping was sent; None if there is none."""
         self._ping_end_bytes = 0
         self._silent_pings = 0
+        self.unmeasured_intervals = 0
+        """How many ping intervals have begun since the last round trip was measured."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -225,8 +229,12 @@ class Outbound(Link):
         self.sent_frames += len(frames)
         return True
 
+    @property
+    def awaits_answer(self) -> bool:
+        return self._pinged_at is not None
+
     def ping(self) -> None:
-        """Send a ping, or count an unanswered one and close a silent link. Call every ``ping_interval_s``."""
+        """Send a ping, or count an unanswered one and close a silent link. Call in each interval until the answer."""
         if self.ended is not None:
             return
         if self._pinged_at is None:
@@ -268,7 +276,8 @@ class Outbound(Link):
 
     def _sample(self, rtt_s: float) -> None:
         self.round_trips_s.append(rtt_s)
-        self.rtt_s = rtt_s if self.rtt_s is None else self.rtt_s + RTT_WEIGHT * (rtt_s - self.rtt_s)
+        weight, self.unmeasured_intervals = min(1.0, RTT_WEIGHT * max(1, self.unmeasured_intervals)), 0
+        self.rtt_s = rtt_s if self.rtt_s is None else self.rtt_s + weight * (rtt_s - self.rtt_s)
 
 
 class Inbound(Link):

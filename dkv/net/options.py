@@ -48,6 +48,17 @@ class Options:
     in which this process ran are counted, so a node that was itself paused does not blame its peers.
     """
 
+    watched_intervals: int = 3
+    """A link is pinged in this many intervals after it came up or carried a frame, and is *quiet* from then on. That
+    outlasts an idle follower's pause between two replies, and the election timeout that ends in its pre-votes.
+    """
+
+    quiet_intervals: int = 16
+    quiet_pings_max: int = 4
+    """A quiet link is pinged after ``quiet_intervals`` (8 s), and one interval has at most ``quiet_pings_max`` such
+    pings. So their cost is bounded, and a cut shows within 15 s among up to 90 nodes.
+    """
+
     close_deadline_s: float = 1.0
     """How long ``close`` waits for queued bytes to leave."""
 

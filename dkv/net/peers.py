@@ -1,6 +1,8 @@
 """Manages a node's links to its peers: one listener, and one outbound link to each other member.
 
 Each node dials every other one, and uses that connection only to send. ``Peers`` owns one task for each dialled peer.
+Links that carry frames are pinged often: those of leaders, of candidates, and of requests between nodes. The others are
+*quiet*, and are pinged seldom, because their number grows by the square of the cluster's size.
 
 All callbacks come from the event loop, never from within ``send`` or ``set_addresses``. For each node ``on_up`` and
 ``on_down`` alternate, beginning with ``on_up``. No callback is made once ``close`` has been called.
@@ -83,6 +85,8 @@ class Sender:
         """The current connection, authenticated (``state`` is UP) or not yet; None between two connections."""
         self.connected_since: float | None = None
         self.dropped_frames = 0
+        self.idle_intervals = 0
+        """How many ping intervals have begun since a frame was sent, or a link to or from the peer came up."""
         self.last_error: str | None = None
         self._new_handshake = new_handshake
         self._on_up, self._on_down, self._on_stranger = on_up, on_down, on_stranger
@@ -93,16 +97,13 @@ class Sender:
 
     def send(self, frames: Sequence[Frame]) -> None:
         """Send the frames in one write. Without a live link they are dropped and counted."""
+        self.idle_intervals = 0
         if self.state is not LinkState.UP or self.link is None or not self.link.send(frames):
             self.dropped_frames += len(frames)
 
-    def ping(self) -> None:
-        """Ping the peer if the link is up. A link that has been silent for too long is closed instead."""
-        if self.state is LinkState.UP and self.link is not None:
-            self.link.ping()
-
-    def dial_soon(self) -> None:
-        """Skip the rest of the back-off, because the peer seems to be reachable."""
+    def check_soon(self) -> None:
+        """Skip the rest of the back-off, or ping a quiet link, because the peer has dialled and may have restarted."""
+        self.idle_intervals = 0
         self._wake.set()
 
     def retire(self) -> None:
@@ -172,7 +173,7 @@ class Sender:
         self.link = link
 
     def link_up(self, link: Outbound) -> None:
-        self.state = LinkState.UP
+        self.state, self.idle_intervals = LinkState.UP, 0
         self.connected_since = self._clock.now()
         self.last_error = None
         log.info("link to %s at %s is up", self.node, self.address)
@@ -289,6 +290,7 @@ class Peers:
         self._senders: dict[NodeId, Sender] = {}
         self._tasks: dict[Sender, asyncio.Task[None]] = {}
         self._upkeep: asyncio.TimerHandle | None = None
+        self._attended_intervals = 0
         self._closing = False
 
     async def start(self, listener: socket.socket | None = None) -> None:
@@ -335,9 +337,21 @@ class Peers:
         for link in self._links().values():
             link.measure()
 
+    def attend(self) -> None:
+        """Note that somebody looks at the links, so that quiet ones are pinged as often as their limit allows."""
+        self._attended_intervals = self._options.watched_intervals
+
     def round_trips_s(self) -> dict[NodeId, Sequence[float]]:
-        """Return the latest round-trip times to each peer to which a link is up."""
-        return {node: link.round_trips_s for node, link in self._links().items()}
+        """Return the latest round-trip times to each peer to which a link is up.
+
+        Of a link that was not measured lately only the shortest is given, or one late answer would count for seconds.
+        """
+        return {
+            node: (min(link.round_trips_s),)
+            if link.unmeasured_intervals > self._options.watched_intervals and not link.awaits_answer
+            else link.round_trips_s
+            for node, link in self._links().items()
+        }
 
     def _links(self) -> dict[NodeId, Outbound]:
         return {node: each.link for node, each in self._senders.items() if each.link and each.state is LinkState.UP}
@@ -397,11 +411,21 @@ class Peers:
 
     def _schedule_pings(self) -> None:
         loop = asyncio.get_running_loop()
-        self._upkeep = loop.call_later(self._options.ping_interval_s, self._ping_all)
+        self._upkeep = loop.call_later(self._options.ping_interval_s, self._ping_due)
 
-    def _ping_all(self) -> None:
-        for sender in self._senders.values():
-            sender.ping()
+    def _ping_due(self) -> None:
+        options, quiet = self._options, []
+        for node, link in self._links().items():
+            sender = self._senders[node]
+            sender.idle_intervals += 1
+            link.unmeasured_intervals += 1
+            if sender.idle_intervals <= options.watched_intervals or link.awaits_answer:
+                link.ping()
+            elif self._attended_intervals or link.unmeasured_intervals >= options.quiet_intervals:
+                quiet.append(link)
+        for link in sorted(quiet, key=lambda link: -link.unmeasured_intervals)[: options.quiet_pings_max]:
+            link.ping()
+        self._attended_intervals = max(0, self._attended_intervals - 1)
         if self._tls is not None:
             self._renew_one(self._tls)
         self._schedule_pings()
@@ -421,7 +445,7 @@ class Peers:
         self.on_caller(node)
         sender = self._senders.get(node)
         if sender is not None:
-            sender.dial_soon()
+            sender.check_soon()
 
     def _link_up(self, node: NodeId) -> None:
         if not self._closing:

@@ -97,7 +97,7 @@ class Condition:
     """The facts about a node at one moment from which ``troubles`` are derived.
 
     ``room``: which kinds of write the disk still has space for.
-    ``is_receiving``: whether the node is receiving a snapshot.
+    ``snapshots``: for each snapshot that the node is receiving, the bytes that have arrived and its size, or zeros.
     ``slow_commit_s``: the duration of a recent disk commit, if it was slow.
     ``files`` and ``files_max``: the open file descriptors and their limit, which is 0 if there is none.
     """
@@ -108,7 +108,7 @@ class Condition:
     """A sentence that names files which may be deleted, if there are any."""
     role: Role = Role.FOLLOWER
     has_leader: bool = True
-    is_receiving: bool = False
+    snapshots: Sequence[tuple[int, int]] = ()
     slow_commit_s: float = 0.0
     slowness: Slowness | None = None
     overloaded_by: str | None = None
@@ -152,8 +152,10 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield from _memory_troubles(node.name, node.memory)
     if node.certificate is not None:
         yield from _certificate_troubles(node.name, node.certificate)
-    if node.is_receiving:
-        yield Trouble("snapshot", f"{node.name} is far behind and takes in a snapshot")
+    if node.snapshots:
+        arrived_bytes, size_bytes = map(sum, zip(*node.snapshots, strict=True))
+        progress = f": {format_size(arrived_bytes)} of {format_size(size_bytes)}" if size_bytes else ""
+        yield Trouble("snapshot", f"{node.name} is far behind and takes in a snapshot{progress}")
     if node.slow_commit_s >= SLOW_COMMIT_S:
         yield Trouble("disk_slow", f"{node.name}'s disk is slow: a commit took {node.slow_commit_s:.1f} s")
     if node.slowness is not None:

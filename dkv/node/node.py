@@ -103,7 +103,7 @@ CLOSE_S = 3.0
 DISK_RETRY_S = 5.0
 """The pause between two attempts to record on disk that this node is to set its data aside and rejoin."""
 
-DIRECTORY_POLL_S = 0.25
+DIRECTORY_POLL_S = 1.0
 """How often an idle node checks that the data directory is still its own. Each write checks as well."""
 
 GC_THRESHOLD = 50_000

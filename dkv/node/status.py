@@ -243,6 +243,7 @@ class NodeOperations:
     ) -> list[Trouble]:
         files, files_max = open_files()
         room, queue = components.host.space.room(), components.host.metrics.queue
+        replicas = [local.replica.status() for local in components.sharding.groups()] if groups[1:] else [status]
         return troubles(
             Condition(
                 name=self._config.id,
@@ -250,7 +251,7 @@ class NodeOperations:
                 room_advice="" if room is Room.ALL else set_aside.room_advice(self._config.data_dir),
                 role=status.role,
                 has_leader=components.directory.hint(status.leader) is not None,
-                is_receiving=status.is_receiving or any(group.is_receiving for group in groups),
+                snapshots=[each.snapshot_progress_bytes for each in replicas if each.is_receiving],
                 slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
                 slowness=components.slow_leader.slowness,
                 overloaded_by=queue.heaviest_caller if self._clock.now() < queue.overloaded_until else None,
@@ -266,6 +267,7 @@ class NodeOperations:
         )
 
     def _peers(self, components: Components, status: ReplicaStatus) -> dict[str, dict[str, Any]]:
+        components.peers.attend()
         links = components.peers.status()
         shown: dict[str, dict[str, Any]] = {}
         for node in sorted({*links, *status.peers}):
@@ -290,6 +292,7 @@ class NodeOperations:
         wiped.
         """
         components = self._require_components()
+        components.peers.attend()
         status = components.replica.status()
         members = {member.identity: member for member in components.directory.members()}
         unknown = [voter for voter in status.voters if voter not in members]

@@ -109,6 +109,25 @@ class Follower(Generic[M]):
         self._library.deliver(sender, judged.message)
         self._answering = None
 
+    def take_idle_heartbeat(self, sender: NodeId, message: AppendEntries) -> bool:
+        """If the message says only that the known leader is still there, and no client reads here, note it and return
+        True. Otherwise change nothing.
+        """
+        library, last = self._library, self._log.last_position
+        is_idle = (
+            message.quiet
+            and not (message.entries or message.acknowledged_index or self.was_read)
+            and message.previous_index == last.index == message.commit_index == library.applied_index
+            and message.previous_term == last.term == message.term == library.term
+            and sender == library.leader
+            and self.apply_s > 0  # Other groups depend on an eager replica, and judge by its turns whether it is led.
+            and self._candidacy.refuses_votes
+            and self.heard_at - self._read_at > RECENT_READ_S
+        )
+        if is_idle:
+            self._heard_leader()
+        return is_idle
+
     def on_snapshot_notice(self, sender: NodeId, notice: SnapshotNotice) -> None:
         """Install a snapshot that is ready, or start pulling one. The leader sends a notice when its log no longer has
         the entries that this replica needs.

@@ -33,7 +33,7 @@ from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
 from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
 from dkv.raft.flush_times import FlushTimes
-from dkv.raft.messages import OF_READS, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
+from dkv.raft.messages import OF_READS, AppendEntries, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
 from dkv.raft.pacing import Pacing
 from dkv.raft.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
@@ -69,6 +69,10 @@ TIMER_STEP_S: Final = 0.001
 """The shortest timer delay. uvloop counts in milliseconds, so a shorter timer would fire at once, over and over, until
 its due time.
 """
+TIMER_EARLY_S: Final = 0.05
+"""A timer that would fire too early by less than this is kept, which costs a busy node less than setting it after every
+turn. An idle follower sets its timer anew at each heartbeat, and so is not woken in between.
+"""
 LINGER_PASSES, LINGER_PASSES_MAX = 2, 8
 """A scheduled turn *lingers* to collect more writes: it waits for ``LINGER_PASSES`` passes of the event loop after the
 latest write, and for at most ``LINGER_PASSES_MAX`` passes in total.
@@ -80,6 +84,10 @@ their next write.
 AFTER_TURN_INTERVAL_S: Final = 0.08
 """Turns that only exchange messages run the ``after_turn`` callbacks at most this often. Otherwise the callbacks would
 be a third of such a turn's cost.
+"""
+TURNLESS_S: Final = 0.3
+"""An idle follower takes the heartbeats that it does not answer without a turn, which saves a fifth of its work. That
+delays the ``after_turn`` callbacks by at most this time and a heartbeat.
 """
 
 
@@ -278,6 +286,9 @@ class Host:
             self._hit("send.before")
             self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
             self._hit("send.after")
+        elif isinstance(message, AppendEntries) and message.quiet and self._takes_without_turn(hosted, sender, message):
+            hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
+            self._arm(self._next_timer())
         elif self._is_flushing and isinstance(message, OF_READS) and hosted.replica.is_term_durable:
             hosted.replica.receive(sender, message)
             hosted.has_work = True
@@ -290,6 +301,10 @@ class Host:
             self._inbox.append(_Inbound(replica, sender, message))
             if not replica.can_wait(sender, message):
                 self._schedule()
+
+    def _takes_without_turn(self, hosted: _HostedGroup, sender: NodeId, heartbeat: AppendEntries) -> bool:
+        is_idle = self._has_no_turn and not hosted.has_work and self._clock.now() < self._after_turn_due + TURNLESS_S
+        return is_idle and hosted.replica.take_idle_heartbeat(sender, heartbeat)
 
     def _receive(self, replica: Replica[Any], sender: NodeId, message: Message) -> None:
         try:
@@ -447,7 +462,7 @@ class Host:
         hosted = self._groups.get(group)
         if hosted is not None and due < hosted.due:
             hosted.due = due
-        if self._has_no_turn:
+        if self._has_no_turn and due < self._timer_due:
             self._arm(due)
 
     @property
@@ -624,8 +639,7 @@ class Host:
         return due
 
     def _arm(self, due: float) -> None:
-        # Keep a timer that is set for an earlier time: firing too early costs less than resetting it after every turn.
-        if due >= self._timer_due:
+        if self._timer_due <= due <= self._timer_due + TIMER_EARLY_S or due == NEVER:
             return
         if self._timer is not None:
             self._timer.cancel()

@@ -262,6 +262,13 @@ class Replica(Generic[M]):
         """Whether the probe may be confirmed between two turns: its term is ours and on disk. Changes no state."""
         return probe.term == self._durable_term == self._library.term
 
+    def take_idle_heartbeat(self, sender: NodeId, message: m.AppendEntries) -> bool:
+        """Between two turns, take a heartbeat that only restarts the election timer. False if it needs a turn."""
+        is_taken = self._following.take_idle_heartbeat(sender, message)
+        if is_taken:
+            self._last_tick_at = self._following.heard_at  # Or the next tick would take the gap for a pause.
+        return is_taken
+
     @property
     def is_term_durable(self) -> bool:
         """Whether the current term is on disk, so that messages of this term may be sent before the turn's commit."""
@@ -623,4 +630,5 @@ class Replica(Generic[M]):
             leader_contact_s=0.0 if leader == self.me else now - heard_at,
             applied_count=self._state.applied_count,
             is_receiving=self._state.is_receiving,
+            snapshot_progress_bytes=self._state.snapshot_progress_bytes,
         )

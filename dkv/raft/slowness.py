@@ -14,8 +14,9 @@ This module does no I/O, and safety does not depend on it: a wrong decision only
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import StrEnum
+from itertools import chain
 from statistics import median
 from typing import Final, NamedTuple
 
@@ -45,9 +46,16 @@ process cannot decide.
 """
 
 REPORT_KEPT_S: Final = 2.0
-"""A peer's report is ignored once it is this old. Peers are asked several times per second, but a slow link delays the
-answer.
+"""A peer's report is ignored once it is this old: ``ASK_AGAIN_S``, and time for the answer on a slow link."""
+
+ASK_IN_DOUBT_S, ASK_AGAIN_S, ASK_SELDOM_S = 0.15, 1.0, 10.0
+"""The least times between two inquiries of a node whose commits would take more than ``SLOWER_BY_S``. The first applies
+while the node seems slower than the peers last were, but is not slow yet. Otherwise the second applies to a leader and
+to a slow node, and the third to the rest. So delays that all nodes share, as on a loaded machine, cause few messages.
 """
+
+NEIGHBOURS: Final = 4
+"""How many voters a node compares itself with, besides those of the groups that it leads."""
 
 HANDOVER_INTERVAL_S: Final = 10.0
 """The least time between two attempts of one node to hand over one group. Each attempt holds up the group's writes."""
@@ -92,15 +100,19 @@ class Samples(NamedTuple):
     lags_s: Sequence[float]
     round_trips_s: Mapping[NodeId, Sequence[float]]
 
-    def typical(self) -> Delays:
-        """Return the figures by which the node judges itself.
+    def typical(self, pick: Callable[[Sequence[float]], float] = min) -> Delays:
+        """Return the figures by which the node judges itself. ``pick`` chooses among a link's round trips.
 
         Twice the worst timer lag is subtracted from each round trip, because both a ping and its answer may have waited
         for this node's own event loop.
         """
         queued_s = 2 * max(self.lags_s, default=0.0)
-        trips_s = {node: max(0.0, min(times_s) - queued_s) for node, times_s in self.round_trips_s.items()}
+        trips_s = {node: max(0.0, pick(times_s) - queued_s) for node, times_s in self.round_trips_s.items()}
         return Delays(median(self.flushes_s or [0.0]), median(self.cpu_waits_s or [0.0]), trips_s)
+
+    def bound_s(self) -> float:
+        """Return a time that ``commit_s`` of these figures alone does not exceed. It is much cheaper to compute."""
+        return max(self.cpu_waits_s, default=0.0) + max(chain([0.0], self.flushes_s, *self.round_trips_s.values()))
 
     def worse(self) -> Delays:
         """Return the figures that the node reports to its peers: the worse of the median and the latest measurement,
@@ -180,11 +192,14 @@ def compare(
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A node's ``Samples.worse``. With ``asks`` the receiver answers with a report of its own."""
+    """A node's ``Samples.worse``. With ``asks`` the receiver answers with a report of its own, and with ``measures`` it
+    also measures its round trips. Nodes that do not know that field always measure.
+    """
 
     delays: Delays
     can_lead: bool
     asks: bool
+    measures: bool = True
 
 
 class HandsOver(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -200,11 +215,22 @@ class Chosen(msgspec.Struct, frozen=True, array_like=True, tag=3):
 Notice = Report | HandsOver | Chosen
 
 
+class Inquiry(NamedTuple):
+    """A node is to ask for its peers' reports. With ``measures`` the network is suspected, and all links are pinged."""
+
+    measures: bool
+
+
+def neighbours(me: NodeId, voters: Collection[NodeId]) -> list[NodeId]:
+    """Return the ``NEIGHBOURS`` voters that follow ``me`` in a ring, so that all voters are asked equally often."""
+    return sorted((node for node in voters if node != me), key=lambda node: (node < me, node))[:NEIGHBOURS]
+
+
 class SlownessDetector:
     """One node's view of whether it is slow, and its rules against handing over too often.
 
-    The caller passes in the peers' notices, calls ``observe`` about ten times a second, and then ``successor`` for each
-    group that the node leads. Times are in seconds on the node's clock.
+    The caller passes in the peers' notices, calls ``observe`` and ``inquiry`` for each sample, and then ``successor``
+    for each group that the node leads. Times are in seconds on the node's clock.
     """
 
     def __init__(self, me: NodeId, now: float) -> None:
@@ -213,7 +239,10 @@ class SlownessDetector:
         """Why this node is slow; None if it is not."""
         self._latest: Slowness | None = None
         self._slower_for_s = 0.0
-        self._observed_at = now
+        self._observed_at, self._asked_at = now, -NEVER
+        self._best_s = self._longest_trip_s = 0.0
+        self.is_calm = True
+        """Whether nothing suggests that this node is slow, so that a follower may take its samples less often."""
         self._delays: dict[NodeId, Delays] = {}
         self._reports: dict[NodeId, tuple[float, Report]] = {}
         self._inherited: tuple[Cause, float] | None = None
@@ -229,16 +258,39 @@ class SlownessDetector:
         elif self._latest is not None:
             self._tolerated = self._latest, now + TOLERATED_S
 
-    def needs_reports(self, samples: Samples, voters: Collection[NodeId]) -> bool:
-        """Whether this node could be slower than a peer. In a healthy cluster at one site no node asks for reports."""
-        return SLOWER_BY_S < commit_s(self._me, voters, {self._me: samples.worse()}) < NEVER
+    def inquiry(self, samples: Samples, voters: Collection[NodeId], now: float, *, leads: bool) -> Inquiry | None:
+        """Decide whether to ask for reports now. In a healthy cluster at one site no node does."""
+        # A follower pings only its leader often. If that link has become slower, the others may have too.
+        longest_s = max(map(min, samples.round_trips_s.values()), default=0.0)
+        has_jumped, self._longest_trip_s = longest_s > self._longest_trip_s + SLOWER_BY_S, longest_s
+        me, limit_s = self._me, SLOWER_FACTOR * self._best_s + SLOWER_BY_S
+        worse_s = samples.bound_s()
+        if worse_s > SLOWER_BY_S:
+            worse_s = commit_s(me, voters, {me: samples.worse()})
+        has_waited = max(samples.cpu_waits_s, default=0.0) > SLOWER_BY_S
+        self.is_calm = not (has_jumped or has_waited or self._latest or limit_s < worse_s < NEVER)
+        if not has_jumped and not SLOWER_BY_S < worse_s < NEVER:
+            return None
+        own = samples.typical(lambda times_s: times_s[-1])
+        if self.slowness is None and (has_jumped or self._latest or commit_s(me, voters, {me: own}) > limit_s):
+            interval_s = ASK_IN_DOUBT_S
+        else:
+            interval_s = ASK_AGAIN_S if leads or self.slowness else ASK_SELDOM_S
+        if now - self._asked_at < interval_s:
+            return None
+        self._asked_at = now
+        is_far = self._latest is not None and self._latest.cause is Cause.NETWORK
+        return Inquiry(has_jumped or is_far or majority_trip_s(me, voters, own.round_trips_s) > limit_s)
 
     def observe(self, samples: Samples, voters: Collection[NodeId], now: float, *, is_loaded: bool = False) -> None:
         """Compare this node with the other ``voters`` of the cluster, and update ``slowness``."""
         step_s, self._observed_at = min(now - self._observed_at, STEP_S_MAX), now
         self._reports = {node: each for node, each in self._reports.items() if now - each[0] < REPORT_KEPT_S}
         self._delays = {node: report.delays for node, (_, report) in self._reports.items()}
-        self._delays[self._me] = samples.typical()
+        if self._reports:
+            self._delays[self._me] = samples.typical()
+            best_s = min(commit_s(node, voters, self._delays) for node in self._reports)
+            self._best_s = best_s if best_s < NEVER else self._best_s
         found = compare(self._me, voters, voters, self._delays)
         change_s = -2 * step_s if found is None else step_s * (LOADED_SHARE if is_loaded else 1.0)
         self._slower_for_s = min(max(0.0, self._slower_for_s + change_s), 2 * CONFIRM_S)

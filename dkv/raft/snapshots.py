@@ -170,6 +170,11 @@ class SnapshotReceiver(Generic[M]):
         """Whether a snapshot is being received or verified, or waits for the leader's next notice to be installed."""
         return self._transfer is not None or self._ready is not None
 
+    @property
+    def progress_bytes(self) -> tuple[int, int]:
+        """How much of the snapshot has arrived, and its size. Zeros before the first chunk, and once it is loaded."""
+        return (0, 0) if self._transfer is None else (self._transfer.offset, self._transfer.size_bytes)
+
     def make_room(self) -> None:
         """Abort an incomplete transfer to free disk space. A complete snapshot is kept: installing it frees space."""
         if self._transfer is not None and not self._transfer.verifying:

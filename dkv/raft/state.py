@@ -364,6 +364,10 @@ class State(Generic[M]):
         """Whether a snapshot is being received or waits to be installed."""
         return self._receiver.is_busy
 
+    @property
+    def snapshot_progress_bytes(self) -> tuple[int, int]:
+        return self._receiver.progress_bytes
+
     def close(self) -> Iterator[None]:
         """Abort unfinished files, close open ones, and return an iterator that frees the state machine in steps."""
         self.make_room()

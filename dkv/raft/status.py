@@ -63,6 +63,8 @@ class ReplicaStatus:
     """How many commands this process has applied, whichever node proposed them."""
     is_receiving: bool = False
     """Whether a snapshot is being received, because the leader's log begins after the end of this one."""
+    snapshot_progress_bytes: tuple[int, int] = (0, 0)
+    """How much of that snapshot has arrived, and its size, while that is known."""
 
     @property
     def caught_up(self) -> tuple[NodeId, ...]:

@@ -50,7 +50,6 @@ class GroupFigures:
     voters_reachable: int
     has_leader: bool | None = None
     is_leader: bool | None = None
-    is_receiving: bool | None = None
     term: int | None = None
     commit_index: int | None = None
     applied_index: int | None = None

@@ -122,7 +122,6 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
                 figures,
                 has_leader=status.leader is not None,
                 is_leader=status.leader == status.me,
-                is_receiving=status.is_receiving,
                 term=status.term,
                 commit_index=status.commit_index,
                 applied_index=status.applied_index,

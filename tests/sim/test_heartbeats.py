@@ -3,8 +3,9 @@
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
-from dkv.raft.messages import AppendReply
+from dkv.raft.messages import AppendEntries, AppendReply
 from dkv.raft.outbox import CONTACT_S
 from tests.sim.stage import HEARTBEAT_S, OPTIONS, STEP_S, A, B, C, Stage
 
@@ -60,3 +61,24 @@ def test_a_leader_that_is_cut_off_while_idle_steps_down_in_time():
     stage.isolate(A)
     stage.run(OPTIONS.check_quorum_s + 2 * HEARTBEAT_S, A)
     assert not stage[A].is_leader
+
+
+def test_only_a_heartbeat_without_news_needs_no_turn():
+    stage = idle()
+    follower, term, index = stage[B], stage[A].term, stage[A].applied_index
+    heartbeat, deadline = AppendEntries(term, index, term, index, [], quiet=True), follower.elections.deadline
+    for field in ("term", "previous_index", "previous_term", "commit_index", "acknowledged_index", "quiet"):
+        changed = structs.replace(heartbeat, **{field: field != "quiet" and getattr(heartbeat, field) + 1})
+        assert not follower.take_idle_heartbeat(A, changed), field
+    assert not follower.take_idle_heartbeat(C, heartbeat)
+    stage[C].apply_eagerly()
+    assert not stage[C].take_idle_heartbeat(A, heartbeat)
+    assert follower.elections.deadline == deadline
+    for _ in range(20):
+        stage.time += HEARTBEAT_S
+        assert follower.take_idle_heartbeat(A, heartbeat)
+    deadline = follower.elections.deadline
+    stage.turn(B)
+    assert (follower.leader, follower.elections.deadline) == (A, deadline)
+    follower.peer_lost(A)
+    assert not follower.take_idle_heartbeat(A, heartbeat)

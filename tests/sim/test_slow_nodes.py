@@ -16,7 +16,7 @@ class SlowWorld(World):
 
     def __init__(self, seed):
         super().__init__(seed, "tcp")
-        self.handovers, self.disk_stands_still = [], False
+        self.handovers, self.reports, self.disk_stands_still = [], {}, False
         self.detectors = {me: SlownessDetector(me, self.clock.time) for me in self.nodes}
         self.lags_s = {me: [0.0] * 7 for me in self.nodes}
         for me in self.nodes:
@@ -53,9 +53,11 @@ class SlowWorld(World):
         trips_s = {peer: [2 * self._trip_s(me, peer)] for peer in self.nodes if peer != me}
         waits_s = [cpu_wait_s(lag_s, QUOTA_S, QUOTA_PERIOD_S + lag_s) for lag_s in lags_s]
         samples = Samples(node.flush_times.recent_s(now), waits_s, lags_s, trips_s)
-        for peer in trips_s:
-            self._send(me, peer, Report(samples.worse(), True, False))
+        self.reports[me] = Report(samples.worse(), True, False)
         detector.observe(samples, self.founders, now)
+        if detector.inquiry(samples, self.founders, now, leads=node.replica.is_leader):
+            for peer in trips_s:
+                self._send(me, peer, Report(samples.worse(), True, True))
         status = node.replica.status()
         if node.replica.is_leader and (found := detector.successor(1, status.voters, status.caught_up, now)):
             self.handovers.append((me, found.cause))
@@ -66,6 +68,8 @@ class SlowWorld(World):
 
     def _send(self, a, b, notice):
         self.clock.after(self._trip_s(a, b), lambda: self.detectors[b].receive(a, notice, self.clock.time))
+        if isinstance(notice, Report) and notice.asks:
+            self.clock.after(self._trip_s(a, b), lambda: self._send(b, a, self.reports[b]))
 
     def slow_down(self, me, cause):
         if cause == "disk":

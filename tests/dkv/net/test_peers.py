@@ -303,3 +303,42 @@ def test_a_dial_that_is_cancelled_just_as_it_succeeds_leaves_nothing_behind(run,
         return notes
 
     assert run(scenario()) == []
+
+
+async def pinged_in_an_interval(node) -> set[str]:
+    """Run one ping interval by hand, and wait for the answers."""
+    node.peers._upkeep.cancel()
+    node.peers._ping_due()
+    pinged = {peer: link for peer, link in node.peers._links().items() if link.awaits_answer}
+    async with asyncio.timeout(30):
+        while any(link.awaits_answer for link in pinged.values()):  # noqa: ASYNC110
+            await asyncio.sleep(0)
+    return set(pinged)
+
+
+@pytest.mark.asyncio
+async def test_links_without_frames_are_pinged_seldom_and_few_at_a_time(net) -> None:
+    options = Options(ping_interval_s=3600)
+    one, leader, *others = [await net.node(f"n{number}.0000000a", options=options) for number in range(1, 9)]
+    one.peers.set_addresses({node.me: node.peers.address for node in (leader, *others)})
+    await net.until(lambda: len(one.events) == 7)
+    counts = []
+    for _ in range(24):
+        one.peers.send(leader.me, numbered(1))
+        pinged = await pinged_in_an_interval(one)
+        assert leader.me in pinged
+        counts.append(len(pinged) - 1)
+    assert counts == [6] * 3 + [0] * 15 + [4, 2] + [0] * 4
+    one.peers.send(others[0].me, numbered(1))
+    assert await pinged_in_an_interval(one) == {leader.me, others[0].me}
+    one.peers.attend()
+    assert len(await pinged_in_an_interval(one) | await pinged_in_an_interval(one)) == 7
+
+
+@pytest.mark.asyncio
+async def test_a_quiet_link_shows_a_cut(net) -> None:
+    one, other = await net.node(N1, options=Options(ping_interval_s=0.01, watched_intervals=0)), await net.node(N2)
+    one.peers.set_addresses({N2: other.peers.address})
+    await net.until(lambda: N1 in other.peers._listener.inbound)
+    other.peers._listener.inbound[N1]._transport.pause_reading()
+    await net.until(lambda: ("down", N2, False) in one.events)

@@ -73,7 +73,8 @@ def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
     stage.enter(D)
     stage[A].add_voter(D, added := Ask())
     stage.run(0.7)
-    assert stage[D].status().is_receiving
+    arrived_bytes, size_bytes = stage[D].status().snapshot_progress_bytes
+    assert 0 < arrived_bytes < size_bytes
     stage.run(10)
     assert added.succeeded
 
@@ -94,7 +95,7 @@ def test_no_more_is_kept_than_the_limit():
         pytest.param(100, 200, 0.01, 700, id="faster than the log"),
         pytest.param(100, 900, 0.01, 1000, id="no larger than an append"),
         pytest.param(100, 900, 0.25, 160, id="as much as a slow link carries in time"),
-        pytest.param(100, 0, 0.05, 500, id="a long link"),
+        pytest.param(100, 0, 0.05, 300, id="a long link"),
         pytest.param(0, 900, 0.01, 100, id="a chunk that is asked for again"),
     ],
 )
@@ -102,3 +103,18 @@ def test_the_size_of_the_next_chunk(offset, grown_bytes, took_s, size_bytes):
     catch_up = CatchUp(Options(snapshot_chunk_bytes=100, append_bytes=1000))
     catch_up.sent(C, SnapshotChunk(1, 20, 0, 9000, bytes(100)), 500, 0.0)
     assert catch_up.chunk_bytes(C, offset, 500 + grown_bytes, took_s) == size_bytes
+
+
+@pytest.mark.parametrize(
+    ("trip_s", "link_mb_per_s", "least_mb_per_s"),
+    [(0.15, 1000, 20), (0.15, 30, 10), (0.15, 5, 2), (0.001, 10, 9), (0.001, 2, 1.9), (0.001, 0.5, 0.45)],
+)
+def test_chunks_fill_a_long_link_and_leave_room_on_a_narrow_one(trip_s, link_mb_per_s, least_mb_per_s):
+    options, offset, now = Options(), 0, 0.0
+    catch_up = CatchUp(options)
+    for _ in range(40):
+        size_bytes = catch_up.chunk_bytes(C, offset, 0, now)
+        assert (size_bytes - options.snapshot_chunk_bytes) / link_mb_per_s / 1e6 <= options.heartbeat_s
+        catch_up.sent(C, SnapshotChunk(1, 20, offset, 10**9, bytes(size_bytes)), 0, now)
+        offset, now = offset + size_bytes, now + trip_s + size_bytes / link_mb_per_s / 1e6
+    assert offset / now / 1e6 > least_mb_per_s

@@ -1,5 +1,6 @@
 """Which node counts as slow, when it hands over, and when it stays."""
 
+import msgspec
 import pytest
 
 from dkv.raft.flush_times import KEPT_S, SLOW_FOR_S, FlushTimes
@@ -16,6 +17,7 @@ from dkv.raft.slowness import (
     SlownessDetector,
     compare,
     cpu_wait_s,
+    neighbours,
 )
 
 VOTERS = ("a", "b", "c")
@@ -182,3 +184,44 @@ def test_a_slow_disk_stays_slow_and_its_checks_seldom_block_the_event_loop(disk_
         times.record(disk_s, 0.0)
     assert sum(commit_for(100, times, 0.0, disk_s, loop_share)) <= 100 * blocked_share_max
     assert min(times.recent_s(100)) >= disk_s
+
+
+def inquiries(own, peers, *, leads):
+    """The inquiries of node a in 20 s, and the cause of its slowness at the end. Peers report when asked."""
+    detector, made = SlownessDetector("a", 0.0), []
+    samples = Samples([own.flush_s], [own.cpu_wait_s], [], {node: [own.round_trips_s[node]] for node in "bc"})
+    for now in (step / 8 for step in range(160)):
+        detector.observe(samples, VOTERS, now)
+        if inquiry := detector.inquiry(samples, VOTERS, now, leads=leads):
+            made.append(inquiry)
+            for peer in "bc":
+                detector.receive(peer, Report(peers, True, False), now)
+    return len(made), sum(each.measures for each in made), detector.slowness and detector.slowness.cause
+
+
+@pytest.mark.parametrize(
+    ("own", "peers", "leads", "expected"),
+    [
+        pytest.param(QUICK, QUICK, True, (0, 0, None), id="healthy"),
+        pytest.param(delays(1, 30), delays(1, 30), False, (2, 0, None), id="a follower on a loaded machine"),
+        pytest.param(delays(1, 30), delays(1, 30), True, (20, 0, None), id="a leader on a loaded machine"),
+        pytest.param(delays(b=80, c=80), delays(a=80, b=80, c=80), False, (2, 1, None), id="distant sites"),
+        pytest.param(delays(b=80), QUICK, False, (1, 1, None), id="one link that has become slow"),
+        pytest.param(delays(200), QUICK, False, (21, 0, Cause.DISK), id="a slow disk"),
+        pytest.param(delays(b=80, c=80), QUICK, True, (21, 21, Cause.NETWORK), id="slow links"),
+    ],
+)
+def test_how_often_a_node_asks_and_pings(own, peers, leads, expected):
+    assert inquiries(own, peers, leads=leads) == expected
+
+
+def test_a_follower_asks_only_its_neighbours():
+    assert neighbours("f", "gfedcba") == ["g", "a", "b", "c"]
+    assert neighbours("b", VOTERS) == ["c", "a"]
+
+
+def test_reports_pass_to_and_from_versions_that_always_measure():
+    fields = [("delays", Delays), ("can_lead", bool), ("asks", bool)]
+    older = msgspec.defstruct("Older", fields, array_like=True, tag=1)
+    received = msgspec.msgpack.decode(msgspec.msgpack.encode(Report(QUICK, True, True, False)), type=older)
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(received), type=Report) == Report(QUICK, True, True, True)
