@@ -29,7 +29,8 @@ from dkv_harness.errors import NodeDied, Refused, Undecided
 
 LOG_LINES = 50
 """How many log lines are shown of a node that died while it was waited for."""
-POLL_S = 0.05
+POLL_S, POLL_PER_NODE_S = 0.05, 0.01
+"""The least pause between two surveys of a wait, and that for each node, so that surveys leave the nodes their time."""
 READY_S = 60.0
 """The timeout for a started node to be ready.
 
@@ -82,7 +83,7 @@ class Cluster:
         with closing(KeptConnections()) as kept:
             while any(electing(survey.groups.get(group, survey)) for group in groups) and not deadline.is_over:
                 self.say("there is no leader just now: waiting for the election")
-                time.sleep(POLL_S)
+                time.sleep(_pause_s(survey))
                 survey = self.survey(kept=kept)
         return survey
 
@@ -194,7 +195,7 @@ class Cluster:
                 self.raise_if_dead(survey, names)
                 if deadline.is_over:
                     raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. `dkv-harness status` tells more")
-                if self.cancelled.wait(POLL_S):
+                if self.cancelled.wait(_pause_s(survey)):
                     raise Undecided(f"the test ended while it waited for {what}")
 
     def raise_if_dead(self, survey: Survey, names: Iterable[str]) -> None:
@@ -220,6 +221,10 @@ class Cluster:
         if gone := [member.name for member in chosen if member.pid is None]:
             raise Refused(f"{', '.join(gone)} does not run: nothing was done")
         return chosen
+
+
+def _pause_s(survey: Survey) -> float:
+    return max(POLL_S, POLL_PER_NODE_S * len(survey.members))
 
 
 def _all_ready(survey: Survey, names: Sequence[str], credentials: Credentials) -> bool:

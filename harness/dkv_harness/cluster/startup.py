@@ -32,18 +32,17 @@ from dkv_harness.terminal import counted
 
 NODE_COMMAND = (*module_command("dkv"), "serve")
 NODES_DEFAULT = 3
-NODES_PER_PROCESSOR = 10
+NODES_PER_PROCESSOR = 15
 """The most nodes that ``up`` starts for each processor without ``--force``.
 
-A node needs 0.7 s of CPU time to start, and at rest 2 % of a processor, plus more for each peer. The limit lets even
-one processor run nine nodes, which are enough to watch a quorum at work.
+A node needs a second of CPU time to start, and at rest 2 % of a processor. So most of the machine is left for load.
 """
 NODE_BYTES = 100 << 20
 """The memory that is budgeted for a node: 62 MiB at rest, and room for some data."""
 SERVE_S = 60.0
 """The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
-VOTERS_S = 30.0
-"""The timeout, after the first write, for all nodes to become voters. Five need some seconds on a busy machine."""
+VOTERS_S, VOTER_S = 30.0, 3.0
+"""The least timeout, after the first write, for all nodes to become voters, and the timeout for each of many nodes."""
 WRITE_S = 2.0
 """The timeout of one attempt at the first write. It is longer than an election, for which the node may wait."""
 ATTEMPT_PAUSE_S = 0.02
@@ -83,7 +82,7 @@ class Serving:
 
     first_write_s: float
     all_voters_s: float | None
-    """The time until all nodes were voters, or None if that took longer than VOTERS_S."""
+    """The time until all nodes were voters, or None if that timed out."""
     survey: Survey
     settled_s: float | None = None
     """The time until the Raft groups had settled (nothing was left to move), or None if they did not."""
@@ -257,10 +256,16 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
     first_write_s = time.time() - began
     ask(cluster.run_dir, "founded")
     names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
-    cluster.say(f"serves after {first_write_s:.2f} s; waiting until all nodes are voters")
+
+    def all_vote(survey: Survey) -> bool:
+        started = {name for name in names if survey.member(name).status}
+        voters = started.intersection(survey.voters)
+        cluster.say(f"serves after {first_write_s:.2f} s; of {len(names)} nodes {len(started)} run, {len(voters)} vote")
+        return len(voters) == len(names)
+
     all_voters_s = settled_s = None
     try:
-        cluster.wait(lambda s: _all_vote(s, names), VOTERS_S, counted(len(names), "voter"), names)
+        cluster.wait(all_vote, max(VOTERS_S, VOTER_S * len(names)), counted(len(names), "voter"), names)
         all_voters_s = time.time() - began
         known = cluster.run_dir.load()
         moves.settle(cluster, known.layout.groups_for(len(names)) if known else 1, names)
@@ -269,10 +274,6 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         pass  # The cluster serves anyway, and the status table shows which nodes are not voters.
     _write_at_leader(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
     return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True), settled_s)
-
-
-def _all_vote(survey: Survey, names: list[str]) -> bool:
-    return set(names) <= set(survey.voters) and all(survey.member(name).status for name in names)
 
 
 def wait_supervisor(run_dir: RunDir, supervisor: subprocess.Popen[bytes], deadline: AwakeDeadline) -> None:

@@ -211,11 +211,19 @@ class Survey:
         """The groups whose keys cannot be written at the moment."""
         return [number for number, its in self.owners.items() if its.leader is None or its.can_lose < 0]
 
-    @property
+    @cached_property
     def leader(self) -> Member | None:
-        """Of the nodes that answer as leader, the one with the highest term."""
+        """Of the nodes that answer as leader, the one with the highest term, unless that one is cut off."""
         leaders = [(m.status.term, m) for m in self.members if m.status is not None and m.status.role == "leader"]
-        return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
+        newest = max(leaders, key=lambda pair: pair[0])[1] if leaders else None
+        return None if newest is None or self._is_cut_off_leader(newest) else newest
+
+    def _is_cut_off_leader(self, member: Member) -> bool:
+        """Whether the node answers as leader although cuts keep it from a majority. It takes a second to notice."""
+        if not self.cuts or member.status is None or member.status.role != "leader":
+            return False
+        voters = member.status.voters or self.names
+        return self._reach(member.name, voters) < quorum(len(voters))
 
     @property
     def is_leaderless(self) -> bool:
@@ -251,7 +259,7 @@ class Survey:
         """
         return min(its._spare_voters for its in (self, *self.owners.values()))
 
-    @property
+    @cached_property
     def _spare_voters(self) -> int:
         voters, reaches = self.voters, list[int]()
         there = [m.name for m in self.members if m.name in voters and m.status is not None and not m.status.is_silent]
@@ -282,6 +290,8 @@ class Survey:
         led = [str(group) for group, name in self.group_leaders.items() if name == member.name]
         if self.groups and led:
             return f"leads {','.join(led)}" if len(led) <= LED_SHOWN_MAX else f"leads {len(led)} groups"
+        if self._is_cut_off_leader(member):
+            return "cut off"
         return member.status.role if member.status else DAMAGED if member.damage else ""
 
     def lag(self, member: Member) -> int | None:
@@ -291,7 +301,7 @@ class Survey:
         elsewhere = sum(its.lag(its.member(member.name)) or 0 for its in others)
         return None if member.status is None else max(0, commit - member.status.applied_index) + elsewhere
 
-    @property
+    @cached_property
     def troubles(self) -> list[tuple[str, Trouble]]:
         """All troubles as (node, trouble), with the leader's first."""
         clocks = sorted(m.status.clock_s for m in self.members if m.status is not None and m.status.clock_s is not None)

@@ -8,6 +8,7 @@ import shutil
 import sys
 import termios
 import tty
+from collections import Counter
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from datetime import datetime
@@ -51,8 +52,14 @@ _TITLES = {"name": "node"}
 
 
 def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
-    """Return the table's lines: a header, a row for each node, and the recent gaps without a leader."""
-    shown = dashboard.cards[:rows_max]
+    """Return the table's lines: a header, a row for each node, and the recent gaps without a leader.
+
+    If not all nodes fit, the rows go to the leader, then to the nodes that are not well, and then to groups' leaders.
+    """
+    urgent = sorted(
+        dashboard.cards, key=lambda card: (card.role != "leader", card.standing is Condition.WELL, not card.leads)
+    )
+    shown, hidden = [card for card in dashboard.cards if card in urgent[:rows_max]], urgent[rows_max:]
     columns = _COLUMNS if width >= WIDE else _NARROW
     cells = {_TITLES.get(name, name): [visible(CELLS[name](card)) for card in shown] for name in columns}
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
@@ -68,8 +75,9 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
             line.stylize("bold reverse")
         drawn = [_log(dashboard, card, log)] if log else []
         lines.append(Text("  ").join([line, *drawn, _lane(dashboard, card, lane)]))
-    if len(dashboard.cards) > rows_max:
-        lines.append(Text(f"… and {counted(len(dashboard.cards) - rows_max, 'node')} more", "dim"))
+    if hidden:
+        conditions = ", ".join(f"{count} {each}" for each, count in Counter(card.standing for card in hidden).items())
+        lines.append(Text(f"… and {counted(len(hidden), 'node')} more: {conditions}", "dim"))
     return lines + _gaps(dashboard)
 
 

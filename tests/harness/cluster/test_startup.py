@@ -12,7 +12,7 @@ GIB = 1 << 30
 
 @pytest.mark.parametrize(
     ("processors", "free_bytes", "nodes"),
-    [(2, 24 * GIB, 20), (1, 24 * GIB, 10), (64, 24 * GIB, 245), (8, GIB, 10), (2, 0, 1)],
+    [(2, 24 * GIB, 30), (1, 24 * GIB, 15), (64, 24 * GIB, 245), (8, GIB, 10), (2, 0, 1)],
 )
 def test_room_is_what_processors_and_memory_give(processors: int, free_bytes: int, nodes: int) -> None:
     assert startup.room(processors, free_bytes) == nodes

@@ -110,7 +110,7 @@ FIVE = tuple(
         (frozenset(), 2),
         (links.around(["n5"], WHOLE.names), 1),
         (links.around(["n5"], ["n1", "n2", "n3", "n4"]), 1),
-        (links.between([["n1", "n2"], ["n3", "n4", "n5"]]), 0),
+        (links.between([["n1", "n2", "n3"], ["n4", "n5"]]), 0),
         (links.between([["n1", "n2"], ["n4", "n5"]]), 0),
         (links.between([["n1"], ["n2"], ["n3"], ["n4", "n5"]]), -1),
         (frozenset({("n5", "n1")}), 2),
@@ -121,6 +121,12 @@ def test_who_is_cut_off_is_not_there(cuts: frozenset[Link], can_lose: int) -> No
     survey = Survey(FIVE, cuts)
     assert survey.can_lose == can_lose
     assert health(survey) == (Health.NO_QUORUM if can_lose < 0 else Health.DEGRADED if cuts else Health.HEALTHY)
+
+
+def test_a_leader_that_is_cut_off_is_not_shown_as_leading() -> None:
+    survey = replace(WHOLE, cuts=links.around(["n1"], WHOLE.names))
+    assert headline(survey).startswith("NO LEADER · term 7 · an election is running")
+    assert [survey.role(each) for each in survey.members] == ["cut off", "follower", "follower"]
 
 
 def test_the_headline_of_splinters() -> None:

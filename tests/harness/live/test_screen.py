@@ -14,14 +14,14 @@ from rich.cells import cell_len
 from tests.harness.live.polls import NAMES, poll, status
 
 
-def drawn(width: int, height: int, nodes: int = 3) -> list[str]:
+def drawn(width: int, height: int, nodes: int = 3, cut_off: str = "n2") -> list[str]:
     names = tuple(f"n{number}" for number in range(1, nodes + 1))
     ended = {"n1": State.KILLED}
     timeline = Timeline()
     timeline.see(poll(1_000_000, names=names))
     timeline.see(poll(1_000_050, None, ended=ended, names=names))
     behind = {"n3": status("n3", "n2", 8, applied_index=40)}
-    cuts = links.around(["n2"], names)
+    cuts = links.around([cut_off], names)
     dashboard = timeline.see(poll(1_000_051, "n2", 8, ended=ended, names=names, cuts=cuts, statuses=behind))
     return [line.plain for line in frame(dashboard, width, height)]
 
@@ -38,7 +38,7 @@ def test_it_never_needs_more_room_than_there_is(width: int, height: int, nodes: 
 
 
 def test_a_node_is_a_row_with_its_log_and_its_leaderships() -> None:
-    rows = {line[:2]: line for line in drawn(100, 30) if line[:2] in NAMES}
+    rows = {line[:2]: line for line in drawn(100, 30, cut_off="n1") if line[:2] in NAMES}
     assert rows["n1"].split()[:3] == ["n1", "killed", "–"]
     assert "━" in rows["n1"]
     assert "×" in rows["n1"]
@@ -99,3 +99,11 @@ def test_no_sentence_loses_its_end(width: int) -> None:
     text = " ".join(line.plain for line in frame(dashboard, width, 100))
     assert " ".join(text.split()).count(cut) == 2, "above the nodes, and in the feed"
     assert FULL.message in " ".join(text.split())
+
+
+def test_of_many_nodes_the_leader_and_the_failed_are_shown() -> None:
+    names = tuple(f"n{number}" for number in range(1, 26))
+    dashboard = Timeline().see(poll(1_000_000, "n24", ended={"n20": State.KILLED}, names=names))
+    lines = [line.plain for line in frame(dashboard, 80, 24)]
+    assert [word for line in lines if (word := line.partition(" ")[0]) in names] == [*names[:10], "n20", "n24"]
+    assert "… and 13 nodes more: 13 well" in lines
