@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 import shlex
 import statistics
 import subprocess
@@ -16,6 +17,8 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import aiohttp
+from dkv_harness.cluster.cluster import Cluster as Testbed
+from dkv_harness.cluster.rundir import RunDir
 
 from dkv.errors import DkvError
 
@@ -24,7 +27,8 @@ BUILD_HELP = "the nodes' build of dkv, a checkout or an unpacked wheel (default:
 
 class Cluster:
     def __init__(self, directory):
-        self.directory = directory
+        self.directory, self.started = directory, {}
+        self.testbed = Testbed(RunDir(directory / "run"), random.Random(), lambda _: None)
 
     def run(self, *words):
         """Run a command of ``dkv-harness`` on this cluster, and return its JSON."""
@@ -39,11 +43,15 @@ class Cluster:
         return sorted(nodes, key=lambda node: node["role"] != "leader")
 
 
-@contextmanager
 def three_nodes(*flags):
+    return running(3, "--force", *flags)
+
+
+@contextmanager
+def running(count, *flags):
     with tempfile.TemporaryDirectory() as folder:
         cluster = Cluster(Path(folder))
-        cluster.run("up", "3", "--detach", "--force", *flags)
+        cluster.started = cluster.run("up", str(count), "--detach", *flags)
         try:
             yield cluster
         finally:

@@ -7,14 +7,11 @@ is added. Each time ends when that node answers a linearizable read of a new wri
 from __future__ import annotations
 
 import argparse
-import random
 import time
 from contextlib import suppress
 from urllib.request import urlopen
 
 from dkv_harness.cluster import membership
-from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.rundir import RunDir
 
 from dkv.client import Client, Set
 from tests.benchmarks import callers
@@ -35,7 +32,7 @@ def seconds_until_current(cluster, client, name, begin):
 def measure(kind, options):
     with callers.three_nodes("--groups", options.groups) as cluster:
         leader, follower, _ = cluster.nodes()
-        name, testbed = follower["name"], Cluster(RunDir(cluster.directory / "run"), random.Random(), lambda _: None)
+        name, testbed = follower["name"], cluster.testbed
         with Client(leader["rest"], timeout=30) as client, testbed.operator.restoring():
             for first in range(0, options.keys, 1000):
                 client.batch([Set(f"k/{first + each}", "v" * 1000) for each in range(1000)])
