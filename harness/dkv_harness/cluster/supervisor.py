@@ -87,6 +87,10 @@ FOUNDER_LEAD_S = 0.7
 A node needs 0.7 s of processor time to start. With five nodes on two cores, this head start brings the first write to
 about 2 s (2.4 s with one of 0.5 s), and does not delay the last voter, at 4.7 s.
 """
+JOINING_MAX, JOINING_S = 8, 5.0
+"""Of a new cluster of dkv, only ``JOINING_MAX`` nodes start at a time, or they would starve the leader that admits
+them. The next one waits for ``JOINING_S`` at most.
+"""
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
 POLL_S = 0.2
@@ -207,11 +211,21 @@ class Supervisor:
     async def _start_all(self) -> None:
         first, *others = self._roster.names
         await self._start({"names": [first]})
-        if others and not self._roster.founded:
+        is_new = not self._roster.founded
+        if others and is_new:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._done.wait(), FOUNDER_LEAD_S)
-        if not self._done.is_set():
-            await self._start({"names": others})
+        for count, name in enumerate(others):
+            if is_new and self._roster.system == "dkv":
+                await self._wait_few_joining(others[:count])
+            if not self._done.is_set() and name in self._children:
+                await self._start({"names": [name]})
+
+    async def _wait_few_joining(self, started: list[str]) -> None:
+        for _ in range(round(JOINING_S / POLL_S)):
+            if self._done.is_set() or sum(not self._run_dir.was_ready(name) for name in started) < JOINING_MAX:
+                return
+            await asyncio.sleep(POLL_S)
 
     async def _start(self, request: Request) -> Request:
         """Start ``names``. A running node is left alone, but one that is ending is waited for and started anew."""
