@@ -54,6 +54,9 @@ while the node seems slower than the peers last were, but is not slow yet. Other
 to a slow node, and the third to the rest. So delays that all nodes share, as on a loaded machine, cause few messages.
 """
 
+TRIP_DECAY: Final = 0.9
+"""A node remembers its longest round trip, reduced by this factor at each sample, so that noise is no sudden rise."""
+
 NEIGHBOURS: Final = 4
 """How many voters a node compares itself with, besides those of the groups that it leads."""
 
@@ -240,7 +243,9 @@ class SlownessDetector:
         self._latest: Slowness | None = None
         self._slower_for_s = 0.0
         self._observed_at, self._asked_at = now, -NEVER
-        self._best_s = self._longest_trip_s = 0.0
+        self._limit_s = SLOWER_BY_S
+        """The time of a commit beyond which this node is slower, by the last reports that it has had."""
+        self._has_new_reports, self._longest_trip_s = False, 0.0
         self.is_calm = True
         """Whether nothing suggests that this node is slow, so that a follower may take its samples less often."""
         self._delays: dict[NodeId, Delays] = {}
@@ -252,7 +257,7 @@ class SlownessDetector:
 
     def receive(self, sender: NodeId, notice: Notice, now: float) -> None:
         if isinstance(notice, Report):
-            self._reports[sender] = now, notice
+            self._reports[sender], self._has_new_reports = (now, notice), True
         elif isinstance(notice, HandsOver):
             self._inherited = notice.cause, now + FOLLOWED_S
         elif self._latest is not None:
@@ -262,12 +267,13 @@ class SlownessDetector:
         """Decide whether to ask for reports now. In a healthy cluster at one site no node does."""
         # A follower pings only its leader often. If that link has become slower, the others may have too.
         longest_s = max(map(min, samples.round_trips_s.values()), default=0.0)
-        has_jumped, self._longest_trip_s = longest_s > self._longest_trip_s + SLOWER_BY_S, longest_s
-        me, limit_s = self._me, SLOWER_FACTOR * self._best_s + SLOWER_BY_S
+        has_jumped = longest_s > 2 * self._longest_trip_s + SLOWER_BY_S
+        self._longest_trip_s = max(longest_s, TRIP_DECAY * self._longest_trip_s)
+        me, limit_s = self._me, self._limit_s
         worse_s = samples.bound_s()
         if worse_s > SLOWER_BY_S:
             worse_s = commit_s(me, voters, {me: samples.worse()})
-        has_waited = max(samples.cpu_waits_s, default=0.0) > SLOWER_BY_S
+        has_waited = max(samples.cpu_waits_s, default=0.0) > limit_s
         self.is_calm = not (has_jumped or has_waited or self._latest or limit_s < worse_s < NEVER)
         if not has_jumped and not SLOWER_BY_S < worse_s < NEVER:
             return None
@@ -287,11 +293,7 @@ class SlownessDetector:
         step_s, self._observed_at = min(now - self._observed_at, STEP_S_MAX), now
         self._reports = {node: each for node, each in self._reports.items() if now - each[0] < REPORT_KEPT_S}
         self._delays = {node: report.delays for node, (_, report) in self._reports.items()}
-        if self._reports:
-            self._delays[self._me] = samples.typical()
-            best_s = min(commit_s(node, voters, self._delays) for node in self._reports)
-            self._best_s = best_s if best_s < NEVER else self._best_s
-        found = compare(self._me, voters, voters, self._delays)
+        found = self._compare(samples, voters) if self._reports else None
         change_s = -2 * step_s if found is None else step_s * (LOADED_SHARE if is_loaded else 1.0)
         self._slower_for_s = min(max(0.0, self._slower_for_s + change_s), 2 * CONFIRM_S)
         self._latest = (found or self._latest) if self._slower_for_s else None
@@ -300,6 +302,16 @@ class SlownessDetector:
         if self.slowness is None and found is not None and self._came_with_leadership(found.cause, now):
             self._tolerated = found, now + TOLERATED_S
         self.slowness = self._latest
+
+    def _compare(self, samples: Samples, voters: Collection[NodeId]) -> Slowness | None:
+        """Compare with all peers only if that could find something, since it costs by the square of their number."""
+        me, delays = self._me, self._delays
+        delays[me] = samples.typical()
+        if self._has_new_reports:
+            self._has_new_reports = False
+            if (best_s := min(commit_s(node, voters, delays) for node in self._reports)) < NEVER:
+                self._limit_s = SLOWER_FACTOR * best_s + SLOWER_BY_S
+        return compare(me, voters, voters, delays) if commit_s(me, voters, delays) > self._limit_s else None
 
     def _came_with_leadership(self, cause: Cause, now: float) -> bool:
         # Followers write the same entries as the leader, so leading does not make a disk slow.

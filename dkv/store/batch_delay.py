@@ -20,6 +20,11 @@ NEAR_DELAY_S = 0.01
 """The delay if the majority is near: about the longest that an entry takes on saturated cores. Twice as much gained
 nothing.
 """
+FEW_VOTERS: Final = 9
+VOTER_DELAY_S: Final = 0.01
+"""Each voter beyond ``FEW_VOTERS`` adds this to the delay. An entry costs the leader messages for each voter, so in a
+large group a second entry in flight mostly holds up the first.
+"""
 NEAR_S: Final = 0.003
 """An entry that commits faster than this shows that the majority is near. It allows for a round trip within a region,
 and an fsync of a solid-state disk.
@@ -42,9 +47,11 @@ class BatchDelay:
     def holds(self, now: float) -> bool:
         return self._in_flight > 0 and now < self.until
 
-    def proposed(self, now: float) -> None:
+    def proposed(self, now: float, voters: int = 1) -> None:
         self._in_flight += 1
         self.until = now + (NEAR_DELAY_S if now < self._near_until else FAR_DELAY_S)
+        if voters > FEW_VOTERS:
+            self.until += VOTER_DELAY_S * (voters - FEW_VOTERS)
 
     def applied(self, duration_s: float, now: float) -> None:
         """Note that an entry took ``duration_s`` from proposal to application. The caller also calls ``ended``."""

@@ -81,16 +81,22 @@ async def print_events(cluster):
         cluster.run(*event.split())
         time.sleep(3)
 
+    def request(number):
+        key = f"k/{number // 2 % 1000}"
+        return client.get(key) if number % 2 else client.set(key, "v")
+
     callers.print_header("event", "requests", "failures", "median, ms", "slowest", "new terms")
     before = cluster.testbed.survey()
     async with AsyncClient([member.rest for member in before.members]) as client:
         for event in ("kill leader", "start all", "add", "leave follower"):
             done = asyncio.create_task(asyncio.to_thread(carry_out, event))
-            tally = await callers.steadily(lambda n: client.get("k") if n % 2 else client.set("k", "v"), 200, done.done)
+            tally = await callers.steadily(request, 200, done.done)
             await done
             after, times_ms = cluster.testbed.survey(), map(tally.quantile_ms, (0.5, 1))
             callers.print_row(event, len(tally.calls), dict(tally.failures) or 0, *times_ms, after.term - before.term)
             before = after
+    logs = [cluster.testbed.run_dir.log(name).read_text() for name in before.names]
+    print("\nTerms that began because a slow leader handed over:", sum(log.count("has handed group") for log in logs))
 
 
 def nodes(options):

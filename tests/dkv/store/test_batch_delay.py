@@ -37,3 +37,12 @@ def test_writes_go_when_the_last_entry_has_ended():
     assert batch_delay.holds(0.0)
     batch_delay.ended()
     assert not batch_delay.holds(0.0)
+
+
+def test_a_large_group_waits_longer_for_its_entry_in_flight():
+    for voters, holds in ((9, False), (25, True)):
+        batch_delay = BatchDelay()
+        batch_delay.proposed(0.0, voters)
+        assert batch_delay.holds(0.1) == holds
+        batch_delay.ended()
+        assert not batch_delay.holds(0.1)
