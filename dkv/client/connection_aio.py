@@ -10,7 +10,9 @@ reply said ``Connection: close``, in which case the node has not served it.
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import deque
+from contextlib import suppress
 from typing import Final, cast
 
 from dkv.client import strangers
@@ -20,6 +22,9 @@ from dkv.client.steps import Failed, Failure, Send
 from dkv.runtime.certificates import explain
 
 _NEVER: Final = float("inf")
+
+FLUSH_S: Final = 0.002
+"""uvloop writes at the end of a pass of the loop. A timer of this length fires after that."""
 
 CLOSED_AFTER_PING: Final = Failed(Failure.NOT_SENT, "the server hung up")
 """The outcome behind a proxy that takes one request on each connection. The ping has named the right cluster."""
@@ -42,6 +47,13 @@ class Exchange:
         self.connection: Connection | None = None
         self.is_shared = self.has_place = self.skips_ping = False
         self.connecting: asyncio.Task[None] | None = None
+        self.is_half_closed = False
+
+    def half_close(self) -> None:
+        """Close the sending side once the request is out, and still read the reply. Only for a long request."""
+        self.is_half_closed = True
+        if self.connection is not None and not self.is_over:
+            self.connection.half_close_if_asked()
 
     def end(self, outcome: Reply | Failed) -> None:
         if not self.is_over:
@@ -142,6 +154,18 @@ class Connection(asyncio.Protocol):
                 exchange.data = b""
         if requests:
             transport.write(requests[0] if len(requests) == 1 else b"".join(requests))
+            self.half_close_if_asked()
+
+    def half_close_if_asked(self) -> None:
+        """See ``Exchange.half_close``. It uses the socket, because asyncio's TLS has no ``write_eof``."""
+        if self._sent and self._sent[0].is_half_closed and self._transport is not None:
+            self.is_open = False
+            self._loop.call_later(FLUSH_S, self._shut_down)
+
+    def _shut_down(self) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            with suppress(OSError), self._transport.get_extra_info("socket").dup() as own:
+                own.shutdown(socket.SHUT_WR)
 
     def _on_ping(self, first: Send, reply: Reply) -> None:
         self._pinging_for = None

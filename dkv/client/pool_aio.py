@@ -73,6 +73,10 @@ def _shared_by(group: int) -> str:
     return f"{_HOP}{pipelining.shared_by(group)}\r\n"
 
 
+def _half_close(exchange: Exchange, hang_up: object) -> None:
+    exchange.half_close()
+
+
 async def _wait(event: asyncio.Event, timeout_s: float) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
@@ -121,9 +125,12 @@ class Pool:
         self._overdue: deque[asyncio.Future[None]] = deque()
         self.is_closed = False
 
-    async def exchange(self, send: Send) -> Reply | Failed:
-        """Send one request and wait for its outcome."""
-        exchanges = [self.begin(send)]
+    async def exchange(self, send: Send, hang_up: asyncio.Future[None] | None = None) -> Reply | Failed:
+        """Send one request and wait for its outcome. Once ``hang_up`` is done, its connection is half-closed."""
+        exchange = self.begin(send)
+        exchanges = [exchange]
+        if hang_up is not None:
+            hang_up.add_done_callback(partial(_half_close, exchange))
         try:
             ended = await self.next_end(exchanges, math.inf)
         finally:

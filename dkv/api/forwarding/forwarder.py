@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
-from dkv.api.admission.long_requests import LongRequests
+from dkv.api.admission.long_requests import HungUp, LongRequests
 from dkv.api.bodies import DetailedReply
 from dkv.api.exchange import (
     CLUSTER,
@@ -51,9 +51,9 @@ REPLY_MARGIN_S: Final = 0.05
 this node times out.
 """
 
-HALF_CLOSED_S: Final = 0.2
-"""A request for a lock that is younger than this is not ended by a hang-up. Its caller may have closed only its
-sending side, and the lock may be free.
+LAST_REPLY_S: Final = 0.2
+"""How long a request for a lock still waits for the leader after a hang-up or a stop. The lock may be free, and the
+caller may have closed only its sending side.
 """
 
 _PASSED_BACK: Final = (
@@ -155,16 +155,18 @@ class Forwarder:
         return Request("GET" if exchange.method == "HEAD" else exchange.method, exchange.onward_target, body, headers)
 
     async def _wait(self, exchange: Exchange, send: Send, deadline: float) -> Reply | Failed:
-        """Ask for a lock, and wait. An early end closes the connection, so that the leader sees a hang-up too."""
+        """Ask for a lock, and wait. A hang-up is passed on at once, so that the leader alone decides what it means."""
         with self._long_requests.enter(self._room, exchange) as request:
-            asking = asyncio.create_task(self._ask(send))
+            hang_up: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            asking = asyncio.create_task(self._ask(send, hang_up))
             asking.add_done_callback(lambda _: request.wake())
             try:
-                if (young_s := self._clock.until(exchange.started + HALF_CLOSED_S)) > 0:
-                    await asyncio.wait([asking], timeout=young_s)
                 while not asking.done():
                     await request.sleep(deadline)
-            except DkvError:
+            except DkvError as error:
+                if isinstance(error, HungUp):
+                    hang_up.set_result(None)
+                await asyncio.wait([asking], timeout=LAST_REPLY_S)
                 if not asking.done():
                     exchange.attempt.took_effect(MAY_BE_YOURS)
                     raise
@@ -172,12 +174,12 @@ class Forwarder:
                 asking.cancel()
         return asking.result()
 
-    async def _ask(self, send: Send) -> Reply | Failed:
+    async def _ask(self, send: Send, hang_up: asyncio.Future[None] | None = None) -> Reply | Failed:
         certificates = self._egress.certificates
         await self._egress.through(send.node)
-        end = await self._pool(None if certificates is None else certificates.contexts.dialling).exchange(send)
+        end = await self._pool(None if certificates is None else certificates.contexts.dialling).exchange(send, hang_up)
         if isinstance(end, Failed) and end.lacks_tls and certificates is not None and certificates.plain_peers:
-            end = await self._pool(None).exchange(send)
+            end = await self._pool(None).exchange(send, hang_up)
         await self._egress.through(send.node)
         return end
 

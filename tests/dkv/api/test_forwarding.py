@@ -186,15 +186,17 @@ async def test_a_write_with_expect_is_unknown_once_it_was_forwarded(start_edge: 
     assert b'"outcome":"unknown"' in answer
 
 
-async def test_a_forwarded_wait_whose_client_closes_its_side_is_unknown(start_edge: Any) -> None:
+async def test_a_forwarded_wait_whose_client_closes_its_side_is_unknown_if_the_leader_is_silent(start_edge) -> None:
     async with start_edge() as leader, start_edge() as follower:
         follow(follower, leader.rest)
         await leader.ask("PUT", "/v1/locks/l?id=a&ttl=30")
+        leader.store.gate = asyncio.Event()
         reader, writer = await asyncio.open_connection("127.0.0.1", follower.port)
         writer.write(b"PUT /v1/locks/l?id=b&ttl=30&wait=20&forward HTTP/1.1\r\nHost: h\r\n\r\n")
         writer.write_eof()
         answer = await reader.read()
         writer.close()
+        leader.store.gate.set()
     assert b'"outcome":"unknown"' in answer
 
 

@@ -67,6 +67,21 @@ async def test_a_waiter_that_hangs_up_frees_its_room_at_once_and_keeps_its_place
         await until(lambda: holder(edge.store) is None)
 
 
+@pytest.mark.parametrize("is_free", [True, False])
+async def test_the_leader_decides_about_a_forwarded_waiter_that_hangs_up_at_once(start_edge, is_free, monkeypatch):
+    monkeypatch.setattr("dkv.api.forwarding.forwarder.LAST_REPLY_S", 3600)
+    async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
+        if not is_free:
+            await give(leader, "ann")
+        reader, writer = await asyncio.open_connection("127.0.0.1", follower.port)
+        with closing(writer):
+            writer.write(request("PUT", WAIT))
+            writer.write_eof()
+            assert (b" 200 " if is_free else b"passes this client by") in await reader.read()
+        assert (await follower.ask("DELETE", path("ann", forward=1))).status == 200
+        await until(lambda: holder(leader) == ("bob" if is_free else None))
+
+
 async def test_a_grant_passes_on_if_its_waiter_leaves_during_the_claim(start_edge):
     async with start_edge() as edge:
         await give(edge.store, "ann")
