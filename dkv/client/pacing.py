@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
-TURNS: Final = 32
-TURN_S_MIN: Final = 0.032
+TURNS: Final = 16
+TURN_S_MIN: Final = 0.016
 """The turns for each node, and the least time between two uses of one. That makes 1,000 connections a second at most,
-which a node's queue holds even if the node stalls for that second.
+which a node's queue holds even if the node stalls for that second. A slow core makes a hundred handshakes of TLS a
+second, so those of five nodes still end within the timeout for connecting.
 """
 
 TURN_WAIT_SHARE: Final = 0.75
