@@ -44,7 +44,7 @@ CHAOS_S, RATE = 40.0, 60
 VERB_S = 240.0
 
 CLIENTS, PAUSE_S = 16, 0.02
-BEFORE_S = 45.0
+BEFORE_S = 15.0
 """How long the cluster is shown whole, before its leader is cut off."""
 
 CARD = "[...document.querySelectorAll('.card')].find(card => card.textContent.startsWith('{}'))"

@@ -178,6 +178,7 @@ def test_the_page_reads_no_file_and_passes_a_kill_by_hand(one_node: Testbed, tmp
     flags = f"--web-host 127.0.0.1 --web-port {port} --dkv-timeout 60"
     with started(tmp_path, *LOCUST, "-f", str(LOADTESTS), *flags.split(), DKV_RUN_DIR=str(one_node.run_dir.path)):
         wait(lambda: ask("/"))
+        assert re.findall(r'"dkv_(\w+)": ', ask("/"))[:3] == ["events", "rate", "require"]
         refusal = ask("/swarm", user_count=1, spawn_rate=1, dkv_events="@private")
         assert ("only on the command line" in refusal, "sesame" in refusal + ask("/dkv/section")) == (True, False)
         ask("/swarm", user_count=1, spawn_rate=1)

@@ -282,8 +282,12 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(
     code, out = run(tmp_path, *command, "--dkv-run-dir", str(one_node.run_dir.path))
     assert partitions.current_faults(one_node.run_dir).sentences() == []
     refused = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "--headless", *more[1:], "-H", node)
+    with Client([node], PATIENCE_S) as client:
+        keys = client.count("load:")
     assert (code, "requirement MISSED: 1.write-stall<300ms (was " in out) == (1, True), out
     assert "recorded clients: linearizable, and none of " in out, out
+    assert (out.count("writing 10,000 records first"), keys > 9_000) == (1, True), out
+    assert out.index("\nplots: ") < out.index("\n1  slow-disk") < out.index("\nverdict: "), out
     _, slowed = (row.cost for row in recording.read(tmp_path / "out").events)
     assert (slowed["command"], slowed["stall_ms"] >= 300) == ("slow-disk leader 300ms", True), out
     assert (refused[0], "the testbed does not run the nodes" in refused[1]) == (1, True), refused
@@ -294,7 +298,7 @@ def test_the_links_of_another_system_are_slowed(tmp_path: Path) -> None:
     if reason := network_kernel.obstacle() or relay.obstacle():
         pytest.skip(reason)
     flags = "--headless --only-summary --dkv-system etcd --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1"
-    more = ("--dkv-out", "out", "--dkv-events", "slow all 100ms; heal; add")
+    more = ("--dkv-out", "out", "--dkv-keys", "100", "--dkv-events", "slow all 100ms; heal; add")
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "WriteHeavyUser", *flags.split(), *more)
     assert (code, "event 3, add, is left out: the adapter of etcd" in out) == (0, True), out
     slowed = recording.read(tmp_path / "out").events[1]

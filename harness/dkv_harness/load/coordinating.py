@@ -19,7 +19,7 @@ from gevent.lock import RLock
 from dkv_harness.cluster import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load import choices, flags, page, polling, recorded_clients, results, unused
+from dkv_harness.load import choices, flags, page, polling, recorded_clients, records, results, unused
 from dkv_harness.load.course import Course
 from dkv_harness.load.edits import Edits
 from dkv_harness.load.event_run import EventRun
@@ -27,6 +27,7 @@ from dkv_harness.load.judging import Happened, judge
 from dkv_harness.load.requirement import check_names, missed_so_far, verdict_lines
 from dkv_harness.load.run_state import Run
 from dkv_harness.load.sending import SendingRun
+from dkv_harness.load.targets import NoCluster
 from dkv_harness.load.verdict import Cause, Reason, Verdict
 from dkv_harness.load.window import BY_LOCUST, Window
 from dkv_harness.load.workers import BRIEFING, LEDGER, Briefing, Workers
@@ -97,10 +98,14 @@ class CoordinatingRun(Run):
     def _has_our_users(self) -> bool:
         return any(map(choices.is_ours, self.environment.user_classes))
 
+    @property
+    def _has_only_packaged_users(self) -> bool:
+        return all(user.__module__.endswith("dkv_users") for user in self.environment.user_classes)
+
     def prepare(self, *, may_start: bool = True) -> None:
         options = self.options
         self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
-        if all(user.__module__.endswith("dkv_users") for user in self.environment.user_classes):
+        if self._has_only_packaged_users:
             check_names(self.plan.terms)
         plan, out = self.plan, Path(options.dkv_out).absolute() if options.dkv_out else None
         if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
@@ -113,11 +118,26 @@ class CoordinatingRun(Run):
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
-        wanted = (self.environment.host, options.dkv_keys, plan.value_bytes)
-        if plan.workload and self._preloaded != wanted:
-            self.say(f"{options.dkv_workload} ({plan.workload.title}): writing {options.dkv_keys:,} records first")
+        # Else the quiet window, by which listed events and those by hand are judged, would read mostly missing keys.
+        expects_events = plan.events or (self.environment.web_ui and may_start and self.cluster.run_dir)
+        is_cheap = self._has_only_packaged_users and records.are_few(options.dkv_keys, plan.value_bytes)
+        if plan.workload or (expects_events and is_cheap):
+            self._preload()
+
+    def _preload(self) -> None:
+        """Write each key once. Only a workload depends on that, so any other test begins even if it fails."""
+        options, workload = self.options, self.plan.workload
+        if self._preloaded == (wanted := (self.environment.host, options.dkv_keys, self.plan.value_bytes)):
+            return
+        who = f"{options.dkv_workload} ({workload.title})" if workload else options.dkv_system
+        self.say(f"{who}: writing {options.dkv_keys:,} records first")
+        try:
             self.cluster.fill(self.value)
-            self._preloaded = wanted
+        except NoCluster as error:
+            if workload:
+                raise
+            self.say(masked(f"{who}: {error}"))
+        self._preloaded = wanted
 
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
@@ -145,6 +165,7 @@ class CoordinatingRun(Run):
     def _start(self) -> None:
         plan, options = self.plan, self.options
         self.verdict, self._needs_verdict, self._nodes_at_start = None, True, len(self.cluster.addresses)
+        self._began_preloaded = self._preloaded is not None
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
         self.ledger.keeps_seconds = may_be_kept or bool(getattr(options, "html_file", None) or self.environment.web_ui)
         self.ledger.keeps_requests = self.ledger.keeps_seconds and not plan.finds_limit
@@ -326,6 +347,7 @@ class CoordinatingRun(Run):
         users = self._users_max or environment.runner.target_user_count
         cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
+        manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
         manifest["definition"] = results.definition_of(
             options, self.plan, self._edits.rates if self._edits.rate_varies else ()
         )

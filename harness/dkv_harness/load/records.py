@@ -18,6 +18,12 @@ if TYPE_CHECKING:
 PREFIX = "load:"
 BATCH_COMMANDS_MAX, BATCH_BYTES_MAX = 500, 512 * 1024
 """The limits of one batch when records are preloaded. They are well within what a node accepts."""
+FEW_KEYS_MAX, FEW_BYTES_MAX = 10_000, 10_000_000
+"""The most that is preloaded without ``--dkv-workload``: what dkv writes in about a second."""
+
+
+def are_few(keys: int, value_bytes: int) -> bool:
+    return keys <= FEW_KEYS_MAX and keys * value_bytes <= FEW_BYTES_MAX
 
 
 def key(number: int) -> str:

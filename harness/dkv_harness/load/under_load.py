@@ -257,7 +257,7 @@ class UnderLoad:
         else:
             trouble = self._fill(batches)
         if trouble:
-            raise NoCluster(f"--dkv-workload: the records could not be written: {trouble}")
+            raise NoCluster(f"the records could not be written before the test: {trouble}")
 
     def _fill(self, batches: Iterator[list[dict[str, Any]]]) -> str | None:
         try:
