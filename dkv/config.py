@@ -396,6 +396,10 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
     config_file = _path(*file) if file else None
     settings = {**(_read(config_file) if config_file else {}), **from_environ, **given}
     settings.pop("config", None)
+    for name in sorted(settings.keys() - from_environ.keys() - given.keys()):  # Those that the file decides.
+        where, value = settings[name]
+        if _PARSE[name] in (_path, _directory) and not str(value).strip():
+            raise StartupError(f"{where} {quoted(value)}: the path is empty. Write one; the working directory is '.'.")
     if missing := [name for name in ("id", "data_dir") if name not in settings]:
         raise StartupError(f"--{missing[0].replace('_', '-')} is needed: dkv serve --id n1 --data-dir DIR")
     parsers: dict[str, Callable[[str, Any], Any]] = _PARSE | {"data_dir": partial(_directory, config_file=config_file)}
@@ -533,8 +537,6 @@ def _path_text(where: str, value: Any) -> str:
     """
     if not isinstance(value, str | Path) or "\0" in str(value):
         raise StartupError(f"{where} {quoted(value)}: expected a path.")
-    if not str(value).strip():
-        raise StartupError(f"{where} {quoted(value)}: the path is empty. Write one; the working directory is '.'.")
     return str(value) if os.path.exists(expand_home(str(value))) else str(value).strip()
 
 

@@ -422,6 +422,13 @@ def test_an_empty_flag_or_variable_is_not_given() -> None:
     assert load({**LEAST, "token_file": ""}, {"DKV_TLS_CA": ""}) == load(LEAST, {})
 
 
+def test_a_blank_flag_or_variable_names_the_working_directory() -> None:
+    """A node that was started so has its data there."""
+    here = load({**LEAST, "data_dir": "."}, {})
+    assert load({**LEAST, "data_dir": " "}, {}) == here
+    assert load({**LEAST, "data_dir": None}, {"DKV_DATA_DIR": "\r"}) == here
+
+
 def test_times_take_units_and_other_numbers_do_not() -> None:
     config = load({**LEAST, "shutdown_delay": "500ms", "integrity": {"scrub_interval_s": "2h"}}, {})
     assert (config.shutdown_delay, config.integrity.scrub_interval_s) == (0.5, 7200)
