@@ -15,7 +15,7 @@ from typing import Any, SupportsFloat, SupportsIndex
 
 from dkv.errors import BadArgument
 from dkv.notation import quoted
-from dkv.protocol.auth import KEEPS_TOKEN
+from dkv.protocol.auth import KEEPS_TOKEN, ROOT_CHARS_MIN
 
 Duration = float | timedelta
 """A timeout or a time to live. A number means seconds."""
@@ -63,7 +63,7 @@ def revision(name: str, value: object) -> int:
         number = -1
     if not 0 <= number <= REVISION_MAX:
         raise BadArgument(
-            f"{name} is {_shown(name, value)}; it must be a revision as set and get_row return it, or 0: only if the "
+            f"{name} is {_shown(value)}; it must be a revision as set and get_row return it, or 0: only if the "
             "key is absent. Nothing was sent."
         )
     return number
@@ -82,7 +82,7 @@ def number(name: str, value: object, what: str, most: float = math.inf) -> float
         if 0 < converted <= most and converted < math.inf:
             return converted
     limit = f", at most {most:,.0f}" if most < math.inf else ""
-    raise BadArgument(f"{name} is {_shown(name, value)}; it must be {what} above 0{limit}.")
+    raise BadArgument(f"{name} is {_shown(value)}; it must be {what} above 0{limit}.")
 
 
 def timeout(name: str, value: object) -> float:
@@ -118,7 +118,7 @@ def counter(name: str, value: object) -> int | str:
         return value
     if isinstance(value, (int, SupportsIndex)) and not isinstance(value, bool) and -(2**63) <= int(value) < 2**63:
         return int(value)
-    raise BadArgument(f"{name} is {_shown(name, value)}; it must be a whole number of 64 bits. Nothing was sent.")
+    raise BadArgument(f"{name} is {_shown(value)}; it must be a whole number of 64 bits. Nothing was sent.")
 
 
 _FIELDS: dict[str, Callable[[str, object], object]] = {
@@ -158,9 +158,9 @@ def _kind(value: object) -> str:
     return "None" if value is None else f"of type {type(value).__name__}"
 
 
-def _shown(name: str, value: object) -> str:
-    """Describe an invalid value for an error message: a number or text as it is, and anything else by its type."""
-    if isinstance(value, str) and name != "token":  # An access token may have been given for a lock's token.
+def _shown(value: object) -> str:
+    """Describe an invalid value for an error message: a number or short text as it is, and the rest by its type."""
+    if isinstance(value, str) and len(value) < ROOT_CHARS_MIN:  # Longer text may be a misplaced access token.
         return quoted(value)
     if isinstance(value, float) or (type(value) is int and value.bit_length() <= 64):
         return str(value)

@@ -420,7 +420,9 @@ def test_a_refusal_shows_its_text_unless_that_may_be_a_secret(node: Any, connect
     with pytest.raises(BadRequest, match="ttl is '5m';"):
         connect(node.address)("set", "k", "v", ttl="5m")
     with pytest.raises(BadRequest, match="token is of type str;"):
-        connect(node.address)("unlock", "jobs", token="secret")
+        connect(node.address)("unlock", "jobs", token="sixteen-letters!")
+    with pytest.raises(BadRequest, match="timeout is of type str;"):
+        connect(node.address, timeout="sixteen-letters!")("get", "k")
 
 
 class Colour(StrEnum):
