@@ -17,8 +17,6 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Any, TextIO
 
-from dkv.notation import counted as counted
-
 JOINERS = "\u200c\u200d"
 """The zero-width joiners, which are kept because they are part of words and emoji."""
 MISTAKABLE = re.compile(r"[+-]?[\d.]+([eE][+-]?\d+)?|true|false|null|nil|nothing|\s.*|.*\s|.*\".*|", re.DOTALL)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
+from dkv.notation import counted
 from dkv_harness.bench import control_groups, machine
 from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.machine import PAUSES
@@ -16,7 +17,7 @@ from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
-from dkv_harness.measures.wording import count, number, place
+from dkv_harness.measures.wording import number, place
 
 GENERATOR_BUSY_CORES = 0.8
 """If the generator uses more than this share of its one core, it may be what limits the rate."""
@@ -133,7 +134,7 @@ def _pauses(recording: Recording) -> str:
     if not lengths:
         return ""
     return (
-        f"The machine stalled for up to {number(max(lengths))} s, {count(len(lengths), 'time')}: "
+        f"The machine stalled for up to {number(max(lengths))} s, {counted(len(lengths), 'time')}: "
         "what met a stall was measured again."
     )
 
@@ -157,8 +158,8 @@ def _rounds(blocks: Sequence[Block]) -> str:
     least = min(len(samples) for _, _, samples in few)
     sure = "none at all" if least == 1 else f"{confidence_max(least):.0%}"
     return (
-        f"**Too few rounds** ({ROUNDS_WANTED} are wanted): {_named(few, lambda those: count(len(those), 'round'))}. "
-        f"From least to greatest of {count(least, 'value')} covers the true median with {sure}, and no interval here "
+        f"**Too few rounds** ({ROUNDS_WANTED} are wanted): {_named(few, lambda those: counted(len(those), 'round'))}. "
+        f"From least to greatest of {counted(least, 'value')} covers the true median with {sure}, and no interval here "
         "can claim more."
     )
 
@@ -190,7 +191,7 @@ def _hung(blocks: Sequence[Block]) -> str:
     def say(samples: Sequence[Sample]) -> str:
         found = longest(samples)
         seconds = max(sample.max_ms for sample in found) / 1e3
-        return f"{number(seconds)} s, in {len(found)} of {count(len(samples), 'round')}"
+        return f"{number(seconds)} s, in {len(found)} of {counted(len(samples), 'round')}"
 
     return (
         f"**A request hung** for most of its block: {_named(hung, say)}. Such a round tells of the hang, and its ratio "
@@ -223,7 +224,7 @@ def _load(recording: Recording) -> str:
         return ""
     return (
         f"**The machine had other work**: load average {number(loads.median)} in the median, {number(loads.high)} at "
-        f"most, on {count(processors, 'processor')}. Absolute figures are lower bounds."
+        f"most, on {counted(processors, 'processor')}. Absolute figures are lower bounds."
     )
 
 

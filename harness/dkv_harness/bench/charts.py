@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.bench import control_groups
 from dkv_harness.bench.events import tables
 from dkv_harness.measures import statistics, wording
@@ -73,7 +74,7 @@ def ahead(intervals: Sequence[Interval], label: str) -> str:
     won = sum(interval.is_above_one for interval in intervals)
     lost = sum(interval.is_below_one for interval in intervals)
     unclear = len(intervals) - won - lost
-    parts = [f"ahead of {label} in {won} of {wording.count(len(intervals), 'cell')}", f"behind in {lost}"]
+    parts = [f"ahead of {label} in {won} of {counted(len(intervals), 'cell')}", f"behind in {lost}"]
     parts += [f"no difference seen in {unclear}"] if unclear else []
     return f"{OURS} is {', '.join(parts)}"
 
@@ -301,7 +302,7 @@ def _strips(recording: Recording) -> Iterator[Strip]:
         if len(rows) < 2 and rows[0][1].count < statistics.ROUNDS_WANTED:
             continue
         said = ", ".join(f"{wording.style(system).label} {number(found.median)} {key.unit}" for system, found in rows)
-        size = wording.count(key.nodes, "node") + (f", {wording.short(key.keys)} keys" if key.keys else "")
+        size = counted(key.nodes, "node") + (f", {wording.short(key.keys)} keys" if key.keys else "")
         yield Strip(
             f"{key.name}-{key.nodes}-nodes" + (f"-{wording.short(key.keys)}-keys" if key.keys else ""),
             f"{_sentence(wording.figure_name(key.name).label)}, {size}",

@@ -27,6 +27,7 @@ import uvloop
 
 import dkv
 from dkv.errors import BenchExit
+from dkv.notation import counted
 from dkv_harness import signals
 from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
@@ -189,7 +190,7 @@ def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     has_kernel = prepare_network(events, [*module_command("dkv_harness"), *sys.argv[1:]])
     run = event_rounds.EventRounds(title, events, window_s, programs, has_kernel)
     minutes = event_rounds.minutes(events, window_s, len(systems), rounds)
-    groups = {"events": FigureGroup(run.measure, rounds, minutes, f"{title}, {wording.count(rounds, 'round')}")}
+    groups = {"events": FigureGroup(run.measure, rounds, minutes, f"{title}, {counted(rounds, 'round')}")}
     versions = {"dkv": dkv.BUILD, "python": platform.python_version()}
     manifest = {"question": event_rounds.QUESTION, "versions": versions, "rounds": rounds, "seconds": window_s}
     return Plan(systems, missing, (), groups, partial(lineup.make, programs=programs), manifest)
@@ -273,7 +274,7 @@ def _load_warning() -> Iterator[str]:
     load, processors = os.getloadavg()[0], os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
-            f"this machine is busy already (load average {load:.1f} on {wording.count(processors, 'processor')}): "
+            f"this machine is busy already (load average {load:.1f} on {counted(processors, 'processor')}): "
             "ratios should hold, but rates and latencies will be worse"
         )
 
@@ -284,7 +285,7 @@ def _time_estimates(
     blocks = sum(len(stage.blocks) for stage in stages)
     minutes = run.estimate_s(stages, options["seconds"]) / 60
     if stages:
-        rounds = wording.count(options["rounds"], "round")
+        rounds = counted(options["rounds"], "round")
         yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
     for name, group in groups.items():
         yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min" + (

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 
 from dkv.errors import CompareExit
+from dkv.notation import counted
 from dkv_harness.bench import machine, whole_runs
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
@@ -344,14 +345,14 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
             yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}"
         if failed := sum(sample.failed for sample in run.samples):
             share = failed / (failed + sum(sample.completed for sample in run.samples))
-            yield f"In {name} {wording.count(failed, 'request')} failed ({share:.2%})."
+            yield f"In {name} {counted(failed, 'request')} failed ({share:.2%})."
     speeds = machine.bare_rate(a), machine.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
         yield f"The machine itself: a bare HTTP server did {times} × in B of A's rate."
     peers = [row for row in rows if row.system not in OUR_SYSTEMS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
-        yield f"Peers changed too, in {wording.count(len(peers), 'row')}: the machine was another one, or they are."
+        yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine was another one, or they are."
     for name, one, other in (("A", a, b), ("B", b, a)):
         lost = statistics.by_cell(one.samples).keys() - statistics.by_cell(other.samples).keys()
         if lost:

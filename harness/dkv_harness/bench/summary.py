@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.bench import caveats
 from dkv_harness.bench.charts import charts_of
 from dkv_harness.bench.events import policy, steady_load, tables
@@ -134,7 +135,7 @@ def figures_table(recording: Recording, rng: Random) -> str:
 def figure_label(key: FigureKey) -> str:
     """Label a figure: ``restart of a node → it serves again, 3 nodes, 1,000,000 keys``."""
     keys = f", {key.keys:,} keys" if key.keys else ""
-    return f"{wording.figure_name(key.name).label}, {wording.count(key.nodes, 'node')}{keys}"
+    return f"{wording.figure_name(key.name).label}, {counted(key.nodes, 'node')}{keys}"
 
 
 MARKDOWN, JSON, PLOTS = "summary.md", "summary.json", "plots"
@@ -251,7 +252,7 @@ def abstract(run: Recording) -> str:
     counts = {"cell": len(cells), "single figure": len(figures)}
     lists = tables.tables_of(run.events)
     counts["event"] = sum(len(table.listed.commands) for table in lists)
-    measured = " and ".join(wording.count(count, what) for what, count in counts.items() if count) or "no measurement"
+    measured = " and ".join(counted(count, what) for what, count in counts.items() if count) or "no measurement"
     rounds = f", {_rounds(run)}" if run.samples else ""
     opening = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
     if cells:
@@ -277,7 +278,7 @@ def _beside_builds(run: Recording) -> str:
         ]
         if medians := sorted(found.median for found in map(statistics.ratios, pairs) if found):
             least, most = map(wording.number, (medians[0], medians[-1]))
-            comparisons.append(f"{least} to {most} × the rate of {other} in {wording.count(len(medians), 'cell')}")
+            comparisons.append(f"{least} to {most} × the rate of {other} in {counted(len(medians), 'cell')}")
     return f"{OURS} makes {', '.join(comparisons)}" if comparisons else ""
 
 
@@ -301,7 +302,7 @@ def _systems(run: Recording) -> str:
 
 def _rounds(run: Recording) -> str:
     blocks = [len(those) for systems in statistics.by_cell(run.samples).values() for those in systems.values()]
-    return wording.count(blocks[0], "round") if len(set(blocks)) == 1 else f"{min(blocks)} to {max(blocks)} rounds"
+    return counted(blocks[0], "round") if len(set(blocks)) == 1 else f"{min(blocks)} to {max(blocks)} rounds"
 
 
 def setup(run: Recording) -> Iterator[str]:

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from dkv.errors import NodeExit
+from dkv.notation import counted
 from dkv_harness.chaos import origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.run import Controller, Progress, Run
@@ -64,7 +65,7 @@ from dkv_harness.report import files as reports
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
-from dkv_harness.terminal import clean, counted
+from dkv_harness.terminal import clean
 
 LINE_EVERY_S = 5.0
 """The interval between progress lines when stderr is not a terminal; frequent enough for a CI log."""

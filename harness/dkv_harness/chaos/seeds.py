@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.chaos import triage
 from dkv_harness.chaos.triage import Known, KnownFile, Result, Row
 from dkv_harness.errors import HarnessError, UsageError
@@ -18,7 +19,7 @@ from dkv_harness.exits import Results
 from dkv_harness.history import text
 from dkv_harness.history.records import Verdict
 from dkv_harness.report.files import TEXT
-from dkv_harness.terminal import clean, counted
+from dkv_harness.terminal import clean
 
 ROWS, SUMMARY, JUNIT = "seeds.jsonl", "summary.md", "junit.xml"
 TROUBLES_MAX = 3

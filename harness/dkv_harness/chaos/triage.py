@@ -12,9 +12,10 @@ from xml.etree import ElementTree
 import msgspec
 
 from dkv.errors import VerdictExit
+from dkv.notation import counted
 from dkv_harness.experiment.checks import HARM
 from dkv_harness.history.records import Check, Validity, Verdict
-from dkv_harness.terminal import clean, counted
+from dkv_harness.terminal import clean
 
 
 class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Sequence, Sized
 from dataclasses import replace
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.checker import cycles, ranks
 from dkv_harness.checker.actions import OBSERVERS, Action, Kind, Model, value_of
 from dkv_harness.checker.algorithms import decide, search
@@ -25,7 +26,6 @@ from dkv_harness.checker.verdicts import Explanation, Outcome
 from dkv_harness.checker.words import answerer, interval, shown
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
-from dkv_harness.terminal import counted
 
 CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
 LOCKING = {"acquire": "acquired", "release": "released"}

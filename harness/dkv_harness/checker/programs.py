@@ -12,11 +12,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise, takewhile
 from typing import Any, NamedTuple
 
+from dkv.notation import counted
 from dkv_harness.checker.actions import value_of
 from dkv_harness.checker.words import reading, shown
 from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import LOST, UNTOLD, Command, Request, comparison, request_of
-from dkv_harness.terminal import counted
 
 
 class Condition(NamedTuple):

@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.checker.actions import Model, value_of
 from dkv_harness.checker.machine import Finding, Machine
 from dkv_harness.checker.orders import Move, Orders, Times
 from dkv_harness.checker.words import answerer, interval, shown
 from dkv_harness.history.operations import NEVER, HistoryError, Operation
-from dkv_harness.terminal import counted
 
 ELEMENTS_A_STEP = 100
 """Copying a queue of this many elements costs about as much as the rest of a step of the search."""

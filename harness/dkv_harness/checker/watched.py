@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.checker.actions import Model, value_of
 from dkv_harness.checker.machine import Finding, Machine
 from dkv_harness.checker.orders import Move, Orders
@@ -23,7 +24,6 @@ from dkv_harness.checker.words import answerer, shown
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import SINGLE
-from dkv_harness.terminal import counted
 
 State = tuple[Any, int]
 

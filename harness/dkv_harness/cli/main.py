@@ -22,6 +22,7 @@ from click.core import ParameterSource
 
 import dkv
 from dkv.errors import VerbExit, exit_codes
+from dkv.notation import counted
 from dkv.runtime import linux
 from dkv.runtime.command_line import CommandsByTask
 from dkv_harness import terminal
@@ -324,7 +325,7 @@ def _up_adapted(
         with view.progress() as cluster.say:
             version = cluster.wait_serving(supervisor)
         began = "went on from its data in" if plan.resumed else "new in"
-        sentences = [f"{terminal.counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
+        sentences = [f"{counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
         survey = cluster.survey(detailed=True)
         view.done([*sentences, *startup.passed_over(plan, offset, None)], survey, resumed=plan.resumed)
     except BaseException:  # An adapter may raise anything, and a detached cluster would be left running.
@@ -352,7 +353,7 @@ def _present(
 ) -> None:
     survey, names = serving.survey, plan.roster.names
     began = "went on from its data in" if plan.resumed else "new in"
-    sentences = [f"{terminal.counted(len(names), 'node')}, {began} {run_dir.path}"]
+    sentences = [f"{counted(len(names), 'node')}, {began} {run_dir.path}"]
     sentences.append(f"first write after {serving.first_write_s:.2f} s")
     if serving.all_voters_s is not None:
         sentences[-1] += f", all voters after {serving.all_voters_s:.2f} s"
@@ -411,9 +412,7 @@ def status(view: View, run_dir: RunDir) -> None:
     """Show the cluster's health and its nodes. Exits with 1 if it cannot serve."""
     if run_dir.supervisor_pid() is None:
         roster = run_dir.load()
-        known = (
-            f"; `up` starts its {terminal.counted(len(roster.nodes), 'node')} again" if roster else "; `up` makes one"
-        )
+        known = f"; `up` starts its {counted(len(roster.nodes), 'node')} again" if roster else "; `up` makes one"
         raise Refused(f"no cluster is running in {run_dir.path}{known}")
     survey, broken = partitions.survey_with_faults(_cluster(run_dir), detailed=True)
     view.survey(survey, broken)

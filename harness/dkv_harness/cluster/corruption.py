@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from dkv.notation import counted
 from dkv_harness.cluster import damage_log, data_files, observe
 from dkv_harness.cluster.damage import Aim, Damage
 from dkv_harness.cluster.layout import REPLICAS
@@ -11,7 +12,6 @@ from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import Survey, quorum
 from dkv_harness.errors import Refused
-from dkv_harness.terminal import counted
 
 
 def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> tuple[Damage, list[str]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.cluster import security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
@@ -15,7 +16,6 @@ from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.roster import HERE, Place
 from dkv_harness.cluster.survey import Member, Survey, described
 from dkv_harness.errors import Refused, Undecided
-from dkv_harness.terminal import counted
 
 CHANGE_S = 30.0
 """The timeout for a change of members. A new node first catches up, and a leader that leaves first hands over."""

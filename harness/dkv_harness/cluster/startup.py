@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 
+from dkv.notation import counted
 from dkv.runtime import linux
 from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
 from dkv_harness.cluster.awake_clock import AwakeDeadline
@@ -28,7 +29,6 @@ from dkv_harness.cluster.roster import Places, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.survey import Survey, causes, quorum
 from dkv_harness.errors import Refused, Undecided, UsageError
-from dkv_harness.terminal import counted
 
 NODE_COMMAND = (*module_command("dkv"), "serve")
 NODES_DEFAULT = 3

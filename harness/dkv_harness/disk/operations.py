@@ -22,8 +22,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from dkv.notation import counted
 from dkv_harness.disk.unflushed import Durable, Extent, Lost, NameChange, Unflushed, Write
-from dkv_harness.terminal import counted
 
 CHUNK_BYTES = 1 << 20
 FILES_TOLD_MAX = 10

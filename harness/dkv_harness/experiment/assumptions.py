@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 
+from dkv.notation import counted
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Family, Fault
 from dkv_harness.history.events import Event, EventType
@@ -20,7 +21,6 @@ from dkv_harness.history.records import (
 )
 from dkv_harness.report.statistics import Band, bands
 from dkv_harness.systems.adapter import Role
-from dkv_harness.terminal import counted
 
 AWAKE, FAILOVER = "testbed awake", "failover seen"
 RATE_SHARE_MIN = 0.2

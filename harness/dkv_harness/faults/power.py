@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar
 
+from dkv.notation import counted
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError
@@ -20,7 +21,6 @@ from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injecti
 from dkv_harness.faults.process import OUTAGE_S, all_dead, draw_targets, poll_for, slow_down
 from dkv_harness.faults.world import World
 from dkv_harness.system import Ability
-from dkv_harness.terminal import counted
 
 if TYPE_CHECKING:
     import random

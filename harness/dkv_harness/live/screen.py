@@ -20,6 +20,7 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
+from dkv.notation import counted
 from dkv_harness import signals
 from dkv_harness.cluster import placement
 from dkv_harness.cluster.columns import CELLS, NUMBERS
@@ -30,7 +31,7 @@ from dkv_harness.live.dashboard import Card, Condition, Dashboard, rate
 from dkv_harness.live.meters import Route
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.live.polls import KEPT_S, Gap
-from dkv_harness.terminal import counted, duration
+from dkv_harness.terminal import duration
 
 # ---- the table of nodes: a row for each, with its log and its leaderships drawn beside its figures
 

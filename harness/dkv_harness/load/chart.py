@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from html import escape
 
+from dkv.notation import counted
 from dkv_harness.load.timeline import Condition, Span, Timeline
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import Cost
@@ -166,7 +167,7 @@ def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[i
 def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]:
     marks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
     named = [(name, colour) for name, colour, _ in lines if colour != FAINT]
-    named += [(wording.count(others, "other"), GREY)] if (others := len(lines) - len(named)) else []
+    named += [(counted(others, "other"), GREY)] if (others := len(lines) - len(named)) else []
     legend = "".join(f'<tspan dx="16" fill="{colour}">— {escape(name)}</tspan>' for name, colour in named)
     yield f'<text x="{LEFT}" y="{top - 10}"><tspan font-weight="bold">{title}</tspan>{legend}</text>'
     for mark in marks:

@@ -16,6 +16,7 @@ import locust
 from gevent import GreenletExit, sleep, spawn
 from gevent.lock import RLock
 
+from dkv.notation import counted
 from dkv_harness.cluster import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
@@ -32,7 +33,6 @@ from dkv_harness.load.verdict import Cause, Reason, Verdict
 from dkv_harness.load.window import BY_LOCUST, Window
 from dkv_harness.load.workers import BRIEFING, LEDGER, Briefing, Workers
 from dkv_harness.masking import masked
-from dkv_harness.measures import wording
 from dkv_harness.terminal import clean
 from dkv_harness.workloads import ycsb
 
@@ -326,7 +326,7 @@ class CoordinatingRun(Run):
             return
         self._needs_verdict = False
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
-        cluster = f"{self.options.dkv_system}: {wording.count(self._nodes_at_start, 'node')}"
+        cluster = f"{self.options.dkv_system}: {counted(self._nodes_at_start, 'node')}"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
         self._unprinted = ["", *figures]

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from itertools import accumulate
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.measures import statistics, wording
 from dkv_harness.terminal import table
 
@@ -110,9 +111,7 @@ class Latencies:
         lines = table(rows, 1)
         if still := sum(sum(counts.values()) for counts in self._open.values()):
             oldest = wording.duration(max(map(max, self._open.values())) / 1e3)
-            lines.append(
-                f"still open: {wording.count(still, 'request')}, for up to {oldest}; the latencies contain that"
-            )
+            lines.append(f"still open: {counted(still, 'request')}, for up to {oldest}; the latencies contain that")
         return lines + (table([("failed", "requests", "code"), *failed]) if failed else ["no failures"])
 
 

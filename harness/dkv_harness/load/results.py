@@ -19,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.errors import how_to_install
 from dkv_harness.history.records import Validity
 from dkv_harness.load import chart, limit
@@ -276,13 +277,11 @@ def abstract(outcome: Outcome) -> str:
     window, cell = outcome.verdict.window, outcome.cell
     latencies = window.latencies
     load = (
-        f"{cell.offered_per_s:,} requests a second offered"
-        if cell.offered_per_s
-        else wording.count(cell.connections, "user")
+        f"{cell.offered_per_s:,} requests a second offered" if cell.offered_per_s else counted(cell.connections, "user")
     )
     p50, p99 = (wording.number(latencies.histogram().get_value_at_percentile(at) / 1_000) for at in (50, 99))
     return (
-        f"Locust on {wording.count(cell.nodes, 'node')} for {window.seconds:.0f} s, {load}: "
+        f"Locust on {counted(cell.nodes, 'node')} for {window.seconds:.0f} s, {load}: "
         f"{wording.number(latencies.successes() / window.seconds)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
         f"{latencies.failure_count():,} of {latencies.successes() + latencies.failure_count():,} failed."
     )

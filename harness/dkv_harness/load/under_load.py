@@ -18,6 +18,7 @@ from locust.runners import LocalRunner, WorkerRunner
 
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
+from dkv.notation import counted
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
@@ -28,7 +29,6 @@ from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
 from dkv_harness.load.temporary import Temporary
 from dkv_harness.load.timeline import Condition, Poll, Usage
-from dkv_harness.measures import wording
 from dkv_harness.systems import crashes
 from dkv_harness.systems.adapted import exits_of
 
@@ -105,7 +105,7 @@ class UnderLoad:
         self._give_hosts()
         if not self.addresses:
             return "dkv: no cluster runs or is named, so only the application's requests are judged"
-        nodes, verb = wording.count(len(self.addresses), "node"), "watching" if self._for_application else "loading"
+        nodes, verb = counted(len(self.addresses), "node"), "watching" if self._for_application else "loading"
         return f"{options.dkv_system}: {verb} {nodes} of {source}: {', '.join(self.addresses)}"
 
     def follow_master(self, description: Any) -> None:

@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.load.latency import Latencies, rounded
 from dkv_harness.measures import statistics, wording
 
@@ -116,7 +117,7 @@ class Window:
         if self.late_micros:
             parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
         if added := self.counts["added"]:
-            parts.append(f"{wording.count(added, 'user')} added to keep the rate")
+            parts.append(f"{counted(added, 'user')} added to keep the rate")
         yield f"load generator: {'; '.join(parts)}"
         if self.generator_share > GENERATOR_SHARE_MAX:
             less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"

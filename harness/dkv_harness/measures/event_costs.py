@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, field, replace
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from dkv.notation import counted
 from dkv_harness import node_names
 from dkv_harness.cluster.flood import Tally
 from dkv_harness.measures import wording
@@ -403,7 +404,7 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
     if overloaded:
         yield f"WARNING: the load generator delayed most requests, and these rows contain that: {', '.join(overloaded)}"
     if excused:
-        yield f"the load generator itself delayed {wording.count(excused, 'request')}; the rows leave that delay out"
+        yield f"the load generator itself delayed {counted(excused, 'request')}; the rows leave that delay out"
 
 
 def _called(number: int, row: Cost) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from dkv_harness import terminal
+from dkv.notation import counted
 from dkv_harness.measures.measurements import Cell, Loop
 from dkv_harness.measures.statistics import Interval, Spread
 
@@ -67,8 +67,6 @@ def ratio(value: float, interval: Interval) -> str:
     )
 
 
-count = terminal.counted
-
 WHERE = {"leader": "at the leader", "follower": "at a follower", "spread": "over all nodes"}
 LEVELS = {"none": "stale "}
 
@@ -113,7 +111,7 @@ def place(cell: Cell) -> str:
 
 def pressure(cell: Cell) -> str:
     """Describe a cell's concurrency: ``1,024 in flight``, or ``64 connections`` for an open loop."""
-    return count(cell.connections, "connection") if cell.loop is Loop.OPEN else f"{cell.connections:,} in flight"
+    return counted(cell.connections, "connection") if cell.loop is Loop.OPEN else f"{cell.connections:,} in flight"
 
 
 # A system or a figure that is not listed below is shown under its own name. The colours are from Okabe and Ito's

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.view import WIDE
@@ -36,7 +37,7 @@ from dkv_harness.sweep import findings
 from dkv_harness.sweep.crash import SETTINGS
 from dkv_harness.sweep.findings import Crash, Finding
 from dkv_harness.sweep.run import Sweep
-from dkv_harness.terminal import clean, counted
+from dkv_harness.terminal import clean
 from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 
 ROLES = {"leader": (findings.LEADER,), "follower": (findings.FOLLOWER,), "both": (findings.LEADER, findings.FOLLOWER)}

@@ -8,9 +8,9 @@ import pkgutil
 import sys
 from importlib.metadata import entry_points
 
+from dkv.notation import counted
 from dkv_harness.errors import AdapterBug, Refused, UsageError, how_to_install
 from dkv_harness.systems.adapter import Adapter
-from dkv_harness.terminal import counted
 
 DKV = "dkv"
 """dkv's name as a system. It has no adapter, because the testbed controls more of it: clocks, disks and members."""

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.bench.events import steady_load
 from dkv_harness.bench.events.steady_load import Job, Via
 from dkv_harness.bench.run import WITH_JIT
@@ -128,7 +129,7 @@ class EventRounds:
                     runner.files.events(event_costs.kept_rows(listed, system, number, costs, costs[0].window.from_s))
                     runner.progress.say("\n".join([what, *event_costs.lines(costs, costs[0].window.from_s)]))
                     if missed := [cost.error for cost in costs if cost.error]:
-                        raise HarnessError(f"{wording.count(len(missed), 'event')} did not happen: {missed[0]}")
+                        raise HarnessError(f"{counted(len(missed), 'event')} did not happen: {missed[0]}")
 
     async def _round(self, runner: Runner, name: str, kernel: KernelNetwork | None, has_fuse: bool) -> list[Cost]:
         """Start a cluster, run the events under load, and stop it. Its directory is kept if something went wrong."""
