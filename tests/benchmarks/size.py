@@ -2,7 +2,7 @@
 
 nodes: clusters at rest; then the largest loses its leader, gets it back, and gains and loses a node, under 200 requests
 a second. data: one node with keys of 100 bytes gets sets of one key, each an entry, from one checkpoint to the next. It
-is killed when its log is longest, and then nine keys in ten are deleted. snapshot: a node fetches 200 MB. turnover:
+is killed when its log is longest, and then nine keys in ten are deleted. snapshot: a node fetches 160 MB. turnover:
 nodes join and leave, one at a time.
 """
 
