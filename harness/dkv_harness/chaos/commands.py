@@ -6,6 +6,7 @@ Progress is shown as a few lines that update in place on a terminal, and as an o
 from __future__ import annotations
 
 import json
+import logging
 import math
 import random
 import re
@@ -108,17 +109,25 @@ def _judged(progress: Progress) -> str:
 
 @contextmanager
 def watching(*, as_json: bool) -> Iterator[Watch]:
-    """Yield a function that shows the progress on stderr. With ``as_json`` it shows nothing."""
-    if as_json:
-        yield lambda _: None
-    elif sys.stderr.isatty():
-        from rich.console import Console
-        from rich.live import Live
+    """Yield a function that shows the progress on stderr. With ``as_json`` it shows nothing.
 
-        with Live(console=Console(stderr=True), transient=True, auto_refresh=False) as live:
-            yield lambda progress: live.update(_lines(progress), refresh=True)
-    else:
-        yield _Sparse()
+    Meanwhile dkv's clients do not warn of outages, which the run itself causes and records.
+    """
+    logger = logging.getLogger("dkv.client")
+    was_disabled, logger.disabled = logger.disabled, True
+    try:
+        if as_json:
+            yield lambda _: None
+        elif sys.stderr.isatty():
+            from rich.console import Console
+            from rich.live import Live
+
+            with Live(console=Console(stderr=True), transient=True, auto_refresh=False) as live:
+                yield lambda progress: live.update(_lines(progress), refresh=True)
+        else:
+            yield _Sparse()
+    finally:
+        logger.disabled = was_disabled
 
 
 class _Sparse:

@@ -14,6 +14,7 @@ from dkv_harness.cli.chaos import chaos
 from dkv_harness.experiment import command
 from dkv_harness.history.records import Validity
 
+from dkv.client.waits import log_warning
 from tests.harness.chaos.runs import MANIFEST, executed, planned
 
 PROGRESS = Progress(
@@ -55,6 +56,14 @@ def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
         watch(PROGRESS)
     captured = capsys.readouterr()
     assert (captured.out, captured.err) == ("", "")
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_clients_do_not_warn_of_the_outages_that_a_run_causes(as_json, caplog):
+    with commands.watching(as_json=as_json):
+        log_warning("during")
+    log_warning("after")
+    assert caplog.messages == ["after"]
 
 
 def test_the_end_for_people_and_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
