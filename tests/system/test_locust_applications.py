@@ -89,6 +89,16 @@ def in_a_greenlet(self):
     finally:
         child.kill()
 
+def measured(self):
+    with events.request.measure("visit", "whole"):
+        self.client.post("/hang", name="step")
+
+def goodbye(self):
+    with events.request.measure("visit", "goodbye"):
+        self.client.get("/ok", name="logout")
+
+user("Measured", HttpUser, measured)
+Measured.on_stop = goodbye
 user("Parent", HttpUser, in_a_greenlet)
 user("Browser", HttpUser, lambda self: self.client.get("/ok", name="look"))
 user("Buyer", HttpUser, lambda self: self.client.post("/hang", params={"a": 1}))
@@ -122,13 +132,14 @@ def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
     shop: Shop, tmp_path: Path, workers: str
 ) -> None:
     flags = f"-H http://ann:sesame@{shop.address} --word hunter2 --dkv-out out --dkv-require look.p50<60s {workers}"
-    users = "Browser Buyer FastBuyer Failing Unreported Sleeper Parent"
+    users = "Browser Buyer FastBuyer Failing Unreported Sleeper Parent Measured"
     code, out = locust(
         tmp_path, users, flags, "env.dkv.latencies.successes() > 50 + 30 * env.dkv.latencies.slowest_s()"
     )
     ours = out.partition("closed loop")[2].partition("verdict: FAILED")[0]
-    hung = [("/hang?a=1", "1"), ("buy", "1"), ("child", "1")]
+    hung = [("/hang?a=1", "1"), ("buy", "1"), ("child", "1"), ("step", "1")]
     assert (code, re.findall(r"^(\S+) +(\d+) +UNANSWERED", ours, re.M)) == (1, hung), out
+    assert re.findall(r"^(whole|goodbye|logout) +1 ", ours, re.M) == ["goodbye", "logout"], out
     assert "requirement held: look.p50<60s" in ours
     by_locust = int(re.search(r"Aggregated +\d+ +(\d+)", out)[1])
     assert int(re.search(r"^/fail\?k=\*\*\* +(\d+)", ours, re.M)[1]) >= by_locust > 0

@@ -6,6 +6,7 @@ own: all that is known of such a user is how long it has been within a task with
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -40,6 +41,16 @@ class Calls:
         self.open.pop(greenlet := getcurrent(), None)
         if greenlet in self.silent:
             self.silent[greenlet] = time.perf_counter(), method, name
+
+    def is_cut_off(self) -> bool:
+        """Whether a success is reported only because its greenlet is being killed, as by Locust's ``measure``.
+
+        Locust's users call ``on_stop`` while they handle that same exception, and the requests there are real.
+        """
+        if not isinstance(error := sys.exception(), GreenletExit) or getcurrent() in self.open:
+            return False
+        handler = error.__traceback__
+        return handler is not None and not handler.tb_frame.f_globals.get("__name__", "").startswith("locust.user")
 
     def close(self, error: BaseException | None = None) -> None:
         """End the current greenlet's call. If Locust has stopped the user by ``error``, the request stays open."""

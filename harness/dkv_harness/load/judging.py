@@ -107,9 +107,9 @@ def _open(
             return max(UNANSWERED_S, 2 * min(slowest_s, calm_s))
         return max(UNANSWERED_S, 2 * min(window.latencies.slowest_s(), calm_s), min(UNKNOWN_NAME_S, window.seconds / 2))
 
-    for began_s, age_s, method, name in ledger.open:
+    for began_s, age_s, method, name, may_be_asleep in ledger.open:
         row = ledger.row(method, name)
-        code = UNANSWERED if age_s > limit_s(row.name) else ""
+        code = UNANSWERED if age_s > limit_s(row.name) and not may_be_asleep else ""
         yield row, method, Request(began_s, age_s, row.is_write, code, is_open=True)
 
 

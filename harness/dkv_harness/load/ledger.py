@@ -30,6 +30,8 @@ class Wait(NamedTuple):
     age_s: float
     method: str
     name: str
+    may_be_asleep: bool = False
+    """Whether it is a block that a locustfile has timed itself. That may hold a sleep, so it never fails by its age."""
 
 
 class Users(NamedTuple):
@@ -90,7 +92,7 @@ class Ledger:
         else:
             if took_s is not None:
                 window.latencies.succeeded(name, took_s, method)
-            if not self.is_stopping:  # Locust's ``measure`` reports a success when its user is killed.
+            if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
                 window.last_s[name, writes, False] = now_s
         if self.keeps_seconds:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))

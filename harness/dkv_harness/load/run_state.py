@@ -23,7 +23,7 @@ from dkv_harness.load.calls import CALLS
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.hiccups import Hiccups
 from dkv_harness.load.latency import Latencies
-from dkv_harness.load.ledger import Ledger
+from dkv_harness.load.ledger import Ledger, Wait
 from dkv_harness.load.targets import Access, NoCluster
 from dkv_harness.load.timeline import Timeline
 from dkv_harness.load.under_load import UnderLoad
@@ -166,6 +166,9 @@ class Run(ABC):
         """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
         now_s, took_s = time.time(), None if response_time is None else response_time / 1e3
         code = replies.code_of(exception, response) if exception else ""
+        if took_s and not code and CALLS.is_cut_off():
+            self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))
+            return
         held_s = self._hiccups.held_s(now_s, took_s) if self._hiccups and took_s and not code else 0.0
         CALLS.reported(request_type, name)
         self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s)
