@@ -5,10 +5,11 @@ A secret is known by its form, such as the password in a URL, or because ``hide`
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections.abc import Iterable
-from urllib.parse import quote, quote_plus, unquote
+from urllib.parse import quote_plus, unquote
 
 MASK = "***"
 SHORT_CHARACTERS = 6
@@ -19,6 +20,7 @@ _FLAG = rf"(?<![\w-])--?[\w-]{{0,40}}{_NAME}"
 _VALUE = r"""("[^"]+"|'[^']+'|[^\s&'"]+)"""
 _CREDENTIALS = (
     re.compile(r"(://[^\s/:]{0,200}:)([^\s/]+)(?=@)"),
+    re.compile(r"(://[\w.%+-]{0,200}:)(?!\d*[/,])([^\s@,'\"]{1,200})(?=@)"),  # A password whose / was not escaped.
     re.compile(r"()(\bdkv_(?=[a-z0-9_-]*[A-Z])[\w-]{43}(?![\w-]))"),
     re.compile(r"(\bBearer )([\w.~+/=-]{8,})"),
     re.compile(rf"([?&][\w-]{{0,40}}{_NAME}=){_VALUE}"),
@@ -31,15 +33,26 @@ _hidden: dict[str, re.Pattern[str]] = {}
 
 
 def hide(secret: str) -> None:
-    """Have ``masked`` replace this value from now on, also as a URL or ``repr`` would spell it."""
-    for form in {secret, quote(secret), quote_plus(secret), unquote(secret), repr(secret)[1:-1]} - {"", MASK}:
-        is_short = len(form) < SHORT_CHARACTERS
-        _hidden[form] = re.compile(rf"(?<![\w.]){re.escape(form)}(?!\w)" if is_short else re.escape(form))
+    """Have ``masked`` replace this value from now on, also as a URL, JSON or ``repr`` would spell it."""
+    for form in {secret, unquote(secret)} - {"", MASK}:
+        spelled = "".join(map(_spellings, form))
+        _hidden[form] = re.compile(rf"(?<![\w.]){spelled}(?!\w)" if len(form) < SHORT_CHARACTERS else spelled)
+
+
+def _spellings(character: str) -> str:
+    """Return a pattern for a character and its escapes. Each library escapes other characters than the next."""
+    if character.isascii() and character.isalnum():
+        return character
+    data = character.encode(errors="replace")
+    in_url = "".join(f"%{byte:02X}" for byte in data)
+    in_code = repr(character)[1:-1], repr(data)[2:-1], json.dumps(character)[1:-1], f"\\{character}"
+    forms = {character, in_url, in_url.lower(), quote_plus(data), *in_code}
+    return f"(?:{'|'.join(map(re.escape, sorted(forms, key=len, reverse=True)))})"
 
 
 def masked(text: str) -> str:
     """Return the text without its secrets."""
-    for secret in sorted(filter(text.__contains__, [*_hidden]), key=len, reverse=True):
+    for secret in sorted(_hidden, key=len, reverse=True):
         text = _hidden[secret].sub(MASK, text)
     for form in _CREDENTIALS:
         text = form.sub(rf"\1{MASK}", text)
@@ -55,7 +68,9 @@ def hide_arguments(words: Iterable[str]) -> None:
         for form in (*_CREDENTIALS, *_ARGUMENTS):
             for _, secret in form.findall(word):
                 if not re.match(r'"?\$[{(A-Z]', secret):  # A shell's variable only names the secret.
-                    hide(secret.strip("'\""))
+                    hide(secret := secret.strip("'\""))
+                    if len(port := re.split("[/?#]", secret)[0]) >= SHORT_CHARACTERS:
+                        hide(port)  # A URL's parser takes that for a port, and quotes it in its error.
         before = word
 
 
