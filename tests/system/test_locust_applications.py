@@ -97,6 +97,11 @@ def goodbye(self):
     with events.request.measure("visit", "goodbye"):
         self.client.get("/ok", name="logout")
 
+def local(self):
+    with events.request.measure("call", "local"):
+        gevent.sleep(0.01)
+
+user("Local", User, local)
 user("Measured", HttpUser, measured)
 Measured.on_stop = goodbye
 user("Parent", HttpUser, in_a_greenlet)
@@ -166,6 +171,12 @@ def test_another_kind_of_user_is_silent_only_within_a_task(
     flags = f"-H {shop.address} {with_event(one_node, 0.5)} --dkv-require failures=0,stall<1s"
     _, out = locust(tmp_path, f"Finisher {user}", flags)
     assert re.search(rf"requirement held: failures=0.*requirement MISSED: stall<1s \({told} in", out, re.S), out
+
+
+@WORKERS
+def test_a_user_with_its_own_client_needs_neither_host_nor_cluster(tmp_path: Path, workers: str) -> None:
+    code, out = locust(tmp_path, "Local", f"--dkv-require local.failures=0 {workers}", "env.dkv.latencies.successes()")
+    assert (code, "requirement held: local.failures=0" in out) == (0, True), out
 
 
 def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, one_node: Testbed, tmp_path: Path) -> None:

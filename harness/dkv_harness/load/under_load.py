@@ -24,6 +24,7 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import prepare_network
 from dkv_harness.load import asyncio_loop, choices, conditions, flags, records, targets
+from dkv_harness.load.calls import speaks_http
 from dkv_harness.load.foreign import Foreign
 from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
@@ -133,8 +134,8 @@ class UnderLoad:
             is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
             if options.dkv_nodes or is_wanted:
                 target = self._started()
-            elif self._for_application and not options.dkv_events:
-                target = targets.NO_NODES
+            elif (self._for_application or self._needs_no_host()) and not options.dkv_events:
+                target, self._for_application = targets.NO_NODES, True
             else:
                 raise
         self._adopt(target)
@@ -142,6 +143,11 @@ class UnderLoad:
         self.description = target.for_workers(is_temporary=is_temporary)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
+
+    def _needs_no_host(self) -> bool:
+        """Whether all users bring their own clients. At a terminal they get a temporary cluster all the same."""
+        users = self._environment.user_classes
+        return not any(choices.is_ours(user) or speaks_http(user) for user in users) and not _is_at_terminal()
 
     def _find(self, host: str) -> Target:
         """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
