@@ -209,3 +209,10 @@ def test_the_cluster_is_whole_if_each_fault_ended_before_the_load_did(done: str,
     commands = enumerate(map(str.split, done.split(";")), 1)
     acts = [Act(verb, tuple(nodes), at_s, at_s + 0.5, verb, at_s, 1) for at_s, (verb, *nodes) in commands]
     assert disturbed(Seen(acts=acts), (), 0, 3.9) == (0.75, whole_s)
+
+
+@pytest.mark.parametrize("routes", ["all", "buy"])
+@pytest.mark.parametrize("events", ["listed", "by hand"])
+def test_an_application_that_hangs_for_good_never_recovers(routes: str, events: str) -> None:
+    found = verdict(misbehaving("hangs", routes), "recovery<2s,failures<5%", events)
+    assert (found.causes, [row.recovery_ms for row in found.costs]) == ({Cause.TERM}, [None, math.inf])

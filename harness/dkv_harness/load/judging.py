@@ -114,14 +114,18 @@ def _open(
 
 
 def _table(ledger: Ledger, ended: list[Request], waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:
-    """Return the table of events. Whoever still waits is a stall in each window since the wait began."""
+    """Return the table of events. Whoever still waits is a stall in each window since the wait began.
+
+    A user that hangs sends no more late requests, which would look like a recovery.
+    """
     requests, silent = ended + waiting, [wait for users in ledger.users.values() for wait in users.silent]
     waits = waiting + [Request(wait.began_s, wait.age_s, is_write(wait.method, wait.name), "") for wait in silent]
 
     def with_waits(row: Cost) -> Cost:
         from_s, to_s = row.window.from_s, row.window.to_s or 0
         own = sorted((each.took_s, each.is_write) for each in waits if from_s - each.took_s < each.began_s < to_s)
-        return replace(row, waiting_ms={writes: age_s * 1e3 for age_s, writes in own})
+        recovery_ms = math.inf if row.failures[UNANSWERED] and row.recovery_ms is not None else row.recovery_ms
+        return replace(row, waiting_ms={writes: age_s * 1e3 for age_s, writes in own}, recovery_ms=recovery_ms)
 
     counted = [each for each in requests if each.began_s + each.took_s >= ledger.reset_s]
     return event_costs.with_outside([*map(with_waits, event_costs.costs(requests, windows))], counted)
