@@ -77,6 +77,7 @@ def test_each_list_of_events_is_read_alone(first: str, tmp_path: Path, monkeypat
 @pytest.mark.parametrize(
     ("field", "taken", "refused"),
     [
+        ("dkv_nodes", [""], ["3"]),
         ("dkv_events", ["@drill", "heal", ""], ["@token", " @token", "@drill; @token", "heal\n@token"]),
         ("dkv_out", ["/kept", "runs/a", ""], ["/other", "../a", ".", "a/../..", "link/a", "/kept/../a"]),
         ("html_file", [""], ["a.html"]),

@@ -69,7 +69,7 @@ def add_flags(parser: Any) -> None:
         # Only Locust's parser takes this as an argument; an argument group does not.
         action.include_in_web_ui = on_page
 
-    events = "churn, slow, all, busy, @FILE, or the testbed's commands, such as 'kill leader; start all'"
+    events = "churn, slow, all, busy, or commands such as 'kill leader; start all'; on the command line also @FILE"
     add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
     add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
     add(

@@ -22,11 +22,11 @@ MARK = 'id="dkv-timeline"'
 ROOT = '<div id="root">'
 ROUTE = "dkv/section"
 RED, GREEN, AMBER = chart.RED, chart.GREEN, chart.AMBER
-PATH_OPTIONS = (
+GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
-    *("logfile", "tls_cert", "tls_key", "build_path"),
+    *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
 )
-"""The options that name a file or a module. The form has no field for them, but Locust takes any that is posted."""
+"""The options that name a file or a module, or start nodes. They have no field, but Locust takes any that is posted."""
 START_S = 0.2
 """How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
 
@@ -89,7 +89,7 @@ def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> 
     ``given`` has the options of the command line, and ``here`` is the working directory.
     """
     changed = {name: value for name, value in form.items() if value != str(given.get(name) or "")}
-    if named := [name for name in PATH_OPTIONS if name in changed]:
+    if named := [name for name in GUARDED_OPTIONS if name in changed]:
         return f"{named[0]} can be set only on the command line"
     if "@" in changed.get("dkv_events", ""):
         return "--dkv-events: @FILE is read only on the command line; write the events themselves here"
