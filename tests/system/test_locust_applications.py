@@ -177,6 +177,7 @@ def test_another_kind_of_user_is_silent_only_within_a_task(
 def test_a_user_with_its_own_client_needs_neither_host_nor_cluster(tmp_path: Path, workers: str) -> None:
     code, out = locust(tmp_path, "Local", f"--dkv-require local.failures=0 {workers}", "env.dkv.latencies.successes()")
     assert (code, "requirement held: local.failures=0" in out) == (0, True), out
+    assert "dkv: no cluster, " in out
 
 
 def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, one_node: Testbed, tmp_path: Path) -> None:

@@ -326,7 +326,8 @@ class CoordinatingRun(Run):
             return
         self._needs_verdict = False
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
-        cluster = f"{self.options.dkv_system}: {counted(self._nodes_at_start, 'node')}"
+        nodes = self._nodes_at_start
+        cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
         self._unprinted = ["", *figures]
