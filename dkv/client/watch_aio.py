@@ -29,8 +29,13 @@ class _AbortingHandler(ResponseHandler):
     """A connection that aborts instead of closing gracefully.
 
     asyncio's shutdown of TLS waits up to 30 s for the node, and aiohttp forgets the connection meanwhile. Its socket
-    would then outlive the client and the loop.
+    would then outlive the client and the loop. aiohttp's own ``abort`` does not tell the response's reader, so a watch
+    would not notice that its client was closed.
     """
+
+    def abort(self) -> None:
+        if self.transport is not None:
+            self.transport.abort()
 
     def close(self) -> None:
         self.abort()

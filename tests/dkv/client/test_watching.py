@@ -242,6 +242,27 @@ def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool, poll_s:
     assert node.seen[1].path == "/v1/watch?from=t0"
 
 
+@pytest.mark.parametrize("is_reading", [False, True])
+def test_a_watch_goes_on_after_its_client_is_closed(node: ScriptedNode, monkeypatch, is_reading: bool) -> None:
+    monkeypatch.setattr("dkv.client.watching.SILENCE_S", 3600)
+    headers = {"Content-Type": "text/event-stream"}
+    silent = Answer(body=b"id: t0\n\n", headers=headers)
+    whole = silent.encode().replace(b"Content-Length: 8", b"Content-Length: 99")
+    silent.encode = lambda: whole  # type: ignore[method-assign]
+    node.script = [silent, Answer(body=b'id: t1\ndata: {"kind":"delete","key":"a","revision":6}\n\n', headers=headers)]
+
+    async def first() -> WatchEvent:
+        async with AsyncClient(node.address, 60) as client, client.watch() as events:
+            if is_reading:
+                with suppress(TimeoutError):  # The read goes on without its caller.
+                    await asyncio.wait_for(anext(events), 0.01)
+            await client.close()
+            return await asyncio.wait_for(anext(events), 60)
+
+    assert asyncio.run(first()).key == "a"
+    assert node.seen[1].path == "/v1/watch?from=t0"
+
+
 @pytest.mark.parametrize(
     "reply",
     [
