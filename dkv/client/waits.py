@@ -124,8 +124,13 @@ class KeyWait:
         self.answer: Answer = ABSENT
 
     def waiting(self, waits: Waits, clock: Callable[[], float], answer_s: float) -> Steps:
-        """Wait, also through outages. Each poll gets ``answer_s`` on top of the time that it waits."""
+        """Wait, also through outages. Each poll gets ``answer_s`` on top of the time that it waits.
+
+        A poll that waits gets at least ``GRACE_S``. With less, its node would answer early and be asked again at once.
+        """
         waiting = Waiting(waits, self._timeout_s, clock)
+        if self._timeout_s != 0:
+            answer_s = max(answer_s, GRACE_S)
 
         def poll() -> Steps:
             wait_s = waiting.within(waits.key_poll_s())

@@ -11,6 +11,7 @@ from functools import partial
 
 import pytest
 
+from dkv.api.routes.waits import LAST_READ_S
 from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, calls, locks, pacing, pool_aio, pool_sync, waits
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import Request
@@ -94,6 +95,24 @@ def test_a_timeout_of_zero_has_one_full_attempt(kind):
 def test_a_slow_node_has_the_whole_grace_for_its_last_answer(kind, expected):
     error, _ = wait_out(kind, 1, lambda send: (1.7, reply(*refusal(expected.code))))
     assert isinstance(error, expected)
+
+
+@pytest.mark.parametrize("client_timeout_s", [0.01, 0.25, 0.4, 1, 5, 600])
+def test_a_wait_asks_once_for_each_poll_whatever_the_clients_timeout(monkeypatch, client_timeout_s):
+    def answer(send):
+        if not send.is_long:
+            return 0.0, reply({"members": [{"rest": node, "voter": True} for node in NODES]})
+        polls.append(send)
+        allowed_s = float(send.request_within(send.timeout_s).headers["X-DKV-Timeout"]) - LAST_READ_S
+        return max(0.0, min(send.wait_s, allowed_s)) + 0.002, reply(*refusal("WAIT_TIMEOUT"))
+
+    def steps(timeout, clock):
+        return KeyWait("k", None, None, timeout).waiting(Waits(), clock, client_timeout_s)
+
+    polls = []
+    monkeypatch.setitem(KINDS, "key", steps)
+    assert isinstance(wait_out("key", 12, answer)[0], WaitTimeout)
+    assert len(polls) == 3
 
 
 @pytest.mark.parametrize("frozen", NODES)
