@@ -48,6 +48,15 @@ class LockWaiters:
         """The time that the lock has left on the state's clock."""
         return lock.holder.until_ms - self._machine().clock_ms
 
+    def wait_left_s(self, name: str, id: str) -> float:
+        """How long ``id`` may wait for the lock and still have ``PLACE_S`` to ask again; 0 if it is not in the queue.
+
+        A request that is repeated under its idempotency id does not prolong the place, so it may wait only the rest.
+        """
+        lock, clock_ms = self.get(name), self._machine().clock_ms
+        until_ms = next((claim.until_ms for claim in (lock.waiting if lock else ()) if claim.id == id), clock_ms)
+        return max(0.0, (until_ms - clock_ms) / 1000 - PLACE_S)
+
     def check_leader(self) -> None:
         """Raise ``LeadershipLost`` unless this node still leads."""
         if not self._leads():

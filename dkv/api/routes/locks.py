@@ -256,8 +256,9 @@ class LockRoutes:
 
     async def _wait(self, exchange: Exchange, overlap: _Overlap, until: float) -> bool:
         """Wait for the grant if the client is in the lock's queue, and return whether it was. Raises ``Locked``."""
-        waiters, term = self._store.keys.locks(), self._store.keys.view().term
-        if until <= self._clock.now() or not _place(waiters.get(overlap.name), overlap.id):
+        waiters, term, now = self._store.keys.locks(), self._store.keys.view().term, self._clock.now()
+        until = min(until, now + waiters.wait_left_s(overlap.name, overlap.id))
+        if until <= now:
             return False
         try:
             with self._long_requests.enter(self._room, exchange) as request:

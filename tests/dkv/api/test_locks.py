@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from dkv.api.admission.limits import Limits
+from dkv.api.admission.long_requests import LongRequest
 from dkv.api.routes import locks as routes
 from dkv.errors import Busy, LeaderHint, NotLeader
 from dkv.kv import features
@@ -227,6 +228,25 @@ async def test_a_late_copy_is_answered_by_what_is_so(start_edge: Any) -> None:
         late = await edge.ask("PUT", path("a", ttl=10), Idempotency_Key="i1")
         assert late.status == 409, "it does not take the lock once more"
         assert (await edge.ask("PUT", path("b", ttl=10), Idempotency_Key="i1")).status == 422
+
+
+@pytest.mark.parametrize(("passed_s", "left_s"), [(0, 60), (45, 15), (61, 0)])
+async def test_a_repeated_request_does_not_wait_beyond_its_place(
+    start_edge: Any, monkeypatch: pytest.MonkeyPatch, passed_s: int, left_s: int
+) -> None:
+    async def sleep(request: LongRequest, until: float) -> None:
+        ends.append(until)
+
+    clock, ends = MonotonicClock(), []
+    clock.now = lambda: 100.0
+    monkeypatch.setattr(LongRequest, "sleep", sleep)
+    async with start_edge(clock=clock) as edge:
+        await edge.ask("PUT", path("a", ttl=600))
+        await edge.ask("PUT", path("b", ttl=10, wait=60), Idempotency_Key="i1")
+        edge.store.machine.clock_ms += passed_s * 1000
+        again = await edge.ask("PUT", path("b", ttl=10, wait=60), Idempotency_Key="i1")
+        assert (again.body["code"], again.body["place"]) == ("LOCKED", 1)
+        assert ends == ([160, 100 + left_s] if left_s else [160])
 
 
 @pytest.mark.parametrize(
