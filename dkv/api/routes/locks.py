@@ -34,7 +34,7 @@ from dkv.api.replies import check_id, encode
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
-from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Locked, LockLost
+from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Forbidden, Locked, LockLost, Unauthorized
 from dkv.kv import locks
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock
@@ -249,6 +249,8 @@ class LockRoutes:
         exchange.attempt.took_effect(MAY_BE_YOURS)
         until = min(_arrived_at(exchange) + wait_s, deadline - REPLY_MARGIN_S)
         has_waited = await self._wait(exchange, overlap, until)
+        if has_waited:
+            await self._check_rights(exchange, overlap)
         lock = self._granted(name, id)
         if not has_waited and not self._store.keys.locks().left_ms(lock) <= locks.UNCLAIMED_MS < ttl_ms:
             return self._held(exchange, name, lock, submitted_at)
@@ -290,6 +292,15 @@ class LockRoutes:
                     await self._pass_on(overlap)
         finally:
             self._leave(overlap)
+
+    async def _check_rights(self, exchange: Exchange, overlap: _Overlap) -> None:
+        """Check a waiter's access token again. If it was revoked meanwhile, the waiter's turn passes on."""
+        try:
+            self._guard.renew_grant(exchange)
+            exchange.grant.check_write(overlap.name)
+        except (Unauthorized, Forbidden):
+            await self._pass_on(overlap)
+            raise
 
     async def _claim(self, exchange: Exchange, overlap: _Overlap, token: int, *, has_waited: bool) -> Response:
         """Renew a lock that has passed to a waiter, which gives it its full time. If the waiter is gone, pass it on."""

@@ -200,6 +200,19 @@ async def test_a_write_that_waits_in_the_queue_meets_a_revocation(start_edge, pa
         assert sorted(each.status for each in await asked) == [200, 200, 401]
 
 
+@pytest.mark.parametrize(("rights", "status"), [(None, 401), ({"write": ["other/"]}, 403)])
+async def test_a_lock_passes_by_a_waiter_that_has_lost_its_rights(start_edge, rights, status):
+    async with start_edge(policy=policy()) as edge:
+        headers, machine = await shop(edge), edge.store.machine
+        await edge.ask("PUT", "/v1/locks/w/job?id=a&ttl=600", **ROOT)
+        waiter = asyncio.create_task(edge.ask("PUT", "/v1/locks/w/job?id=b&ttl=600&wait=60", **headers))
+        await eventually(lambda: machine.locks.get("w/job", machine.clock_ms).waiting)
+        await edge.ask("PATCH" if rights else "DELETE", "/v1/tokens/shop", rights, **ROOT)
+        await edge.ask("DELETE", "/v1/locks/w/job?id=a", **ROOT)
+        assert (await waiter).status == status
+        assert (await edge.ask("GET", "/v1/locks/w/job", **ROOT)).body["holder"] is None
+
+
 @pytest.mark.parametrize(("is_revoked", "status"), [(False, b"200"), (True, b"401")])
 async def test_an_admin_whose_body_comes_late_meets_a_revocation(start_edge, is_revoked, status):
     async with start_edge(policy=policy()) as edge:
