@@ -202,6 +202,7 @@ LOGS = (
             put(Candidate, "refuses_old", lambda self, sender, term: False),
         ),
         faults="isolate-leader,partition-minority-leader",
+        settings=("keep_entries=100000",),  # Entries that a follower has compacted contradict nothing.
     ),
     Mutant(
         "snapshot-over-a-newer-log",
