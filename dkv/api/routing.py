@@ -64,9 +64,9 @@ class Route:
     meter: RouteMeter
 
     @property
-    def is_for_data(self) -> bool:
-        """Whether the route serves keys or locks, unlike those for probes, operators and joining nodes."""
-        return self.need is Need.TOKEN and not self.always
+    def may_use_reserve(self) -> bool:
+        """Whether the route is for probes, operators or joining nodes, unlike those for keys, locks and the manual."""
+        return self.always if self.need is Need.TOKEN else self.need is not Need.NOTHING
 
 
 class Routes:

@@ -120,16 +120,19 @@ class AiohttpResponse(web.StreamResponse):
             response.begin(request.protocol.give_away())
             if request.protocol.has_ended:
                 pass_eof_on(transport)
+        elif isinstance(request.protocol, Connection) and request.protocol.is_reserved:
+            transport.set_write_buffer_limits(high=0)  # Closing would wait for the last bytes without a limit.
+            await self._wait_until_read(request, transport, RESERVED_S)
         elif transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
-            await self._wait_until_read(request, transport)
+            await self._wait_until_read(request, transport, self._write_timeout_s)
         return None
 
     async def write_eof(self, data: bytes = b"") -> None:
         """Nothing is left to send."""
 
-    async def _wait_until_read(self, request: web.BaseRequest, transport: asyncio.Transport) -> None:
+    async def _wait_until_read(self, request: web.BaseRequest, transport: asyncio.Transport, timeout_s: float) -> None:
         try:
-            async with asyncio.timeout(self._write_timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await request.writer.drain()
         except TimeoutError:
             transport.abort()
@@ -326,8 +329,8 @@ class ApiServer:
         exchange = self._exchange(request)
         is_reserved = cast(Connection, request.protocol).is_reserved
         try:
-            if is_reserved and self._routes.find(exchange).is_for_data:
-                raise self._no_place()
+            if is_reserved:
+                self._admit_to_reserve(exchange)
             _check_framing(request)
             response = await self._serve(exchange)
         except Exception as error:  # A bug becomes a 500, with its traceback in the log.
@@ -378,6 +381,14 @@ class ApiServer:
         )
 
     # Refused connections and malformed requests
+
+    def _admit_to_reserve(self, exchange: Exchange) -> None:
+        """Raise ``Busy`` unless the reserve is for this request. A probe does not wait there for an election."""
+        route = self._routes.find(exchange)
+        if not route.may_use_reserve:
+            raise self._no_place()
+        if route.need is Need.PROBE:
+            exchange.query = f"wait=0&{exchange.query}"  # Of two such parameters, the first counts.
 
     def _turn_away(self) -> bytes:
         exchange = Exchange("", "", {}, self._handling.request_id(None), self._clock.now(), self._routes.unmatched)

@@ -44,7 +44,7 @@ apply.
 """
 
 RESERVED_S: Final = 1.0
-"""How long a connection beyond the limit may take for the head of its request, and again for the body."""
+"""How long a connection beyond the limit may take for each of the head of its request, the body, and the reply."""
 
 SWEEP_S: Final = 0.5
 """The interval of the *sweep*, which checks all connections for being idle or stuck. A timer for each connection would

@@ -163,7 +163,7 @@ async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_kee
             for _ in range(3 * RESERVE_DESCRIPTORS_MAX):
                 stack.enter_context(closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]))
             wanted = {"GET /livez": 200, "GET /metrics": 200, "GET /status": 200, "POST /leader": 200}
-            for line, status in (wanted | {"GET /v1/kv/k": 429, "GET /v1/watch": 429}).items():
+            for line, status in (wanted | {"GET /v1/kv/k": 429, "GET /v1/watch": 429, "GET /docs": 429}).items():
                 answer = await edge.ask(*line.split())
                 assert (answer.status, answer.headers["Connection"]) == (status, "close"), line
 
@@ -178,3 +178,32 @@ async def test_neither_a_burst_of_clients_nor_a_slow_body_keeps_a_probe_out(star
             with closing(writer):
                 writer.write(b"POST /leader HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{")
                 assert b"did not arrive within 1 s" in await reader.read()
+
+
+@pytest.mark.asyncio
+async def test_no_probe_waits_for_an_election_in_the_reserve(start_edge: Any) -> None:
+    async def readiness(deadline: float) -> dict[str, str]:
+        return results.pop(0)
+
+    results = [{"leader": "none", "read": "not tried"}, {"leader": "ok"}]
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        edge.operations.readiness = readiness
+        with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
+            assert (await edge.ask("GET", "/readyz?wait=60")).status == 503
+
+
+@pytest.mark.asyncio
+async def test_a_reply_that_is_not_read_gives_its_place_in_the_reserve_back(start_edge, monkeypatch) -> None:
+    def free(places: Places) -> None:
+        real_free(places)
+        freed.set()
+
+    real_free, freed = Places.free, asyncio.Event()
+    monkeypatch.setattr(Places, "free", free)
+    async with start_edge(limits=Limits(connections_max=1, write_timeout_s=3600)) as edge:
+        edge.operations.status = lambda: {"more than the kernel buffers": "x" * 32_000_000}
+        with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
+            _, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+            with closing(writer):
+                writer.write(b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                await asyncio.wait_for(freed.wait(), 60)
