@@ -100,6 +100,8 @@ class Checkpointing:
         self._pause_turns = 0
         self._was_short = False
         self._frozen_bytes = self.written_bytes = 0
+        self._peak_bytes = 0
+        """The largest size of the state since the last checkpoint began. The log still holds what has gone since."""
         self.found_no_room = False
         self.catch_up = CatchUp(options)
         self._held_bytes = 0
@@ -115,6 +117,7 @@ class Checkpointing:
         if self._was_short and not short_of_room:
             self._pause_turns = 0
         self._was_short = short_of_room
+        self._peak_bytes = max(self._peak_bytes, machine.size_bytes)
         if self._blocks is not None:
             due_bytes = PACE_FACTOR * (self._log.appended_bytes - self._appended_before_bytes)
             due_bytes = min(due_bytes, self._state_bytes + self._options.append_bytes)
@@ -129,7 +132,7 @@ class Checkpointing:
     def installed(self, index: int) -> None:
         """Take an installed snapshot's file as the newest checkpoint. Call after the turn's commit."""
         self.abort()
-        self.index, self.found_no_room, self.is_bad = index, False, False
+        self.index, self.found_no_room, self.is_bad, self._peak_bytes = index, False, False, 0
         self._background(lambda: self._discard_older(index), _raise_unless_full)
 
     def make_room(self) -> None:
@@ -167,7 +170,8 @@ class Checkpointing:
         options, size_bytes = self._options, machine.size_bytes
         if self._was_short and size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
             return True
-        if self.written_bytes > 2 * size_bytes + options.checkpoint_bytes // 4:  # Less is not worth a checkpoint.
+        held_bytes = max(self.written_bytes, self._peak_bytes)
+        if held_bytes > 2 * size_bytes + options.checkpoint_bytes // 4:  # Less is not worth a checkpoint.
             return True
         later = 1 + options.checkpoint_lag
         if (beyond := entries - options.checkpoint_entries * later) >= 0:
@@ -196,7 +200,8 @@ class Checkpointing:
         except DiskFull:
             self._has_no_room()
             return
-        self._frozen_bytes, self._appended_before_bytes = machine.size_bytes, self._log.appended_bytes
+        self._frozen_bytes = self._peak_bytes = machine.size_bytes
+        self._appended_before_bytes = self._log.appended_bytes
         self._header, self._blocks, self._state_bytes = header, machine.freeze(), 0
 
     def _take_block(self) -> None:

@@ -117,6 +117,17 @@ def test_a_checkpoint_is_due_when_a_large_state_has_halved(written_bytes, size_b
     assert stand.checkpointing.is_writing is due
 
 
+def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
+    stand = Stand(checkpoint_entries=100)
+    stand.machine.size_bytes = 10**7
+    stand.step()
+    assert not stand.checkpointing.is_writing
+    stand.machine.size_bytes = 10**5
+    stand.checkpoint(applied=LAST - 1)
+    stand.step()
+    assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST - 1], False)
+
+
 def test_the_nodes_of_a_cluster_write_their_checkpoints_far_from_each_other():
     for count in (3, 5, 7):
         lags = sorted(staggered(Options(), f"n{number}").checkpoint_lag for number in range(1, count + 1))
