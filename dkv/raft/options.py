@@ -66,7 +66,7 @@ class Options:
     keep_entries: int = 10_000
     keep_bytes: int = 16 * 1024 * 1024
     """Of the log that a checkpoint covers, up to ``keep_entries`` entries and ``keep_bytes`` bytes are kept, so that a
-    peer that was briefly away needs no snapshot.
+    peer that was briefly away needs no snapshot. A state that has halved keeps its own size, down to a quarter of that.
     """
     catch_up_bytes: int = 256 * 1024 * 1024
     """How much more of that log is kept for a peer that pulls a snapshot, or the size of the state if that is more. It

@@ -100,6 +100,8 @@ class Checkpointing:
         self._pause_turns = 0
         self._was_short = False
         self._frozen_bytes = self.written_bytes = 0
+        self._tail_bytes = options.keep_bytes
+        """How much of the log that the newest checkpoint covers is kept."""
         self._peak_bytes = 0
         """The largest size of the state since the last checkpoint began. The log still holds what has gone since."""
         self.found_no_room = False
@@ -170,8 +172,7 @@ class Checkpointing:
         options, size_bytes = self._options, machine.size_bytes
         if self._was_short and size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
             return True
-        held_bytes = max(self.written_bytes, self._peak_bytes)
-        if held_bytes > 2 * size_bytes + options.checkpoint_bytes // 4:  # Less is not worth a checkpoint.
+        if self._has_halved(size_bytes):
             return True
         later = 1 + options.checkpoint_lag
         if (beyond := entries - options.checkpoint_entries * later) >= 0:
@@ -181,11 +182,15 @@ class Checkpointing:
         bytes_due = max(options.checkpoint_bytes, max(self._state_bytes, self.written_bytes) // 2) * later
         return self._log.size_bytes >= bytes_due + self._kept_bytes()
 
+    def _has_halved(self, size_bytes: int) -> bool:
+        least_bytes = self._options.checkpoint_bytes // 4  # Less is not worth a checkpoint.
+        return max(self.written_bytes, self._peak_bytes) > 2 * size_bytes + least_bytes
+
     def _kept_bytes(self) -> int:
         """Return the allowance for entries that the last checkpoint covers but that are still kept in the log. They do
         not count towards the next checkpoint.
         """
-        return self._options.keep_bytes + self._held_bytes if self.index else 0
+        return self._tail_bytes + self._held_bytes if self.index else 0
 
     def _begin(self, applied_index: int, machine: StateMachine) -> None:
         header = CheckpointHeader(
@@ -200,6 +205,9 @@ class Checkpointing:
         except DiskFull:
             self._has_no_room()
             return
+        self._tail_bytes = keep_bytes = self._options.keep_bytes
+        if self._has_halved(machine.size_bytes):  # A snapshot now costs less than a tail of deleted keys.
+            self._tail_bytes = min(keep_bytes, max(keep_bytes // 4, machine.size_bytes))
         self._frozen_bytes = self._peak_bytes = machine.size_bytes
         self._appended_before_bytes = self._log.appended_bytes
         self._header, self._blocks, self._state_bytes = header, machine.freeze(), 0
@@ -249,7 +257,7 @@ class Checkpointing:
         size_bytes = 0
         for position in range(index - 1, max(keep_from, self._log.first_index), -1):
             size_bytes += len(self._log.entry(position).command)
-            if size_bytes > self._options.keep_bytes:
+            if size_bytes > self._tail_bytes:
                 keep_from = position
                 break
         self._log.trim_to(self._hold(keep_from))

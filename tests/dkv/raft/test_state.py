@@ -128,6 +128,14 @@ def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST - 1], False)
 
 
+@pytest.mark.parametrize(("written_bytes", "size_bytes", "first"), [(0, 0, 3), (10**8, 0, 9), (10**8, 13, 7)])
+def test_a_state_that_has_halved_keeps_a_shorter_tail(written_bytes, size_bytes, first):
+    stand = Stand(keep_entries=100, keep_bytes=29)
+    stand.checkpointing.written_bytes, stand.machine.size_bytes = written_bytes, size_bytes
+    stand.checkpoint()
+    assert stand.log.first_index == first
+
+
 def test_the_nodes_of_a_cluster_write_their_checkpoints_far_from_each_other():
     for count in (3, 5, 7):
         lags = sorted(staggered(Options(), f"n{number}").checkpoint_lag for number in range(1, count + 1))
