@@ -18,6 +18,7 @@ COMMITS = {
     "0.5.0.dev0": "dddc0b23be1ea70b1ddd573919584272ab4a7bc2",
     "0.7.0.dev0": "1f781ab0a839e8c46788fbc544dfda754147dae8",
     "0.8.0.dev0": "13e3b57822c4c838b4dce2d7f53491ee42295c94",
+    "0.9.0.dev0": "555202c161ad7cfadd7e5a8b69b15c99a76ce6dd",
 }
 
 

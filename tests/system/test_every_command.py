@@ -107,7 +107,7 @@ def run_all(node, client, level):
     applied = []
     for op, example in EXAMPLES.items():
         for form, request in forms_of(example.request).items():
-            key, token = f"{{0}}{level}-{op.name}-{form}.", 0
+            key, token = f"{{0}}{node.name}-{op.name}-{form}.", 0
             if op in ON_LOCKS:
                 token = node.settled("PUT", f"/v1/locks/{key}?id=me&label=1&ttl={9 * HOUR_S}").json["token"]
             else:
@@ -134,9 +134,10 @@ def repeat_all(node, client, applied, keys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("groups", [1, 2])
-def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, groups):
+@pytest.mark.parametrize("version", list(COMMITS)[-2:])
+def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, groups, version):
     flags = ("--on-follower", "forward", "--groups", str(groups))
-    nodes = cluster(released(list(COMMITS)[-1], start, tmp_path), 2, *flags)
+    nodes = cluster(released(version, start, tmp_path), 2, *flags)
     addresses = [node.ready["rest"] for node in nodes]
 
     def upgrade(place):
@@ -178,10 +179,11 @@ def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, grou
 
 @pytest.mark.slow
 @pytest.mark.parametrize("groups", [1, 2])
-def test_a_rolling_upgrade_applies_no_forwarded_write_twice(start, tmp_path, groups):
+@pytest.mark.parametrize("version", list(COMMITS)[-2:])
+def test_a_rolling_upgrade_applies_no_forwarded_write_twice(start, tmp_path, groups, version):
     """Each write makes a new key, so a second application leaves a revision that is not the key's first."""
     flags = ("--on-follower", "forward", "--groups", str(groups))
-    nodes = cluster(released(list(COMMITS)[-1], start, tmp_path), 3, *flags)
+    nodes = cluster(released(version, start, tmp_path), 3, *flags)
     acknowledged, is_over = set(), threading.Event()
 
     def write(writer):
