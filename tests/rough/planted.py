@@ -44,9 +44,9 @@ def plant(directory: str) -> None:
 def _plant(owner: type, name: str, trigger: Path) -> None:
     original = getattr(owner, name)
 
-    def failing(*arguments: Any) -> Any:
+    def failing(*arguments: Any, **keywords: Any) -> Any:
         if not trigger.exists():
-            return original(*arguments)
+            return original(*arguments, **keywords)
         if trigger.read_text() == OF_THE_STATE:
             KeyValue().apply(0, b"")
         trigger.unlink()
