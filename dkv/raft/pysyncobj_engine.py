@@ -31,9 +31,12 @@ from dkv.raft.contracts import CheckpointHeader, Entry, NodeId
 from dkv.raft.log import Log
 from dkv.raft.options import Options
 from dkv.runtime.clock import Clock
+from dkv.runtime.linux import restore_inet_ntop
 
 if TYPE_CHECKING:
     from dkv.raft.library import Library
+
+restore_inet_ntop()
 
 NEVER_S = 1e8
 """The library's own election and compaction timers are switched off by setting them to three years."""

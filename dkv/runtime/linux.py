@@ -8,6 +8,7 @@ starts without importing them.
 
 from __future__ import annotations
 
+import _socket
 import errno
 import fcntl
 import functools
@@ -357,3 +358,8 @@ def path_of_network(network: int) -> str:
 def network_number() -> int:
     """Return the inode number that identifies this process's network namespace."""
     return os.stat("/proc/self/ns/net").st_ino
+
+
+def restore_inet_ntop() -> None:
+    """Undo a mistake of importing pysyncobj, which replaces ``socket.inet_ntop`` by a function for Windows only."""
+    socket.inet_ntop = _socket.inet_ntop

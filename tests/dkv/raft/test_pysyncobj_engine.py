@@ -1,5 +1,8 @@
 """What we rely on inside pysyncobj 0.3.17, pinned one by one against the real library: messages, elections, entries."""
 
+import subprocess
+import sys
+
 import pytest
 
 from dkv.errors import FatalError
@@ -13,6 +16,12 @@ from tests.dkv.raft.library_member import OPTIONS, Member, established, leader
 from tests.sim.disk import Disk
 
 FOLLOWER, CANDIDATE = 0, 1
+
+
+@pytest.mark.parametrize("module", ["dkv.raft.pysyncobj_engine", "dkv_harness.systems.pysyncobj"])
+def test_importing_the_library_leaves_the_socket_module_whole(module):
+    code = f"import socket, {module}; print(socket.inet_ntop(socket.AF_INET, bytes(4)))"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "0.0.0.0\n"
 
 
 # ---- messages
