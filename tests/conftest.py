@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -16,17 +17,35 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import dkv
+from dkv.runtime.linux import processors
 from tests import loopback
 from tests.connection_errors import connection_errors, node_logs  # noqa: F401 - fixtures of every test
 
 ONE_WORKER = "slow"
 """The xdist group of the slow tests where the workers share their ports: two clusters must not meet on a port."""
 
+SLOW_IMPORT_S = 0.7
+"""The processor time of a node's imports on a core that one worker keeps 85 % busy."""
+WORKERS_MAX = 8
+"""With more, the longest files decide the time, and each worker holds all tests in memory."""
+
 # Nothing depends on time: machines are noisy, and speed belongs into benchmarks. A failure prints how to repeat it.
 TIMELESS = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("ci", TIMELESS, derandomize=True)
 settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
+
+
+def workers_for(cores: int, import_s: float) -> int:
+    """Slow tests wait for timers much of the time, so a quick core has room for two workers. A slow one has not."""
+    return max(2, min(WORKERS_MAX, 2 * cores, max(cores, round(cores * SLOW_IMPORT_S / import_s))))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers() -> int:
+    """The number for ``-n auto``. The first import may have to translate its sources, so the quickest counts."""
+    command = [sys.executable, "-c", "import time, dkv.node.node; print(time.process_time())"]
+    return workers_for(processors(), min(float(subprocess.check_output(command, timeout=120)) for _ in range(3)))
 
 
 @pytest.hookimpl(optionalhook=True)

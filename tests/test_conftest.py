@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests import loopback
+from tests.conftest import workers_for
 
 pytestmark = pytest.mark.slow
 
@@ -18,6 +19,13 @@ ROOT = Path(__file__).parent.parent
 VARIABLES = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
 CONFTEST = "from tests.conftest import *\nloopback.way = lambda: None\n"
 TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick(): pass\n"
+
+
+@pytest.mark.parametrize(
+    ("cores", "import_s", "workers"), [(2, 0.1, 4), (2, 0.5, 3), (2, 0.7, 2), (4, 5, 4), (1, 0.7, 2), (64, 0.3, 8)]
+)
+def test_only_quick_cores_get_more_than_one_worker_each(cores: int, import_s: float, workers: int) -> None:
+    assert workers_for(cores, import_s) == workers
 
 
 def test_slow_tests_of_all_files_go_to_one_worker(tmp_path: Path) -> None:
