@@ -227,7 +227,7 @@ class Keys(Protocol):
         ...
 
     def page_bytes(self, scan: Scan) -> int:
-        """About how large the page's first values are, as far as this node has them. Raises ``BadRequest``."""
+        """About how large the page's values are, as far as this node has them. Raises ``BadRequest``."""
         ...
 
     def leader_of(self, group: GroupId) -> str | None:

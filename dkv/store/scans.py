@@ -38,9 +38,6 @@ LINGERING_S = 5.0
 timeout.
 """
 
-SAMPLED_KEYS_MAX = 36
-"""How many keys tell a page's size. A page of this many keys waits for its turn whatever its values are."""
-
 AGAIN = "Nothing was changed; begin the scan again."
 
 
@@ -199,7 +196,7 @@ class Scans:
         if scan.keys_only:
             return 0
         query = query_of(scan, None if scan.token is None else decode_cursor(scan.token, self._cluster))
-        sample = replace(query, limit=min(query.limit, SAMPLED_KEYS_MAX), keys_only=True)
+        sample = replace(query, keys_only=True)
         sizes = [machine.stored_bytes(key) for machine in machines for key, _ in machine.page(sample).rows]
         return min(sum(sizes), PAGE_BYTES_MAX)
 
