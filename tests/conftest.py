@@ -37,7 +37,7 @@ settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
 def workers_for(cores: int, import_s: float) -> int:
-    """Slow tests wait for timers much of the time, so a quick core has room for two workers. A slow one has not."""
+    """Tests wait for timers much of the time, so a quick core has room for two workers. A slow one has not."""
     return max(2, min(WORKERS_MAX, 2 * cores, max(cores, round(cores * SLOW_IMPORT_S / import_s))))
 
 
