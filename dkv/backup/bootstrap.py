@@ -22,8 +22,8 @@ from dkv.kv.commands import UNREADABLE, Batch, Command, Op, Row, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.placement import table as tables
 from dkv.protocol.backup_format import Part
-from dkv.raft.checkpoint import Records
 from dkv.raft.messages import REGULAR
+from dkv.raft.storage.checkpoint import Records
 
 MAGIC: Final = b"dkv-seed"
 """The beginning of a seed's first block. No block of an ordinary checkpoint begins like this."""

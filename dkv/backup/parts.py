@@ -19,10 +19,10 @@ from dkv.errors import Busy, InternalError, NoSpace
 from dkv.kv.sharded.entries import Ownership, TxnId
 from dkv.protocol.backup_format import CHUNK_BYTES, Part
 from dkv.protocol.levels import Level
-from dkv.raft.checkpoint import is_seed
 from dkv.raft.contracts import GENESIS, CheckpointCorrupt, DiskFull, GroupId, NodeId
-from dkv.raft.excerpt import Excerpt
 from dkv.raft.host import Host
+from dkv.raft.storage.checkpoint import is_seed
+from dkv.raft.storage.excerpt import Excerpt
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import GroupRequest, Routing
 from dkv.sharding.rpc import Request

@@ -5,7 +5,7 @@ wholly to the old cluster or wholly to the new one.
 
 The switch between the clusters is one commit of the log. Before that commit, the old files are saved in a subfolder and
 the new checkpoint is written. A node that starts on the old log ignores that checkpoint, because it lies beyond the
-log's end (``dkv.raft.recovery``).
+log's end (``dkv.raft.storage.recovery``).
 
 A damaged log cannot commit, so it is replaced by a new one. Meanwhile the file ``damaged.json``
 (``dkv.cluster.damage``) keeps nodes from starting in the directory, and points the next ``dkv recover`` to the saved
@@ -35,12 +35,12 @@ from dkv.gossip.agent.memory import SNAPSHOT
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
-from dkv.raft.closed_replicas import MARK
 from dkv.raft.contracts import Damaged
-from dkv.raft.directory_lock import DirectoryLock
-from dkv.raft.log_files import read_blocks
-from dkv.raft.salvage import choose
-from dkv.raft.storage import Storage
+from dkv.raft.storage.closed_replicas import MARK
+from dkv.raft.storage.directory_lock import DirectoryLock
+from dkv.raft.storage.log_files import read_blocks
+from dkv.raft.storage.salvage import choose
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OS_FILES
 
 PROBE_S: Final = 3.0

@@ -22,11 +22,11 @@ from dkv.errors import StartupError
 from dkv.kv import features
 from dkv.protocol import backup_format
 from dkv.protocol.backup_format import BadBackup
-from dkv.raft.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry
-from dkv.raft.directory_lock import open_directory
-from dkv.raft.log_database import INDEX_BITS
-from dkv.raft.storage import Storage
+from dkv.raft.storage.checkpoint import FORMAT, FORMAT_OF_SEED, FileCheckpoints, OpenCheckpoint
+from dkv.raft.storage.directory_lock import open_directory
+from dkv.raft.storage.log_database import INDEX_BITS
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 

@@ -20,14 +20,14 @@ from dkv.cluster import damage, set_aside
 from dkv.cluster.identity import Identity, replaces
 from dkv.directory import load_hints
 from dkv.errors import StartupError
-from dkv.raft.checkpoint import OpenCheckpoint
-from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointHeader, GroupId, NodeId
-from dkv.raft.directory_lock import LOCK
-from dkv.raft.log_database import DATABASE
-from dkv.raft.log_files import JOURNAL, SEGMENT
-from dkv.raft.salvage import Copy, choose, unknown_log
-from dkv.raft.storage import LOG_NAMES
+from dkv.raft.storage.checkpoint import OpenCheckpoint
+from dkv.raft.storage.closed_replicas import ClosedReplicas
+from dkv.raft.storage.directory_lock import LOCK
+from dkv.raft.storage.log_database import DATABASE
+from dkv.raft.storage.log_files import JOURNAL, SEGMENT
+from dkv.raft.storage.salvage import Copy, choose, unknown_log
+from dkv.raft.storage.storage import LOG_NAMES
 from dkv.runtime.files import OS_FILES, Files
 from dkv.slots import HOME
 

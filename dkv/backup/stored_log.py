@@ -1,7 +1,7 @@
 """Reads the log in a data directory that may be damaged, without changing anything. ``stopped_node`` calls it.
 
-This module finds out which files are the node's own. ``dkv.raft.file_remains`` and ``dkv.raft.database_remains`` then
-put the entries together.
+This module finds out which files are the node's own. ``dkv.raft.storage.file_remains`` and
+``dkv.raft.storage.database_remains`` then put the entries together.
 
 A log is either the SQLite database ``log.db``, or a *journal* of the latest commits plus *segment* files of older
 entries. In the second case ``log.db`` is only a *marker* that holds the node's identity. Such a log has a random
@@ -21,15 +21,15 @@ from typing import Final, NamedTuple
 from dkv.cluster import identity as identities
 from dkv.cluster.identity import Identity
 from dkv.errors import StartupError
-from dkv.raft import file_remains, journal, log_database, segments
 from dkv.raft.contracts import GroupId, NodeId
-from dkv.raft.database_remains import read_database
-from dkv.raft.journal import JOURNAL_BYTES, Record
-from dkv.raft.log_database import DATABASE, WAL
-from dkv.raft.log_files import JOURNAL, SEGMENT, read_blocks
-from dkv.raft.salvage import LogRemains
-from dkv.raft.segments import Segment
-from dkv.raft.storage import NEW_JOURNAL
+from dkv.raft.storage import file_remains, journal, log_database, segments
+from dkv.raft.storage.database_remains import read_database
+from dkv.raft.storage.journal import JOURNAL_BYTES, Record
+from dkv.raft.storage.log_database import DATABASE, WAL
+from dkv.raft.storage.log_files import JOURNAL, SEGMENT, read_blocks
+from dkv.raft.storage.salvage import LogRemains
+from dkv.raft.storage.segments import Segment
+from dkv.raft.storage.storage import NEW_JOURNAL
 from dkv.runtime.files import Files
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")

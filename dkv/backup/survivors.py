@@ -1,8 +1,8 @@
 """Puts together the newest state that the stopped nodes of one cluster have among them.
 
-``dkv restore`` and ``dkv recover`` use it. ``dkv.raft.salvage`` decides which checkpoint and entries each Raft group's
-state is made of. Keys are hashed into *slots*, which move between groups. The *home* group is on every node, and holds
-the *table* that maps slots to groups and groups to nodes.
+``dkv restore`` and ``dkv recover`` use it. ``dkv.raft.storage.salvage`` decides which checkpoint and entries each Raft
+group's state is made of. Keys are hashed into *slots*, which move between groups. The *home* group is on every node,
+and holds the *table* that maps slots to groups and groups to nodes.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from dkv.errors import StartupError
 from dkv.kv import features
 from dkv.kv.state_machine import KeyValue
 from dkv.placement import table as tables
-from dkv.raft import salvage
-from dkv.raft.checkpoint import OpenCheckpoint
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.messages import REGULAR
-from dkv.raft.salvage import Choice, Copy
+from dkv.raft.storage import salvage
+from dkv.raft.storage.checkpoint import OpenCheckpoint
+from dkv.raft.storage.salvage import Choice, Copy
 from dkv.slots import HOME, SLOTS
 
 

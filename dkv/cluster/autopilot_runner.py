@@ -20,7 +20,7 @@ from dkv.errors import DkvError
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
-from dkv.raft.space import REFUSALS, Room
+from dkv.raft.storage.space import REFUSALS, Room
 from dkv.runtime.clock import Clock
 
 if TYPE_CHECKING:

@@ -20,13 +20,13 @@ import msgspec
 
 from dkv.cluster import identity as identities
 from dkv.faults.state import Faults
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import CheckpointCorrupt, Damaged, GroupId, LoggedState
-from dkv.raft.directory_lock import DirectoryLock
-from dkv.raft.log_database import DATABASE
-from dkv.raft.log_files import JOURNAL
-from dkv.raft.recovery import read_through, recovery_point
-from dkv.raft.storage import Storage
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.directory_lock import DirectoryLock
+from dkv.raft.storage.log_database import DATABASE
+from dkv.raft.storage.log_files import JOURNAL
+from dkv.raft.storage.recovery import read_through, recovery_point
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import Files, replace_file
 from dkv.slots import HOME
 

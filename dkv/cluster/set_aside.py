@@ -22,9 +22,9 @@ import msgspec
 
 from dkv.cluster.damage import TRACES, VERDICT
 from dkv.errors import StartupError
-from dkv.raft.closed_replicas import MARK
-from dkv.raft.data_directory import default_reserve_bytes
-from dkv.raft.storage import LOG_NAMES
+from dkv.raft.storage.closed_replicas import MARK
+from dkv.raft.storage.data_directory import default_reserve_bytes
+from dkv.raft.storage.storage import LOG_NAMES
 from dkv.runtime.files import OS_FILES, Files, replace_file
 
 PLAN: Final = "set-aside.json"

@@ -25,7 +25,7 @@ from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
 from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Samples, Slowness, SlownessDetector
-from dkv.raft.space import Room
+from dkv.raft.storage.space import Room
 from dkv.runtime.clock import Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1

@@ -34,8 +34,8 @@ class Space(Enum):
     NEUTRAL = auto()
     """The command is accepted when memory is full, and refused when the disk is."""
     FREES = auto()
-    """The command is accepted when memory is full, and may use the disk's reserve (``dkv.raft.space``). Either it frees
-    room, or a lock's holder would lose the lock without it.
+    """The command is accepted when memory is full, and may use the disk's reserve (``dkv.raft.storage.space``). Either
+    it frees room, or a lock's holder would lose the lock without it.
     """
 
 

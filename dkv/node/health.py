@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from dkv.directory import name_in
 from dkv.raft.slowness import Slowness
-from dkv.raft.space import REFUSALS, Room
 from dkv.raft.status import Role
+from dkv.raft.storage.space import REFUSALS, Room
 from dkv.runtime.memory import format_size
 from dkv.runtime.metrics import GroupFigures
 from dkv.slots import HOME, SLOTS

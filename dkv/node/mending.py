@@ -25,7 +25,7 @@ from dkv.cluster.precedence import Nodes
 from dkv.cluster.readmission import Former, Group, Others, Step
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError, RouteNotFound, Timeout, UnknownOutcome, Unreachable
-from dkv.raft.storage import marked_identity
+from dkv.raft.storage.storage import marked_identity
 from dkv.runtime.clock import Clock
 from dkv.runtime.files import Files
 from dkv.runtime.logs import Reminders

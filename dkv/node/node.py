@@ -69,11 +69,11 @@ from dkv.node.wiring import Wiring
 from dkv.protocol import cluster_header
 from dkv.protocol.addresses import Address, loopback_source, parse_address
 from dkv.raft import messages
-from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import Damaged, DiskFull
-from dkv.raft.directory_lock import DirectoryLock, open_directory
 from dkv.raft.status import Role
-from dkv.raft.storage import Storage
+from dkv.raft.storage.closed_replicas import ClosedReplicas
+from dkv.raft.storage.directory_lock import DirectoryLock, open_directory
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.clock import Clock, MonotonicClock
 from dkv.runtime.files import Files
 from dkv.runtime.metrics import Metrics

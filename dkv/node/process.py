@@ -16,7 +16,7 @@ from dkv.cluster import set_aside
 from dkv.config import Config
 from dkv.errors import StartupError
 from dkv.net.door import LISTEN_BACKLOG, bind
-from dkv.raft.data_directory import check_access
+from dkv.raft.storage.data_directory import check_access
 from dkv.runtime import logs
 
 OPEN_FILES = (1 << 20, 10_240)

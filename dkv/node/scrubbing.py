@@ -17,8 +17,8 @@ from dkv.config import IntegrityOptions
 from dkv.errors import StartupError
 from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
 from dkv.raft.host import Host
-from dkv.raft.recovery import read_through
-from dkv.raft.storage import Storage
+from dkv.raft.storage.recovery import read_through
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import drop_cache
 from dkv.sharding.routing import Routing
 

@@ -44,8 +44,8 @@ from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
 from dkv.raft.slowness import Cause, majority_trip_s
-from dkv.raft.space import Disk, Room
 from dkv.raft.status import ReplicaStatus
+from dkv.raft.storage.space import Disk, Room
 from dkv.runtime import logs
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock

@@ -40,7 +40,7 @@ from dkv.raft.contracts import CheckpointCorrupt, DiskFull, GroupId
 from dkv.raft.host import Host
 from dkv.raft.options import shared, staggered
 from dkv.raft.replica import Replica
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
 from dkv.runtime.linux import move_heap

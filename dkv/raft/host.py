@@ -35,7 +35,7 @@ from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
 from dkv.raft.flush_times import FlushTimes
 from dkv.raft.messages import OF_READS, AppendEntries, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
 from dkv.raft.pacing import Pacing
-from dkv.raft.space import Disk, Room, Space, no_space
+from dkv.raft.storage.space import Disk, Room, Space, no_space
 from dkv.raft.waiters import Waiter, Waiters
 from dkv.runtime.clock import NEVER, Clock, thread_ran_s
 

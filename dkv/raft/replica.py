@@ -29,10 +29,10 @@ from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import LEADER
 from dkv.raft.read_index import TICKET_BITS, Readers, no_leader
-from dkv.raft.recovery import recovery_point
 from dkv.raft.snapshots import Background
 from dkv.raft.state import State
 from dkv.raft.status import ReplicaStatus, Role
+from dkv.raft.storage.recovery import recovery_point
 from dkv.runtime.clock import Clock
 
 

@@ -33,8 +33,8 @@ from dkv.raft.contracts import (
 from dkv.raft.log import Log
 from dkv.raft.messages import Message, SnapshotChunk, SnapshotPull
 from dkv.raft.options import Options
-from dkv.raft.recovery import RecoveryPoint, read_through
 from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, SnapshotSender
+from dkv.raft.storage.recovery import RecoveryPoint, read_through
 
 PAUSE_TURNS: Final = 1000
 """The number of turns to wait before another attempt after a checkpoint found the disk full, unless space is freed

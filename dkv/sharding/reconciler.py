@@ -40,10 +40,10 @@ from dkv.kv.sharded.migration import Migration
 from dkv.placement.reports import GroupReport, NodeReport
 from dkv.placement.table import Move
 from dkv.protocol.levels import Level
-from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import DiskFull, GroupId, NodeId
 from dkv.raft.host import Host
-from dkv.raft.space import Room
+from dkv.raft.storage.closed_replicas import ClosedReplicas
+from dkv.raft.storage.space import Room
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import GroupRequest, Routing

@@ -26,7 +26,7 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
 from dkv.raft.read_index import NO_LEADER_RETRY_S
-from dkv.raft.space import Room
+from dkv.raft.storage.space import Room
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import Clock
 from dkv.slots import HOME

@@ -24,7 +24,7 @@ from dkv.kv.commands import Batch, Code, Command, Op, Result, decode_batch, enco
 from dkv.kv.state_machine import KeyValue
 from dkv.net.frames import FrameDecoder, encode
 from dkv.raft.contracts import NO_OP, Entry
-from dkv.raft.log_buffer import LogBuffer, genesis_state
+from dkv.raft.storage.log_buffer import LogBuffer, genesis_state
 from tests.harness.checker.histories import events, simulated
 
 BATCH = 64

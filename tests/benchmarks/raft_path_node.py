@@ -35,7 +35,7 @@ from dkv.node.node import GC_THRESHOLD
 from dkv.node.status import Components
 from dkv.node.wiring import Wiring
 from dkv.protocol.levels import Level
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Collection
 
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_files import JOURNAL
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_files import JOURNAL
 from tests.sim.files import MemoryFiles
 
 WAYS = ("flip-bit", "zero-block", "zero-run", "unreadable-block", "cut-file", "lose-file")

@@ -20,11 +20,11 @@ from typing import NamedTuple
 from dkv.errors import ForeignFiles, StartupError
 from dkv.raft.configuration import fold
 from dkv.raft.contracts import GENESIS, Damaged, DiskFull, Entry, GroupId, NodeId
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_database import DATABASE
-from dkv.raft.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
-from dkv.raft.segments import FIRST_FORMAT, FORMAT
-from dkv.raft.storage import Storage
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_database import DATABASE
+from dkv.raft.storage.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
+from dkv.raft.storage.segments import FIRST_FORMAT, FORMAT
+from dkv.raft.storage.storage import Storage
 from tests.sim import corruption
 from tests.sim.files import Crash, MemoryFiles, new_directory, storage_on
 from tests.sim.truth import Violation

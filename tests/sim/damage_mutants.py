@@ -21,14 +21,14 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from dkv.cluster import damage, readmission
-from dkv.raft import directory_lock, journal, log_files, recovery, segments
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import Damaged, NodeId
-from dkv.raft.directory_lock import DirectoryLock, GuardedFiles
 from dkv.raft.guard import Guard
-from dkv.raft.journal import Journal
-from dkv.raft.log_files import JOURNAL, LogFiles
-from dkv.raft.storage import Storage
+from dkv.raft.storage import directory_lock, journal, log_files, recovery, segments
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.directory_lock import DirectoryLock, GuardedFiles
+from dkv.raft.storage.journal import Journal
+from dkv.raft.storage.log_files import JOURNAL, LogFiles
+from dkv.raft.storage.storage import Storage
 from tests.dkv.cluster import test_readmission
 from tests.dkv.raft import test_journal_end, test_lost_entries, test_own_files
 from tests.dkv.sharding import test_digests

@@ -8,8 +8,8 @@ from copy import deepcopy
 from functools import partial
 
 from dkv.raft.contracts import NO_OP, Damaged, Entry, NodeId
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
 from tests.sim.corruption import with_bit_flipped
 from tests.sim.crashes import twin_of
 from tests.sim.disk import Durable

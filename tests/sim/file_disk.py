@@ -10,10 +10,10 @@ import random
 from collections.abc import Sequence
 
 from dkv.kv.state_machine import KeyValue
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry, GroupId, LoggedState, NodeId
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_buffer import LogBuffer
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_buffer import LogBuffer
 from tests.sim import corruption
 from tests.sim.crashes import GroupTwin, Twin, outline, trimmed_like, twin_of
 from tests.sim.disk import Disk

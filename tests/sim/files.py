@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 from dkv.faults.disk import SECTOR_BYTES
 from dkv.faults.state import Faults
-from dkv.raft.directory_lock import DirectoryLock
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_files import JOURNAL, create_log
-from dkv.raft.segments import FORMAT
-from dkv.raft.storage import Storage
+from dkv.raft.storage.directory_lock import DirectoryLock
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_files import JOURNAL, create_log
+from dkv.raft.storage.segments import FORMAT
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import Files
 
 DIRECTORY = Path("/dev/null/data")

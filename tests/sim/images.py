@@ -12,12 +12,12 @@ from dkv.directory import MemberInfo, recall_targets, save_hints
 from dkv.gossip.agent.memory import KEYRING, SNAPSHOT
 from dkv.gossip.wire.encryption import Keyring, keyring_as_json
 from dkv.node.listeners import Ports, save_ports
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupId, NodeId
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_files import JOURNAL, create_log
-from dkv.raft.segments import FORMAT
-from dkv.raft.storage import Storage
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_files import JOURNAL, create_log
+from dkv.raft.storage.segments import FORMAT
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 from tests.sim.crashes import GroupTwin, Twin

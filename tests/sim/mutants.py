@@ -25,7 +25,7 @@ from dkv.kv.idempotency import IdempotencyTable
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import HorizonBlock
-from dkv.raft import outbox, pysyncobj_engine, recovery, replica
+from dkv.raft import outbox, pysyncobj_engine, replica
 from dkv.raft.configuration import decode_change, encode_change
 from dkv.raft.contracts import NodeId
 from dkv.raft.guard import Guard
@@ -33,6 +33,7 @@ from dkv.raft.membership_change import Changes
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.read_index import Readers, ReadRounds
 from dkv.raft.replica import Replica
+from dkv.raft.storage import recovery
 from dkv.store.timekeeper import Timekeeper
 from tests.sim import node as simulated
 from tests.sim.disk import Disk, MemoryCheckpoint, MemorySink

@@ -27,13 +27,13 @@ from dkv.backup.stopped_node import Stopped, stopped_node
 from dkv.cluster import identity as identities
 from dkv.directory import MemberInfo, save_hints
 from dkv.errors import StartupError
-from dkv.raft import journal, salvage, segments
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupId
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_database import DATABASE, FORMAT_MAX
-from dkv.raft.log_files import JOURNAL, SEGMENT, create_log
-from dkv.raft.storage import Storage
+from dkv.raft.storage import journal, salvage, segments
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_database import DATABASE, FORMAT_MAX
+from dkv.raft.storage.log_files import JOURNAL, SEGMENT, create_log
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OS_FILES
 from tests.sim import corruption
 from tests.sim.images import Contents, contents_of

@@ -10,7 +10,7 @@ from pathlib import Path
 from dkv.backup import stopped_node, stored_log
 from dkv.backup.survivors import Survivors
 from dkv.cli import restore as commands
-from dkv.raft import database_remains, file_remains, salvage
+from dkv.raft.storage import database_remains, file_remains, salvage
 from tests.dkv.cli import test_restore_damaged as directed
 from tests.dkv.raft import test_salvage as tables
 from tests.sim.damage_mutants import Finder, Rule, _failures, _seeded, _table

@@ -30,12 +30,12 @@ from dkv.errors import StartupError
 from dkv.gossip.agent.memory import KEYRING, SNAPSHOT, Memory
 from dkv.gossip.serf.snapshot_file import Clocks
 from dkv.node.listeners import load_ports
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import Damaged, GroupId
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_files import JOURNAL, SEGMENT
-from dkv.raft.recovery import recovery_point
-from dkv.raft.storage import LOG_NAMES, Storage, marked_identity
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_files import JOURNAL, SEGMENT
+from dkv.raft.storage.recovery import recovery_point
+from dkv.raft.storage.storage import LOG_NAMES, Storage, marked_identity
 from dkv.runtime import files
 from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME

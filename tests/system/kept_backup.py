@@ -14,7 +14,7 @@ from pathlib import Path
 from dkv.client import Client
 from dkv.kv import blocks
 from dkv.protocol import backup_format
-from dkv.raft import checkpoint
+from dkv.raft.storage import checkpoint
 from tests.system.kept_data import KEPT, asks_for_groups, fill, fill_groups, found, node, take
 
 NEWEST = KEPT / f"format-{backup_format.FORMAT}-{checkpoint.FORMAT}-{blocks.FORMAT}.backup"

@@ -12,7 +12,7 @@ import pytest
 from dkv.api.routes.backups import BACKUPS_MAX
 from dkv.client import Client
 from dkv.errors import BadRequest
-from dkv.raft.data_directory import default_reserve_bytes
+from dkv.raft.storage.data_directory import default_reserve_bytes
 from tests.pki import Pki
 from tests.system.commands import answer, dkv
 from tests.system.kept_backup import NEWEST, NEWEST_SHARDED

@@ -12,7 +12,7 @@ import pytest
 
 from dkv.client import Client, Set
 from dkv.errors import NodeExit
-from dkv.raft.log_files import RECORD_BYTES_MAX
+from dkv.raft.storage.log_files import RECORD_BYTES_MAX
 from tests.pki import Pki
 from tests.sim.images import contents_of
 from tests.system.commands import dkv

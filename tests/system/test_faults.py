@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dkv.raft.data_directory import default_reserve_bytes
+from dkv.raft.storage.data_directory import default_reserve_bytes
 from tests.system.processes import Process, eventually, leading
 
 pytestmark = pytest.mark.slow

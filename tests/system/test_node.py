@@ -125,7 +125,7 @@ BROKEN_START = """
 import sys
 from dkv.__main__ import main
 from dkv.errors import FatalError
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 
 def fail(self, data):
     raise FatalError("a commit failed")

@@ -18,7 +18,7 @@ from dkv.kv.digest import DIGEST_BYTES, digest_hex, number
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol import backup_format
 from dkv.protocol.backup_format import Manifest, Part
-from dkv.raft.checkpoint import encode_record_head
+from dkv.raft.storage.checkpoint import encode_record_head
 from dkv.slots import HOME
 from tests.zoo.mutant import Mutant, edit, wrap
 

@@ -8,8 +8,8 @@ from dkv.raft.election import Candidate
 from dkv.raft.guard import Guard
 from dkv.raft.leader import Leader
 from dkv.raft.log import Log
-from dkv.raft.log_buffer import LogBuffer
 from dkv.raft.pysyncobj_engine import _Engine
+from dkv.raft.storage.log_buffer import LogBuffer
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
 
 MAJORITY_OF_COPIES = "if count <= (len(self.__otherNodes) + 1) / 2:\n                break"

@@ -6,14 +6,14 @@ import dataclasses
 from collections.abc import Callable
 from pathlib import Path
 
-from dkv.raft import journal, log_database, log_files
-from dkv.raft.checkpoint import PartialCheckpoint
 from dkv.raft.contracts import LoggedState, LogStore
 from dkv.raft.host import Host
-from dkv.raft.journal import Journal
-from dkv.raft.log_buffer import LogBuffer
 from dkv.raft.state import State
-from dkv.raft.storage import NEW_JOURNAL, Storage, marked_identity
+from dkv.raft.storage import journal, log_database, log_files
+from dkv.raft.storage.checkpoint import PartialCheckpoint
+from dkv.raft.storage.journal import Journal
+from dkv.raft.storage.log_buffer import LogBuffer
+from dkv.raft.storage.storage import NEW_JOURNAL, Storage, marked_identity
 from dkv.runtime.files import Files, replace_file
 from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
 

@@ -11,8 +11,8 @@ from dkv.errors import Busy, SlotMoved
 from dkv.kv.sharded import entries
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.backup_format import CHUNK_BYTES
-from dkv.raft.checkpoint import Records
 from dkv.raft.contracts import Entry
+from dkv.raft.storage.checkpoint import Records
 from dkv.sharding.tasks import Tasks
 from tests.dkv.backup.test_unshard import TXN, apply
 

@@ -17,7 +17,7 @@ from dkv.kv import features, locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Entry
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 from tests.system.commands import answer, dkv
 from tests.system.kept_backup import NEWEST
 

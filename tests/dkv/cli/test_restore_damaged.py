@@ -18,12 +18,12 @@ from dkv.errors import StartupError
 from dkv.kv import locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
-from dkv.raft import segments
 from dkv.raft.contracts import NO_OP, CheckpointHeader, Damaged, Entry
-from dkv.raft.directory_lock import DirectoryLock
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_database import FORMAT_MAX, PAGE_BYTES
-from dkv.raft.storage import Storage
+from dkv.raft.storage import segments
+from dkv.raft.storage.directory_lock import DirectoryLock
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_database import FORMAT_MAX, PAGE_BYTES
+from dkv.raft.storage.storage import Storage
 from dkv.runtime import files
 from dkv.runtime.files import OS_FILES
 from tests.dkv.cli.test_restore import after_kills, contents

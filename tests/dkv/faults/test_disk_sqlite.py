@@ -9,9 +9,9 @@ import apsw
 import pytest
 
 from dkv.errors import FatalError, StartupError
-from dkv.raft import log_database
 from dkv.raft.contracts import DiskFull, Entry
-from dkv.raft.storage import Storage
+from dkv.raft.storage import log_database
+from dkv.raft.storage.storage import Storage
 
 A = "a.00000001"
 

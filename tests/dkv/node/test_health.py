@@ -15,9 +15,9 @@ import pytest
 
 from dkv.node.health import CODES, Certificate, Condition, Memory, troubles
 from dkv.node.status import Components, NodeOperations, open_files
-from dkv.raft import space as disk_space
-from dkv.raft.space import Room
 from dkv.raft.status import Role
+from dkv.raft.storage import space as disk_space
+from dkv.raft.storage.space import Room
 from tests.dkv.membership_stage import N2
 
 Inside = Any

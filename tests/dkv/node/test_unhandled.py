@@ -31,7 +31,7 @@ def raised(error, *modules):
         (raised(KeyError(), "dkv.node.status"), False, "nothing"),
         (raised(AssertionError(), "dkv.gossip.kernel"), False, "node"),
         (raised(AssertionError(), "dkv.net.links", "dkv.raft.host"), True, "node"),
-        (raised(AssertionError(), "dkv.api.lane.hot", "dkv.raft.journal", "dkv.runtime.files"), True, "node"),
+        (raised(AssertionError(), "dkv.api.lane.hot", "dkv.raft.storage.journal", "dkv.runtime.files"), True, "node"),
         (raised(AssertionError(), "dkv.api.lane.hot", "pysyncobj.syncobj"), True, "node"),
         (raised(FatalError(), "dkv.api.lane.hot"), True, "node"),
         (ExceptionGroup("", [KeyError(), raised(AssertionError(), "dkv.kv.rows")]), True, "node"),

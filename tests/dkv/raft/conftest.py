@@ -8,7 +8,7 @@ import pytest
 
 from dkv.kv.features import JOURNAL
 from dkv.raft.contracts import Entry
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 
 
 @contextmanager

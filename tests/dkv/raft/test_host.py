@@ -15,11 +15,11 @@ import pytest_asyncio
 from dkv.errors import DkvError, FatalError, NoSpace, Outcome, ShuttingDown, Timeout
 from dkv.raft import flush_times
 from dkv.raft import host as host_module
-from dkv.raft import space as disk_space
 from dkv.raft.contracts import DiskFull, NodeId
 from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
 from dkv.raft.messages import HigherTerm, Message, ReadProbe, ReadProbeReply, Vote, encode
-from dkv.raft.space import Room, room_on
+from dkv.raft.storage import space as disk_space
+from dkv.raft.storage.space import Room, room_on
 from dkv.raft.waiters import FutureTicket
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.metrics import Metrics

@@ -22,8 +22,8 @@ from dkv.kv import features, settings
 from dkv.kv.commands import VALUE_BYTES_MAX, Batch, Code, Command, Op, Row, decode_batch, encode_batch
 from dkv.kv.transactions import Transaction, command_of
 from dkv.protocol.levels import Level
-from dkv.raft import space as disk_space
 from dkv.raft.status import Role
+from dkv.raft.storage import space as disk_space
 from dkv.raft.waiters import FutureTicket
 from dkv.store import batch_delay
 from dkv.store import group as store_module

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 
 from dkv.errors import StartupError
 from dkv.kv.features import FIRST, JOURNAL, LATEST
-from dkv.raft import log_database, segments
 from dkv.raft.contracts import GENESIS, LoggedState
-from dkv.raft.data_directory import RESERVE_BYTES_MAX
-from dkv.raft.storage import Storage
+from dkv.raft.storage import log_database, segments
+from dkv.raft.storage.data_directory import RESERVE_BYTES_MAX
+from dkv.raft.storage.storage import Storage
 
 A, B = "a.00000001", "b.00000002"
 

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from dkv.errors import FatalError, StartupError
-from dkv.raft import log_database
 from dkv.raft.contracts import GENESIS, Damaged, GroupState, LoggedState
-from dkv.raft.log_database import PRAGMAS, SCHEMA, entry_crc, state_crc
-from dkv.raft.storage import Storage
+from dkv.raft.storage import log_database
+from dkv.raft.storage.log_database import PRAGMAS, SCHEMA, entry_crc, state_crc
+from dkv.raft.storage.storage import Storage
 
 A, B = "a.00000001", "b.00000002"
 

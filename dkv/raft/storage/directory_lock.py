@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from dkv.errors import ForeignFiles, StartupError
-from dkv.raft.data_directory import unusable
+from dkv.raft.storage.data_directory import unusable
 from dkv.runtime import linux
 from dkv.runtime.files import Files, NameCheckTimer, Overwritable, Readable, Writable, is_named, make_directory
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final
 
-from dkv.raft.checkpoint import RECORD, Records, blocks_span, encode_record_head
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, Entry
+from dkv.raft.storage.checkpoint import RECORD, Records, blocks_span, encode_record_head
 
 CHUNK_ENTRIES_MAX: Final = 2000
 """The maximum number of entries in one chunk. Encoding this many as records takes about a millisecond."""

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from dkv.raft import segments
 from dkv.raft.contracts import Change, Entry, GroupId, GroupState
-from dkv.raft.journal import Record
-from dkv.raft.salvage import LogRemains, commit_index_of
-from dkv.raft.segments import Segment
+from dkv.raft.storage import segments
+from dkv.raft.storage.journal import Record
+from dkv.raft.storage.salvage import LogRemains, commit_index_of
+from dkv.raft.storage.segments import Segment
 
 
 class _Log:

@@ -26,7 +26,7 @@ import msgspec
 from dkv.errors import FatalError, StartupError
 from dkv.faults.disk_sqlite import FaultyVfs
 from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState
-from dkv.raft.data_directory import disk_full, has_room
+from dkv.raft.storage.data_directory import disk_full, has_room
 
 if TYPE_CHECKING:
     from dkv.faults.disk import DiskFaults

@@ -3,12 +3,12 @@
 
 import pytest
 
-from dkv.raft import salvage, segments
 from dkv.raft.contracts import GENESIS, Change, CheckpointHeader, Entry, GroupState
-from dkv.raft.file_remains import replay
-from dkv.raft.journal import Record
-from dkv.raft.salvage import Copy, LogRemains
-from dkv.raft.segments import Manifest, Run, Segment
+from dkv.raft.storage import salvage, segments
+from dkv.raft.storage.file_remains import replay
+from dkv.raft.storage.journal import Record
+from dkv.raft.storage.salvage import Copy, LogRemains
+from dkv.raft.storage.segments import Manifest, Run, Segment
 
 
 def entries_of(terms, first=2):

@@ -6,12 +6,12 @@ import pytest
 
 from dkv.cluster import damage
 from dkv.cluster import identity as identities
-from dkv.raft import recovery, segments
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Damaged, Entry, GroupState, LoggedState
-from dkv.raft.log_files import RECORD_BYTES_MAX
-from dkv.raft.recovery import LOST_TERM, recovery_point
-from dkv.raft.segments import FIRST_FORMAT, FORMAT, Manifest
-from dkv.raft.storage import Storage
+from dkv.raft.storage import recovery, segments
+from dkv.raft.storage.log_files import RECORD_BYTES_MAX
+from dkv.raft.storage.recovery import LOST_TERM, recovery_point
+from dkv.raft.storage.segments import FIRST_FORMAT, FORMAT, Manifest
+from dkv.raft.storage.storage import Storage
 from tests.sim.corruption import with_bit_flipped
 
 IDENTITY = identities.founding("n1", "n1.00000001", 1)

@@ -3,7 +3,7 @@
 import pytest
 
 from dkv.raft.contracts import GENESIS, Entry
-from dkv.raft.log_buffer import COMMIT_INDEX_TURNS_MAX, ChangeKind, LogBuffer, genesis_state
+from dkv.raft.storage.log_buffer import COMMIT_INDEX_TURNS_MAX, ChangeKind, LogBuffer, genesis_state
 
 
 def entry(index, term=1):

@@ -35,7 +35,7 @@ from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
 from dkv.raft.configuration import decode_change, is_change
 from dkv.raft.contracts import CheckpointCorrupt, CheckpointFile, CheckpointHeader, DiskFull, GroupId
-from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing
+from dkv.raft.storage.data_directory import UNREADABLE, PartFile, disk_errors, passing
 from dkv.runtime.files import OS_FILES, Files
 
 MAGIC = b"dkv-ckpt"

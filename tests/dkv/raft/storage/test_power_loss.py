@@ -14,13 +14,13 @@ import pytest
 from dkv.errors import StartupError
 from dkv.faults.points import POINTS
 from dkv.kv.features import JOURNAL
-from dkv.raft.checkpoint import FileCheckpoints
-from dkv.raft.log_database import is_marker
-from dkv.raft.recovery import recovery_point
-from dkv.raft.storage import Storage
-from tests.dkv.raft.doomed import BLOCK, ME
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.log_database import is_marker
+from dkv.raft.storage.recovery import recovery_point
+from dkv.raft.storage.storage import Storage
+from tests.dkv.raft.storage.doomed import BLOCK, ME
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 VOLATILE = {"volatile": True}
 TORN = {"volatile": True, "torn": True}
 FORMATS = pytest.mark.parametrize("log", [{}, {"migrates_at": 0}], ids=["sqlite", "journal"])
@@ -35,7 +35,7 @@ def run_lives(tmp_path):
         for directory in directories:
             directory.mkdir()
         document = [{"directory": str(directory), **life} for directory, life in zip(directories, lives, strict=True)]
-        command = [sys.executable, "-m", "tests.dkv.raft.doomed", json.dumps(document)]
+        command = [sys.executable, "-m", "tests.dkv.raft.storage.doomed", json.dumps(document)]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
         assert (done.returncode, done.stderr) == (0, "")
         return list(zip(directories, json.loads(done.stdout), strict=True))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from dkv.raft import journal
 from dkv.raft.contracts import Entry
-from dkv.raft.journal import BLOCK_BYTES
-from dkv.raft.log_files import JOURNAL
+from dkv.raft.storage import journal
+from dkv.raft.storage.journal import BLOCK_BYTES
+from dkv.raft.storage.log_files import JOURNAL
 from tests.sim.crashes import twin_of
 from tests.sim.files import new_directory, storage_on
 

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from dkv.raft.data_directory import UNREADABLE, PartFile, disk_error, disk_errors
+from dkv.raft.storage.data_directory import UNREADABLE, PartFile, disk_error, disk_errors
 from dkv.runtime.files import Files, Overwritable
 
 BLOCK_BYTES: Final = 4096

@@ -15,10 +15,10 @@ from pathlib import Path
 from dkv.faults.disk import FaultyFiles
 from dkv.faults.state import Faults
 from dkv.kv.features import JOURNAL
-from dkv.raft import log_database
-from dkv.raft.checkpoint import FileCheckpoints, PartFile
 from dkv.raft.contracts import CheckpointHeader, Entry
-from dkv.raft.storage import Storage
+from dkv.raft.storage import log_database
+from dkv.raft.storage.checkpoint import FileCheckpoints, PartFile
+from dkv.raft.storage.storage import Storage
 
 ME = "a.00000001"
 TURNS_MAX = 40

@@ -9,10 +9,10 @@ from unittest import mock
 import pytest
 
 from dkv.errors import ForeignFiles, StartupError
-from dkv.raft.checkpoint import FileCheckpoints
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Damaged, Entry
-from dkv.raft.log_files import RECORD_BYTES_MAX
-from dkv.raft.storage import Storage
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.log_files import RECORD_BYTES_MAX
+from dkv.raft.storage.storage import Storage
 from dkv.runtime import files as files_module
 from dkv.runtime.files import OsFiles, replace_file
 from tests.sim.images import contents_of

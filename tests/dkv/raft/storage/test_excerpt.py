@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from dkv.raft.checkpoint import FileCheckpoints, Records, blocks_span
 from dkv.raft.contracts import GENESIS, CheckpointCorrupt, CheckpointHeader, Entry
-from dkv.raft.excerpt import CHUNK_ENTRIES_MAX, Excerpt
+from dkv.raft.storage.checkpoint import FileCheckpoints, Records, blocks_span
+from dkv.raft.storage.excerpt import CHUNK_ENTRIES_MAX, Excerpt
 
 BLOCKS = [b"a" * 8, b"b" * 40, b"c"]
 COMMANDS = [b"\0" * 100, *[b"\1"] * CHUNK_ENTRIES_MAX]

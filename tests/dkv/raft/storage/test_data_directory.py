@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from dkv.errors import StartupError
-from dkv.raft.data_directory import check_access
-from dkv.raft.storage import Storage
+from dkv.raft.storage.data_directory import check_access
+from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OsFiles, make_directory
 
 
@@ -49,7 +49,7 @@ def test_one_whose_maker_was_killed_is_made_durable_by_the_next_start(tmp_path: 
 
 def test_the_logs_name_is_durable_after_each_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = Notes(tmp_path)
-    monkeypatch.setattr("dkv.raft.storage.files_of", lambda faults: files)
+    monkeypatch.setattr("dkv.raft.storage.storage.files_of", lambda faults: files)
     for _ in range(2):
         files.synced.clear()
         Storage(tmp_path / "data").close()

@@ -20,7 +20,7 @@ import msgspec
 
 from dkv.errors import StartupError
 from dkv.raft.contracts import Entry, GroupId, GroupState
-from dkv.raft.log_database import (
+from dkv.raft.storage.log_database import (
     APPLICATION_ID,
     DAMAGED,
     DATABASE,
@@ -31,7 +31,7 @@ from dkv.raft.log_database import (
     entry_crc,
     state_crc,
 )
-from dkv.raft.salvage import LogRemains, unknown_log
+from dkv.raft.storage.salvage import LogRemains, unknown_log
 
 _BAD_CONTENT: Final = (*DAMAGED, apsw.TooBigError, apsw.ReadOnlyError)
 """The errors that mean damaged content. ``TooBigError`` comes from a damaged length, and ``ReadOnlyError`` from a

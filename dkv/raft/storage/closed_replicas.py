@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from dkv.raft.contracts import GroupId
-from dkv.raft.data_directory import disk_errors
+from dkv.raft.storage.data_directory import disk_errors
 from dkv.runtime.files import Files
 
 MARK: Final = "closed-"

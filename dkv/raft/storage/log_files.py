@@ -26,12 +26,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from dkv.errors import ForeignFiles, StartupError
-from dkv.raft import journal, segments
 from dkv.raft.contracts import Change, Damaged, DiskFull, Entry, GroupId, GroupState, LoggedState
-from dkv.raft.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
-from dkv.raft.journal import BLOCK_BYTES, JOURNAL_BYTES, Journal, Record
-from dkv.raft.recovery import LOST_TERM
-from dkv.raft.segments import FIRST_FORMAT, Manifest, Run, Segment
+from dkv.raft.storage import journal, segments
+from dkv.raft.storage.data_directory import UNREADABLE, PartFile, disk_errors, passing, unusable
+from dkv.raft.storage.journal import BLOCK_BYTES, JOURNAL_BYTES, Journal, Record
+from dkv.raft.storage.recovery import LOST_TERM
+from dkv.raft.storage.segments import FIRST_FORMAT, Manifest, Run, Segment
 from dkv.runtime.files import Files, Readable
 
 JOURNAL: Final = "journal"

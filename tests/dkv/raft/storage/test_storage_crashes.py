@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 from dkv.kv.features import JOURNAL
-from dkv.raft.data_directory import DiskFull
+from dkv.raft.storage.data_directory import DiskFull
 
 CHILD_TIMEOUT_S = 60
 
@@ -20,7 +20,7 @@ WRITER = """
 import random, sys
 from pathlib import Path
 from dkv.raft.contracts import Entry
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 
 rng = random.Random(int(sys.argv[2]))
 storage = Storage(Path(sys.argv[1]))
@@ -92,7 +92,7 @@ FILE_SIZE_LIMIT = """
 import json, os, resource, sys
 from pathlib import Path
 from dkv.raft.contracts import DiskFull, Entry
-from dkv.raft.storage import Storage
+from dkv.raft.storage.storage import Storage
 
 storage = Storage(Path(sys.argv[1]))
 storage.found_group(1, ["a.00000001"])

@@ -25,9 +25,6 @@ from typing import Final
 from dkv.errors import FatalError, StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
-from dkv.raft import log_database
-from dkv.raft.checkpoint import FileCheckpoints
-from dkv.raft.closed_replicas import ClosedReplicas
 from dkv.raft.contracts import (
     GENESIS,
     Change,
@@ -41,11 +38,14 @@ from dkv.raft.contracts import (
     LogStore,
     NodeId,
 )
-from dkv.raft.data_directory import PartFile, default_reserve_bytes, disk_errors
-from dkv.raft.directory_lock import DirectoryLock, open_directory
-from dkv.raft.log_buffer import ChangeKind, LogBuffer, genesis_state
-from dkv.raft.log_database import DATABASE, WAL, LogDatabase
-from dkv.raft.log_files import (
+from dkv.raft.storage import log_database
+from dkv.raft.storage.checkpoint import FileCheckpoints
+from dkv.raft.storage.closed_replicas import ClosedReplicas
+from dkv.raft.storage.data_directory import PartFile, default_reserve_bytes, disk_errors
+from dkv.raft.storage.directory_lock import DirectoryLock, open_directory
+from dkv.raft.storage.log_buffer import ChangeKind, LogBuffer, genesis_state
+from dkv.raft.storage.log_database import DATABASE, WAL, LogDatabase
+from dkv.raft.storage.log_files import (
     JOURNAL,
     SEGMENT,
     LogFiles,
@@ -56,8 +56,8 @@ from dkv.raft.log_files import (
     mixed_logs,
     open_log,
 )
-from dkv.raft.recovery import emptied, without_lost
-from dkv.raft.segments import FIRST_FORMAT, FORMAT
+from dkv.raft.storage.recovery import emptied, without_lost
+from dkv.raft.storage.segments import FIRST_FORMAT, FORMAT
 from dkv.runtime.files import Files, drop_cache, replace_file
 
 LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.errors import FatalError, StartupError
-from dkv.raft.checkpoint import FOOTER_BYTES, PROLOGUE, RECORD, RECORD_BYTES_MAX, FileCheckpoints, encode_start
 from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import NO_OP, CheckpointCorrupt, CheckpointHeader, DiskFull, Entry
+from dkv.raft.storage.checkpoint import FOOTER_BYTES, PROLOGUE, RECORD, RECORD_BYTES_MAX, FileCheckpoints, encode_start
 from dkv.runtime import files
 
 A, B = "a.00000001", "b.00000002"

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from dkv.errors import StartupError
 from dkv.raft.contracts import GENESIS, NO_OP, CheckpointHeader, Entry, LoggedState
-from dkv.raft.recovery import recovery_point
+from dkv.raft.storage.recovery import recovery_point
 
 A = "a.00000001"
 
