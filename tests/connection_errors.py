@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dkv_harness.systems.crashes import CONNECTION_ERROR
+from dkv_harness.cluster.crashes import CONNECTION_ERROR
 
 from dkv.runtime.connection_errors import MESSAGE, modules_of
 

@@ -28,9 +28,9 @@ from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection
 from dkv_harness.faults.shaping import Shaping
 from dkv_harness.faults.world import View, World
+from dkv_harness.injectors import faketime
+from dkv_harness.injectors.network_kernel import KernelNetwork, inside
 from dkv_harness.system import CLIENTS, Link, Shape
-from dkv_harness.systems import faketime
-from dkv_harness.systems.network_kernel import KernelNetwork, inside
 from dkv_harness.workloads.large_writes import press
 
 NODES = 3

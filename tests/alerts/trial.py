@@ -20,7 +20,7 @@ from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.plan.drawing import draw
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.dkv import DkvSystem
 
 from tests.alerts import node
 from tests.alerts.prometheus import Prometheus

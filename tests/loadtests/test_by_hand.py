@@ -2,10 +2,10 @@
 
 import pytest
 from dkv_harness.cluster.acts import Act
+from dkv_harness.cluster.crashes import Crash
 from dkv_harness.load.by_hand import Seen, windows
 from dkv_harness.load.timeline import SILENT, Condition, Span
 from dkv_harness.measures.event_costs import EventWindow
-from dkv_harness.systems.crashes import Crash
 
 LIST, HAND = 1, 2
 

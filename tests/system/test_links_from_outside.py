@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.errors import Refused, UsageError
+from dkv_harness.injectors import network_kernel, relay
 from dkv_harness.pytest_plugin import MakeCluster
-from dkv_harness.systems import NotApplied, Unknown, network_kernel, relay
+from dkv_harness.systems import NotApplied, Unknown
 
 from tests import loopback
 from tests.harness.command import PORT_OFFSET

@@ -20,8 +20,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
 from dkv_harness.cluster import observe, partitions
+from dkv_harness.injectors import network_kernel, relay
 from dkv_harness.measures import recording
-from dkv_harness.systems import network_kernel, relay
 
 from dkv.client import Client
 from tests.free_ports import free_pair

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
-from dkv_harness.systems.crashes import CONNECTION_ERROR
+from dkv_harness.cluster.crashes import CONNECTION_ERROR
 
 from dkv.errors import NodeExit
 from tests.rough.planted import OF_THE_STATE, PLACES, RETRIED

@@ -8,12 +8,12 @@ import time
 
 import pytest
 from dkv_harness.checker.checker import check
+from dkv_harness.clients.dkv_txn import TxnClient
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.operations import draw_mix, operations
-from dkv_harness.systems.dkv import DkvSystem
-from dkv_harness.systems.dkv_txn import TxnClient
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 

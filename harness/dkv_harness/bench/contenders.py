@@ -33,8 +33,8 @@ from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.history.records import NodeSample
 from dkv_harness.measures.measurements import Cell
-from dkv_harness.systems.adapted import AdaptedSystem
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.adapted import AdaptedSystem
+from dkv_harness.supervised.dkv import DkvSystem
 
 SERVE_S = 60.0
 """The timeout for the first write of a new cluster, or after a leader's death."""

@@ -58,6 +58,7 @@ from dkv_harness.experiment.target import (
 )
 from dkv_harness.faults.catalog import EVERYTHING, KINDS, needs_disks
 from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.masking import MASK
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
@@ -65,7 +66,6 @@ from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
-from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.terminal import clean
 
 LINE_EVERY_S = 5.0

@@ -21,6 +21,7 @@ from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.flooding import Flooding
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
+from dkv_harness.clients.dkv_default_clients import DefaultClients
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
@@ -36,7 +37,6 @@ from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, V
 from dkv_harness.plan.operations import keys_of
 from dkv_harness.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
 from dkv_harness.system import Client, NotApplied, Unknown
-from dkv_harness.systems.dkv_default_clients import DefaultClients
 from dkv_harness.workloads.clients import Clients
 from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.large_writes import press

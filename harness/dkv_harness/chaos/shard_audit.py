@@ -21,7 +21,7 @@ from dkv.client import Answer, AsyncClient, DkvError, Get, Set
 from dkv.slots import slot_of
 from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.dkv import DkvSystem
 
 NAME, TABLES = "marker keys", "shards.jsonl"
 POLL_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5

@@ -30,8 +30,8 @@ from dkv_harness.doctor import (
     examine_reset,
 )
 from dkv_harness.experiment.target import build
+from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.system import CLIENTS
-from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.terminal import clean
 
 _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark"))

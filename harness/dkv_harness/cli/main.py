@@ -59,7 +59,7 @@ from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError, in_words
 
 if TYPE_CHECKING:
-    from dkv_harness.systems.adapted_cluster import AdaptedCluster
+    from dkv_harness.supervised.adapted_cluster import AdaptedCluster
 
 LOG_LINES = 100
 SEEDS = 2**31
@@ -176,7 +176,7 @@ def _adapted(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedCluster | Non
     """Return the run directory's cluster if it is of a system other than dkv, and else None."""
     if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
         return None
-    from dkv_harness.systems.adapted_cluster import AdaptedCluster  # Late, so that verbs on dkv start faster.
+    from dkv_harness.supervised.adapted_cluster import AdaptedCluster  # Late, so that verbs on dkv start faster.
 
     return AdaptedCluster(run_dir, roster, random.Random(), say)
 
@@ -312,7 +312,7 @@ def _system_for(run_dir: RunDir, asked: str | None) -> str:
 def _up_adapted(
     view: View, run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int, *, detach: bool
 ) -> None:
-    from dkv_harness.systems import adapted_cluster
+    from dkv_harness.supervised import adapted_cluster
 
     context = click.get_current_context()
     for option in context.command.params:

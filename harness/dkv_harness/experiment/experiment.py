@@ -37,7 +37,7 @@ from dkv_harness.faults.fault import Family
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
 from dkv_harness.plan.plan import Plan
-from dkv_harness.systems.supervised import Supervised
+from dkv_harness.supervised.base import Supervised
 from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import Recorder

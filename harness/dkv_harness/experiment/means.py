@@ -10,9 +10,10 @@ from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import KINDS, asked
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.shaping import Duplicate
+from dkv_harness.injectors import faketime, relay
+from dkv_harness.supervised.adapted import CLOCKS, abilities_of, on_request_of
 from dkv_harness.system import Ability
-from dkv_harness.systems import faketime, registry, relay
-from dkv_harness.systems.adapted import CLOCKS, abilities_of, on_request_of
+from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.maelstrom import Maelstrom
 

@@ -28,11 +28,11 @@ from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of
 from dkv_harness.experiment.target import adapted_target
+from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapter import Node
-from dkv_harness.systems.network_kernel import KernelNetwork
 
 END_S = 60.0
 """The timeout for ending a test. A change of members may be under way, and each silent node delays the healing."""

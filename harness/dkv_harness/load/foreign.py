@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from gevent import sleep
 
+from dkv_harness.clients.adapted_client import AdaptedClient, status_of
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
@@ -24,7 +25,6 @@ from dkv_harness.load.targets import NoCluster
 from dkv_harness.load.timeline import LEADS, SILENT, Condition, Poll
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted_client import AdaptedClient, status_of
 from dkv_harness.systems.adapter import Node, Role, Status
 
 

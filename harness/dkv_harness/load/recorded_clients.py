@@ -21,6 +21,8 @@ from pathlib import Path
 import msgspec
 
 from dkv_harness.checker import checker
+from dkv_harness.clients.adapted_client import AdaptedClient
+from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.cluster import security
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.process import module_command, write_output
@@ -34,9 +36,7 @@ from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.report import files as reports
 from dkv_harness.system import Client
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted_client import AdaptedClient
 from dkv_harness.systems.adapter import Node
-from dkv_harness.systems.dkv_client import DkvClient
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD, RandomClients
 from dkv_harness.workloads.recorder import Recorder

@@ -19,6 +19,7 @@ from locust.runners import LocalRunner, WorkerRunner
 from dkv.client import Client, DkvError, routes
 from dkv.client.nodes import Nodes
 from dkv.notation import counted
+from dkv_harness.cluster import crashes
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
@@ -30,8 +31,7 @@ from dkv_harness.load.health import Health
 from dkv_harness.load.targets import ASK_S, OPEN, NoCluster, NoneNamed, Target
 from dkv_harness.load.temporary import Temporary
 from dkv_harness.load.timeline import Condition, Poll, Usage
-from dkv_harness.systems import crashes
-from dkv_harness.systems.adapted import exits_of
+from dkv_harness.supervised.adapted import exits_of
 
 FOLLOW_S = 1.0
 """The interval at which the cluster is asked for its members."""

@@ -27,7 +27,7 @@ from dkv_harness.plan.drawing import draw
 from dkv_harness.scenarios import disasters
 from dkv_harness.scenarios.steps import Scenario, Script
 from dkv_harness.scenarios.upgrade import upgrade
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD
 
 

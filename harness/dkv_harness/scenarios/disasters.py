@@ -24,8 +24,8 @@ from dkv_harness.experiment import copies
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.scenarios.steps import WAIT_S, Scenario, StepFailed
+from dkv_harness.supervised import dkv_backups
 from dkv_harness.system import Client, NotApplied, Unknown
-from dkv_harness.systems import dkv_backups
 
 SIDE_KEY = "witness"
 """The key that each ``ProbeClient`` uses. Their operations are not part of the history."""

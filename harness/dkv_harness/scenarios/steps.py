@@ -19,8 +19,8 @@ from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.system import Unrestorable
-from dkv_harness.systems.dkv import DkvSystem
 from dkv_harness.workloads.random_clients import RandomClients
 
 SHARES, PAUSE_S = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}, 0.02

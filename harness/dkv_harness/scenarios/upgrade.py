@@ -14,7 +14,7 @@ from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair
 from dkv_harness.scenarios.steps import Scenario
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.dkv import DkvSystem
 
 CLIENT_S = 5.0
 """The default timeout of dkv's client, because a user with the default settings must see no error."""

@@ -1,4 +1,4 @@
-"""Systems under test. The names here are the public interface for your own: see harness/docs/systems.md."""
+"""The adapters of other stores. The names here are the public interface for your own: see harness/docs/systems.md."""
 
 from dkv_harness.system import Ability, Change, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Role, Status, Transaction, Unsupported

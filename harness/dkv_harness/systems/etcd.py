@@ -16,8 +16,8 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any
 
+from dkv_harness.cluster import crashes
 from dkv_harness.system import Change, Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems import crashes
 from dkv_harness.systems.adapter import Adapter, Conflict, Node, Role, Status, Transaction
 from dkv_harness.systems.connections import HttpConnection
 

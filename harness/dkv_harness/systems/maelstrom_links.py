@@ -17,9 +17,9 @@ from pathlib import Path
 import msgspec
 
 from dkv_harness.errors import in_words
+from dkv_harness.injectors.relay import Line
 from dkv_harness.system import Link, Shape
 from dkv_harness.systems.adapter import Node
-from dkv_harness.systems.relay import Line
 
 SHAPES = "links.json"
 """The file with the shapes of a node's outgoing links, by the receiver's address."""

@@ -22,7 +22,7 @@ from dkv_harness.checker.counts import Answers
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import Undecided
 from dkv_harness.plan.plan import Plan
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.dkv import DkvSystem
 
 JOBS, DONE, STEP, TREE = "count/{jobs}/", "count/{done}/", "count/step", "count/tree/"
 IDLE, IDLE_KEYS = f"{JOBS}idle/", 10_100

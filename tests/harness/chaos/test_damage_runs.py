@@ -6,11 +6,11 @@ import json
 from pathlib import Path
 
 import pytest
+from dkv_harness.cluster import crashes
+from dkv_harness.cluster.crashes import Armed, Life
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.invariants import DURABLE, Invariants
 from dkv_harness.history.records import NodeSample, Validity, Verdict
-from dkv_harness.systems import crashes
-from dkv_harness.systems.crashes import Armed, Life
 from msgspec.structs import replace
 
 from tests.harness.chaos.runs import executed, planned

@@ -15,8 +15,8 @@ from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.target import adapted_target, lacking
 from dkv_harness.history.records import NodeSample, Verdict
 from dkv_harness.plan.drawing import draw
+from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.systems import Adapter, Change, Conflict, Connection, Mismatch, Node, Transaction, Version
-from dkv_harness.systems.adapted import AdaptedSystem
 
 from tests.harness.chaos.runs import MANIFEST
 from tests.harness.local_checker import LocalChecker

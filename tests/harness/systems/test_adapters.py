@@ -15,6 +15,8 @@ from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.experiment.target import adapter_for, build
+from dkv_harness.supervised import adapted
+from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.systems import (
     Ability,
     Adapter,
@@ -26,10 +28,8 @@ from dkv_harness.systems import (
     Status,
     Unsupported,
     Version,
-    adapted,
     registry,
 )
-from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.etcd import Etcd
 from dkv_harness.systems.nats import Nats
 

@@ -11,9 +11,9 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from dkv_harness.clients.adapted_client import FAILURES
+from dkv_harness.supervised.adapted import PROBE_KEY
 from dkv_harness.system import NotApplied, Unknown
-from dkv_harness.systems.adapted import PROBE_KEY
-from dkv_harness.systems.adapted_client import FAILURES
 from dkv_harness.systems.adapter import Connection, Node
 
 TIMEOUT_S = 5.0

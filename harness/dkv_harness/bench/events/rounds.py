@@ -32,15 +32,15 @@ from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
+from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.measures import event_costs, wording
 from dkv_harness.measures.event_costs import Cost
 from dkv_harness.measures.measurements import EventList
 from dkv_harness.measures.wording import OURS
+from dkv_harness.supervised.adapted import AdaptedSystem
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import AdaptedSystem
 from dkv_harness.systems.adapter import Node
-from dkv_harness.systems.dkv import DkvSystem
-from dkv_harness.systems.network_kernel import KernelNetwork
 
 QUESTION = "What does each event cost the programs that use dkv and its peers?"
 NODES, ROUNDS, WINDOW_S = 3, 3, 8

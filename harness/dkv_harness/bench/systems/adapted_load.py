@@ -16,10 +16,10 @@ from dkv_harness.bench.contenders import Unmeasurable
 from dkv_harness.bench.dialects import Pairs, Request
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
+from dkv_harness.clients.adapted_client import AdaptedClient, answer_of
+from dkv_harness.supervised.adapted import PROBE_KEY
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import PROBE_KEY
-from dkv_harness.systems.adapted_client import AdaptedClient, answer_of
 from dkv_harness.systems.adapter import Node
 
 NAME = "its adapter's connections, in Python"

@@ -20,12 +20,12 @@ from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.wire import Wire
+from dkv_harness.clients.adapted_client import answer_of
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.history.records import NodeSample
 from dkv_harness.measures.measurements import Cell, Loop
-from dkv_harness.systems.adapted import PROBE_KEY, AdaptedSystem
-from dkv_harness.systems.adapted_client import answer_of
+from dkv_harness.supervised.adapted import PROBE_KEY, AdaptedSystem
 from dkv_harness.systems.adapter import Adapter, Connection, Node, Role
 
 T = TypeVar("T")

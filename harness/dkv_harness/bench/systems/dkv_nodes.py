@@ -12,7 +12,7 @@ from dkv_harness.cluster.builds import Build
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.history.records import NodeSample
-from dkv_harness.systems.dkv import DkvSystem
+from dkv_harness.supervised.dkv import DkvSystem
 
 OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')
 """The routes that the benchmark itself polls. Their requests are not counted as load."""

@@ -3,8 +3,8 @@
 from unittest.mock import AsyncMock
 
 import pytest
+from dkv_harness.clients.dkv_txn import TxnClient
 from dkv_harness.system import Mismatch, Version
-from dkv_harness.systems.dkv_txn import TxnClient
 
 from dkv.client import Answer, Item, TxnResult
 from dkv.client.txn import Txn

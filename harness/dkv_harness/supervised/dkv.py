@@ -16,7 +16,10 @@ from typing import Any
 
 from dkv.client import AsyncClient, DkvError
 from dkv.client.watch_aio import AsyncWatch
-from dkv_harness.cluster import corruption, damage_log, membership, moves, observe, security, shards, startup
+from dkv_harness.clients.dkv_client import DkvClient, MakeClient
+from dkv_harness.clients.dkv_default_clients import DefaultClients
+from dkv_harness.clients.dkv_pipeline import DkvPipeliner
+from dkv_harness.cluster import corruption, crashes, damage_log, membership, moves, observe, security, shards, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.exchange import (
@@ -36,15 +39,12 @@ from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
 from dkv_harness.cluster.survey import statuses
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.history.records import NodeSample, ReplicaSample
+from dkv_harness.injectors import network_kernel
+from dkv_harness.injectors.dkv_hooks import DkvHooks
+from dkv_harness.injectors.network_kernel import KernelNetwork
+from dkv_harness.injectors.split_network import SplitNetwork
+from dkv_harness.supervised.base import OperatedNetwork, Supervised
 from dkv_harness.system import Ability, Change, NotApplied, Unknown
-from dkv_harness.systems import crashes, network_kernel
-from dkv_harness.systems.dkv_client import DkvClient, MakeClient
-from dkv_harness.systems.dkv_default_clients import DefaultClients
-from dkv_harness.systems.dkv_hooks import DkvHooks
-from dkv_harness.systems.dkv_pipeline import DkvPipeliner
-from dkv_harness.systems.network_kernel import KernelNetwork
-from dkv_harness.systems.split_network import SplitNetwork
-from dkv_harness.systems.supervised import OperatedNetwork, Supervised
 
 CHANGE_S = 15.0
 """The timeout of a membership change. It is half the command line's, because a chaos run cannot wait that long."""

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from dkv_harness.clients.adapted_client import AdaptedClient
+from dkv_harness.clients.dkv_lock import FencedRegisters
 from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapted_client import AdaptedClient
-from dkv_harness.systems.dkv_lock import FencedRegisters
 
 WORK_S = 0.02
 """The pause between reading a register and changing it.

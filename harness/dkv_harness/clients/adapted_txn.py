@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from dkv_harness.clients.adapted_client import plain
+from dkv_harness.clients.dkv_txn import parts_of, whole
 from dkv_harness.system import Client, Mismatch, Version
-from dkv_harness.systems.adapted_client import plain
 from dkv_harness.systems.adapter import Transaction, Transactor
-from dkv_harness.systems.dkv_txn import parts_of, whole
 
 
 class TxnRegisters:

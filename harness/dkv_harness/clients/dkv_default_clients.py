@@ -17,9 +17,9 @@ from functools import partial
 from typing import Any
 
 from dkv.client import AsyncClient, Client, DkvError, Event
+from dkv_harness.clients.dkv_client import as_outcome
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.system import Version
-from dkv_harness.systems.dkv_client import as_outcome
 
 _caller: ContextVar[DefaultClient] = ContextVar("caller")
 """The ``DefaultClient`` whose operation the current task or thread is running."""

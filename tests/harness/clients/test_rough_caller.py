@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock, Mock
 
 import httptools
 import pytest
+from dkv_harness.clients import rough_caller
+from dkv_harness.clients.rough_http import Ending, draw_script
 from dkv_harness.cluster.exchange import ANONYMOUS
 from dkv_harness.system import NotApplied, Unknown
-from dkv_harness.systems import rough_caller
-from dkv_harness.systems.rough_http import Ending, draw_script
 
 from dkv.client.protocol import Request
 

@@ -7,10 +7,10 @@ from contextlib import aclosing, closing
 from pathlib import Path
 
 import pytest
+from dkv_harness.clients.adapted_client import AdaptedClient
+from dkv_harness.clients.adapted_lock import LockedRegisters
+from dkv_harness.clients.dkv_lock import FencedRegisters
 from dkv_harness.systems import Change, Node, NotApplied, Unknown, Version
-from dkv_harness.systems.adapted_client import AdaptedClient
-from dkv_harness.systems.adapted_lock import LockedRegisters
-from dkv_harness.systems.dkv_lock import FencedRegisters
 from dkv_harness.systems.etcd import changes_of
 
 from tests.harness.systems.memory_store import Memory, judged

@@ -17,8 +17,9 @@ from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import build
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.records import FaultRecord, Phase
-from dkv_harness.systems import Adapter, Node, faketime
-from dkv_harness.systems.faketime import Skews
+from dkv_harness.injectors import faketime
+from dkv_harness.injectors.faketime import Skews
+from dkv_harness.systems import Adapter, Node
 
 from tests.harness.command import PORT_OFFSET
 from tests.system.test_disks_from_outside import Idle

@@ -11,10 +11,10 @@ from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import Refused
 from dkv_harness.faults.links import Links
+from dkv_harness.injectors.dkv_hooks import DkvHooks
+from dkv_harness.injectors.split_network import SplitNetwork
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.system import CLIENTS, Shape
-from dkv_harness.systems.dkv import DkvSystem
-from dkv_harness.systems.dkv_hooks import DkvHooks
-from dkv_harness.systems.split_network import SplitNetwork
 
 from tests.harness.fake_fault_port import fresh
 

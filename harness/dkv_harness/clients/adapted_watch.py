@@ -11,8 +11,8 @@ import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, closing, suppress
 
+from dkv_harness.clients.adapted_client import FAILURES, ROUND_PAUSE_S, plain
 from dkv_harness.system import Change
-from dkv_harness.systems.adapted_client import FAILURES, ROUND_PAUSE_S, plain
 from dkv_harness.systems.adapter import Adapter, Node
 
 SILENCE_S = 2.0

@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Sequence
 from dataclasses import replace
 
+from dkv_harness.clients.adapted_client import status_of
 from dkv_harness.cluster import flood, observe, ports, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import READY_S, Cluster, Say
@@ -23,10 +24,9 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.cluster.survey import Sightings, State, Survey, quorum_runs
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.supervised.adapted import SERVE_S, AdaptedSystem, lay_out
 from dkv_harness.system import Ability
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapted import SERVE_S, AdaptedSystem, lay_out
-from dkv_harness.systems.adapted_client import status_of
 from dkv_harness.systems.adapter import Adapter, Node, Role
 
 

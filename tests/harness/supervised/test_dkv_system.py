@@ -19,8 +19,8 @@ from dkv_harness.faults.links import Links
 from dkv_harness.faults.membership import retry_refused
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.system import Ability, Mismatch, Version
-from dkv_harness.systems.dkv import DkvSystem
 
 PORT_OFFSET = 1000 + os.getpid() % 30 * 100
 ANSWER_S = 60.0

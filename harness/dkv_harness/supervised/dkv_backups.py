@@ -7,13 +7,13 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
+from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.exchange import Credentials, Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused
+from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.system import NotApplied, Unrestorable
-from dkv_harness.systems.dkv import DkvSystem
-from dkv_harness.systems.dkv_client import DkvClient
 
 SILENCE_S = 3.0
 """The timeout for a node to send more of its backup.

@@ -16,9 +16,9 @@ from dkv.client import locks
 from dkv.client.http1 import ReplyReader, Target, encoded
 from dkv.client.protocol import Request
 from dkv.runtime import transports
+from dkv_harness.clients.rough_http import FILLERS, MOMENT_S, READ_BYTES, Conversation, Script, draw_script
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.system import NotApplied, Unknown
-from dkv_harness.systems.rough_http import FILLERS, MOMENT_S, READ_BYTES, Conversation, Script, draw_script
 
 ROUGH_SHARE = 0.3
 """The share of connections that break off."""

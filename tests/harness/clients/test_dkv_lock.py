@@ -4,8 +4,8 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from dkv_harness.clients.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.system import Mismatch, NotApplied, Version
-from dkv_harness.systems.dkv_lock import FencedRegisters, LockClient
 
 from dkv.client import Locked, LockLost
 

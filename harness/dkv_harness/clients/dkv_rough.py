@@ -14,14 +14,14 @@ from dkv.client import Answer, Incr, TxnFailed, TxnResult, locks
 from dkv.client.protocol import Request
 from dkv.client.txn import Txn
 from dkv_harness.checker.leases import Lease
+from dkv_harness.clients.dkv_client import DkvClient
+from dkv_harness.clients.dkv_incr import IncrClient
+from dkv_harness.clients.dkv_lock import TTL_S, LockClient
+from dkv_harness.clients.dkv_txn import ABSENT, PAGE_KEYS, TxnClient
+from dkv_harness.clients.rough_caller import Result, RoughCaller
+from dkv_harness.clients.rough_http import MOMENT_S
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.dkv_client import DkvClient
-from dkv_harness.systems.dkv_incr import IncrClient
-from dkv_harness.systems.dkv_lock import TTL_S, LockClient
-from dkv_harness.systems.dkv_txn import ABSENT, PAGE_KEYS, TxnClient
-from dkv_harness.systems.rough_caller import Result, RoughCaller
-from dkv_harness.systems.rough_http import MOMENT_S
 
 GRANT_TIMEOUT_S = 5.0
 """How long a caller waits for the answer about a lock. It outlasts any pause, so a deposed leader's answer is heard."""

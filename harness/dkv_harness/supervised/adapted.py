@@ -10,20 +10,20 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from dkv_harness.cluster import data_files, ports, roster, startup
+from dkv_harness.clients.adapted_client import FAILURES, AdaptedClient, answer_of, plain, status_of, why_silent
+from dkv_harness.cluster import crashes, data_files, ports, roster, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.roster import HERE, Place, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
 from dkv_harness.history.records import NodeSample
+from dkv_harness.injectors.faketime import MONOTONIC, WALL, FakeClocks
+from dkv_harness.injectors.network_kernel import KernelNetwork
+from dkv_harness.supervised.base import Supervised
 from dkv_harness.system import Ability, NotApplied, Unknown
-from dkv_harness.systems import crashes, registry
-from dkv_harness.systems.adapted_client import FAILURES, AdaptedClient, answer_of, plain, status_of, why_silent
+from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status, Unsupported
-from dkv_harness.systems.faketime import MONOTONIC, WALL, FakeClocks
-from dkv_harness.systems.network_kernel import KernelNetwork
-from dkv_harness.systems.supervised import Supervised
 
 SERVE_S = 90.0
 """The timeout for a new cluster to serve. Five JVMs that start on a busy machine need a third of this time."""

@@ -11,9 +11,9 @@ from typing import Any
 
 from dkv_harness.cluster import ports
 from dkv_harness.cluster.links import Broken
+from dkv_harness.injectors import network_kernel, relay
+from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside
 from dkv_harness.system import CLIENTS, Shape
-from dkv_harness.systems import network_kernel, relay
-from dkv_harness.systems.network_kernel import KernelNetwork, enter_namespace, is_inside
 
 SILENCE_S = 0.5
 """After which what has not come will not; over two veths it takes microseconds."""

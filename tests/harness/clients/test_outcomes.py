@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from dkv_harness.clients.dkv_client import as_outcome
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems import etcd as gateway
-from dkv_harness.systems.dkv_client import as_outcome
 
 from dkv.client import CasMismatch, DkvError, NoLeader, Timeout, UnknownOutcome, Unreachable
 

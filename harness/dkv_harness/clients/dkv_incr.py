@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dkv_harness.systems.dkv_client import DkvClient
+from dkv_harness.clients.dkv_client import DkvClient
 
 
 class IncrClient(DkvClient):

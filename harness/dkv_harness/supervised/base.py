@@ -18,8 +18,9 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster import startup
+from dkv_harness.cluster import crashes, startup
 from dkv_harness.cluster.control import ANSWER_S, ask
+from dkv_harness.cluster.crashes import Armed, Exits, Life, Sign
 from dkv_harness.cluster.fault_ports import Unreached
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.observe import cpu_share, is_paused
@@ -32,8 +33,6 @@ from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.masking import masked
 from dkv_harness.system import Link, Shape
-from dkv_harness.systems import crashes
-from dkv_harness.systems.crashes import Armed, Exits, Life, Sign
 
 END_GRACE_S = 2.0
 """How long a node may take to stop at the end of a run. It is short, because the node is no longer needed."""

@@ -12,8 +12,8 @@ import pytest
 from dkv_harness.cluster.fault_ports import FaultPorts
 from dkv_harness.cluster.links import Broken
 from dkv_harness.errors import Refused
-from dkv_harness.systems import network_kernel, relay
-from dkv_harness.systems.network_kernel import KernelNetwork
+from dkv_harness.injectors import network_kernel, relay
+from dkv_harness.injectors.network_kernel import KernelNetwork
 
 from dkv.runtime import linux
 from tests.harness.fake_fault_port import FakeFaultPort

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import pytest
+from dkv_harness.injectors.relay import Line
 from dkv_harness.system import Shape
-from dkv_harness.systems.relay import Line
 
 PACKETS, GAP_S = 1000, 0.001
 

@@ -42,8 +42,8 @@ from dkv_harness.cluster import ports
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.roster import Place
 from dkv_harness.errors import Refused
+from dkv_harness.injectors.relay import INTERFACE, Pair, Relay
 from dkv_harness.system import CLIENTS, Link, Shape
-from dkv_harness.systems.relay import INTERFACE, Pair, Relay
 
 # The hub's one nft table. Its set ``cut`` holds the (source, target) pairs whose packets are dropped.
 

@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 import pytest
-from dkv_harness.systems import crashes
-from dkv_harness.systems.crashes import Armed, Life
+from dkv_harness.cluster import crashes
+from dkv_harness.cluster.crashes import Armed, Life
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "x.py"\nAssertionError: two leaders in term 3\n'
 

@@ -14,10 +14,10 @@ from typing import Any, TypeVar
 
 from dkv.client import Answer, Delete, DkvError, Get, Set, TxnFailed
 from dkv.client.txn import Txn
+from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.history.requests import LOST
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Conflict, Transaction
-from dkv_harness.systems.dkv_client import DkvClient
 
 T = TypeVar("T")
 

@@ -16,8 +16,8 @@ from typing import Any
 
 from dkv.client import DkvError, LockLost, locks
 from dkv_harness.checker.leases import Lease, Leases
+from dkv_harness.clients.dkv_client import DkvClient, as_outcome
 from dkv_harness.system import Mismatch, NotApplied, Version
-from dkv_harness.systems.dkv_client import DkvClient, as_outcome
 
 TTL_S = 1.0
 """The TTL of a lock. It is about as long as an election, so that some holders lose their lock."""

@@ -1,0 +1,1 @@
+"""Systems under test whose nodes are real processes of a supervisor: dkv, and any store with an adapter."""
