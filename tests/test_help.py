@@ -13,8 +13,8 @@ from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.commands import FAULT_NAMES
 from dkv_harness.cluster.partitions import parse_duration
 from dkv_harness.experiment.event_list import FORMS, parse_events
-from dkv_harness.load import flags
-from dkv_harness.load.stages import parse_stages
+from dkv_harness.load.options import flags
+from dkv_harness.load.pacing.stages import parse_stages
 
 from dkv.cli.main import program
 

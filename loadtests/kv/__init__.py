@@ -5,7 +5,10 @@ These are aliases of the same module objects. Copies would register each flag wi
 
 import sys
 
-from dkv_harness.load import latency, replies, run, targets, user
+from dkv_harness.load import run
+from dkv_harness.load.clients import replies, targets
+from dkv_harness.load.measurements import latency
+from dkv_harness.load.users import user
 from dkv_harness.workloads import zipf
 
 __all__ = ["latency", "replies", "run", "targets", "user", "zipf"]

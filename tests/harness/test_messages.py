@@ -60,7 +60,7 @@ BARE = re.compile(r"strerror|explained\(|rstrip\('\.'\)")
 def options_of(names: tuple[str, ...]) -> set[str]:
     group = {option for parameter in verbs.params for option in parameter.opts}
     if "loadtests" in names:
-        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "load/flags.py").read_text("utf-8")))
+        group |= LOCUST | set(re.findall(r'"(--dkv-[a-z-]+)"', (ROOT / "load/options/flags.py").read_text("utf-8")))
     return group.union(
         option
         for name in names

@@ -14,8 +14,8 @@ from dkv_harness.cluster.links import Broken, around, between
 from dkv_harness.cluster.survey import State
 from dkv_harness.live import server
 from dkv_harness.live.timeline import Timeline as Watched
-from dkv_harness.load import chart, results
-from dkv_harness.load.timeline import Condition, Span, Usage
+from dkv_harness.load.measurements.timeline import Condition, Span, Usage
+from dkv_harness.load.pages import chart, results
 from dkv_harness.measures.event_costs import EventWindow, Request, costs
 from dkv_harness.node_names import sides
 from dkv_harness.report import fields, files, theme
@@ -23,7 +23,7 @@ from dkv_harness.report import fields, files, theme
 from tests.browser import browser, program
 from tests.harness.live.polls import poll, status
 from tests.harness.report import synthetic
-from tests.loadtests.test_results import outcome
+from tests.loadtests.pages.test_results import outcome
 
 NODES = tuple(f"n{number}" for number in range(1, 26))
 ODD_FROM_EVEN = between([NODES[::2], NODES[1::2]])

@@ -3,11 +3,11 @@
 from collections.abc import Iterable
 from typing import Any
 
-from dkv_harness.load.flags import Plan
-from dkv_harness.load.judging import Happened, judge
-from dkv_harness.load.ledger import Ledger
-from dkv_harness.load.verdict import Verdict
-from dkv_harness.load.window import Window
+from dkv_harness.load.measurements.ledger import Ledger
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.measures.event_costs import Request
 
 

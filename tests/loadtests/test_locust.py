@@ -94,7 +94,7 @@ def test_load_tests_that_import_the_parts_go_on_working() -> None:
     """``loadtests.kv`` has been the place of what is in the package; both names are one module, with its flags once."""
     mine = (
         "from loadtests.kv.run import install; from loadtests.kv.user import KvUser; import loadtests.kv.zipf;"
-        "install(); from loadtests import kv_mixed, kv_read, kv_write; from dkv_harness.load import user;"
+        "install(); from loadtests import kv_mixed, kv_read, kv_write; from dkv_harness.load.users import user;"
         "assert KvUser is user.KvUser and issubclass(kv_mixed.MixedUser, KvUser), KvUser;"
         "import locust.argument_parser as told; print(told.get_parser().format_help())"
     )

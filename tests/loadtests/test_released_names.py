@@ -12,13 +12,16 @@ from dkv_harness.bench.load import pacer
 import dkv_harness.bench.load.run
 from loadtests.kv import user, zipf
 from dkv_harness import load
+from dkv_harness.load import pacer as flat_pacer
+from dkv_harness.load.user import KvUser as FlatUser
 assert (KvUser, Zipf) == (user.KvUser, zipf.Zipf)
+assert (flat_pacer, FlatUser) == (pacer, KvUser)
 assert (pacer, user, dkv_harness.bench.load.run) == (load.pacer, load.user, load.run)
 from loadtests import kv_mixed, kv_read, kv_watch, kv_wide, kv_write
 for copy in (kv_mixed.MixedUser, kv_read.ReadHeavyUser, kv_watch.WatchUser, kv_wide.WideUser, kv_write.WriteHeavyUser):
     mix = lambda user: (user.__module__, user.weight, [task.locust_tag_set for task in user.tasks])
     assert mix(copy) == mix(getattr(load.dkv_users, copy.__name__)), copy
-assert pacer.__spec__.name == "dkv_harness.load.pacer"
+assert pacer.__spec__.name == "dkv_harness.load.pacing.pacer"
 assert importlib.util.find_spec("dkv_harness.bench.load.nothing") is None
 """
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import gevent
 import pytest
-from dkv_harness.load.targets import OPEN, Access, Target, of_master
-from dkv_harness.load.timeline import Condition
-from dkv_harness.load.verdict import Cause
+from dkv_harness.load.clients.targets import OPEN, Access, Target, of_master
+from dkv_harness.load.measurements.timeline import Condition
+from dkv_harness.load.verdict.verdict import Cause
 from gevent import GreenletExit
 
 Make = Callable[..., Any]
@@ -36,7 +36,7 @@ def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """A ``Run`` of two nodes, which nobody asks for others; ``environment.told``: failures."""
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")  # else its import replaces sockets and threads of all tests
     from dkv_harness.load.run import attach
-    from dkv_harness.load.user import KvUser
+    from dkv_harness.load.users.user import KvUser
     from locust.env import Environment
 
     def new(host: str | None = "127.0.0.1:1,127.0.0.1:2", *users: Any, **options: Any) -> Any:
@@ -90,8 +90,8 @@ def test_numbers_have_ranges(make: Make, option: str, value: float) -> None:
 
 
 def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> None:
-    from dkv_harness.load.coordinating import MasterRun
-    from dkv_harness.load.sending import WorkerRun
+    from dkv_harness.load.roles.coordinating import MasterRun
+    from dkv_harness.load.roles.sending import WorkerRun
 
     environment = make().environment
     environment.runner = SimpleNamespace(register_message=lambda *_: None, user_count=0)
@@ -116,7 +116,7 @@ def test_a_cluster_is_started_for_a_person_or_by_its_flag(
         counts.append(count)
         return SimpleNamespace(target=Target(("127.0.0.1:7",), OPEN, "a temporary cluster"))
 
-    monkeypatch.setattr("dkv_harness.load.under_load.Temporary", temporary)
+    monkeypatch.setattr("dkv_harness.load.cluster.under_load.Temporary", temporary)
     monkeypatch.setattr("atexit.register", lambda _: None)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: is_terminal))
     for name, value in (("CI", ci), ("DKV_NODES", ""), ("DKV_RUN_DIR", str(tmp_path))):
@@ -137,7 +137,7 @@ def test_a_cluster_is_started_for_a_person_or_by_its_flag(
     ],
 )
 def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], names: list[str]) -> None:
-    from dkv_harness.load.choices import drop_unnamed_users
+    from dkv_harness.load.pacing.choices import drop_unnamed_users
 
     users = [type("Usual", (), {}), type("Rare", (), {"only_by_name_or_file": "rare.py"})]
     drop_unnamed_users(SimpleNamespace(user_classes=users), SimpleNamespace(**options))
@@ -177,7 +177,7 @@ SHOP, NODE = "http://127.0.0.1:8", "http://127.0.0.1:1"
 def test_an_ordinary_user_keeps_its_host(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, flag: str, own: str, with_ours: bool, used: str
 ) -> None:
-    from dkv_harness.load.user import KvUser
+    from dkv_harness.load.users.user import KvUser
     from locust import HttpUser
 
     monkeypatch.setenv("DKV_RUN_DIR", str(tmp_path))
@@ -266,8 +266,8 @@ def test_an_exception_fails_only_its_own_test(make: Make, monkeypatch: pytest.Mo
 
 
 def test_the_time_of_a_test_lasts_as_long_as_its_workers_send(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    from dkv_harness.load.coordinating import MasterRun
-    from dkv_harness.load.sending import WorkerRun
+    from dkv_harness.load.roles.coordinating import MasterRun
+    from dkv_harness.load.roles.sending import WorkerRun
 
     environment = make().environment
     environment.runner = SimpleNamespace(register_message=lambda *_: None, user_count=0)
@@ -301,7 +301,7 @@ def test_a_typed_host_gets_the_token_only_behind_a_login(
 
 
 def test_the_page_gives_our_users_no_proxy(make: Make) -> None:
-    from dkv_harness.load.choices import limit_user_settings
+    from dkv_harness.load.pacing.choices import limit_user_settings
 
     environment = make().environment
     (user,) = environment.user_classes

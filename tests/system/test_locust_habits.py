@@ -171,7 +171,7 @@ from argparse import Namespace
 import gevent, gevent.event, gevent.pywsgi
 from locust import task
 from locust.env import Environment
-from dkv_harness.load import pacer
+from dkv_harness.load.pacing import pacer
 from dkv_harness.load.dkv_users import KvUser
 
 pacer.USERS_MAX, held, opened, told = 20, [], gevent.event.Event(), []

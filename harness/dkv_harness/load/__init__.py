@@ -1,4 +1,10 @@
 """dkv's load test for Locust: its simulated users, flags, injected events, measurements and reports.
 
-``run`` gives each process its role, and ``user`` sends the requests.
+``dkv_users`` is the locustfile, and ``run`` gives each process its role. Imports point down this list of folders:
+``users``, ``roles``, ``pages`` and ``events``, ``verdict`` and ``cluster``, ``options``, ``pacing``, ``measurements``,
+``clients``.
 """
+
+from dkv_harness.load import released_names
+
+released_names.install()

@@ -9,8 +9,8 @@ with another module's.
 from typing import Any
 
 from dkv_harness.load.run import install
-from dkv_harness.load.user import KvUser
-from dkv_harness.load.watching_user import WatchingUser
+from dkv_harness.load.users.user import KvUser
+from dkv_harness.load.users.watching_user import WatchingUser
 
 __all__ = ["KvUser", "MixedUser", "ReadHeavyUser", "WatchUser", "WatchingUser", "WideUser", "WriteHeavyUser", "install"]
 

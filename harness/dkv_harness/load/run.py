@@ -13,12 +13,14 @@ from gevent import get_hub, sleep
 from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
-from dkv_harness.load import calls, choices, flags, unused
-from dkv_harness.load.coordinating import LocalRun, MasterRun
-from dkv_harness.load.run_state import Run
-from dkv_harness.load.sending import SendingRun, WorkerRun
-from dkv_harness.load.targets import NoCluster
-from dkv_harness.load.workers import end_forked_workers_at_exit, hear_briefings
+from dkv_harness.load.clients.targets import NoCluster
+from dkv_harness.load.measurements import calls
+from dkv_harness.load.options import flags, unused
+from dkv_harness.load.pacing import choices
+from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
+from dkv_harness.load.roles.run_state import Run
+from dkv_harness.load.roles.sending import SendingRun, WorkerRun
+from dkv_harness.load.roles.workers import end_forked_workers_at_exit, hear_briefings
 from dkv_harness.masking import masked
 
 events: Any = locust.events

@@ -1,0 +1,1 @@
+"""How users reach the nodes: addresses and credentials, connections, keys and replies."""

@@ -1,0 +1,133 @@
+"""A minimal HTTP connection from one Locust user to one node.
+
+A general-purpose HTTP client would use five times as much CPU per request as Locust itself does.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Mapping
+from contextlib import ExitStack
+from ipaddress import ip_address
+from time import perf_counter
+from typing import Any
+
+from gevent import get_hub, getcurrent
+from gevent.monkey import get_original
+
+from dkv.client.dialling import dial
+from dkv.client.http1 import ReplyReader, Target
+from dkv_harness.load.clients.replies import Response, usual_reply
+
+READ_BYTES = 64 * 1024
+IDLE_S = 0.1
+"""A connection idle for this long is checked before use, so that a request does not fail if the node has closed it."""
+_READABLE = 1
+_poll = get_original("select", "poll")
+
+
+class Connection:
+    """An HTTP connection for one request at a time. It opens on demand, and closes after any error."""
+
+    def __init__(self, node: str, tls: ssl.SSLContext | None, headers: Mapping[str, str], timeout_s: float) -> None:
+        self._node, self._tls, self._timeout_s = node, tls, timeout_s
+        target = Target(node, tls is not None)
+        lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": target.header, **headers}.items())
+        self._prefix, self._rest = target.prefix, f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
+        self._socket: socket.socket | None = None
+        self._readable: Any = None
+        self._used_s = 0.0
+        self._hub = get_hub()
+
+    def exchange(self, method: str, path: str, body: bytes) -> Response:
+        """Send a request and wait for the reply. A connection error is returned as a response with status 0."""
+        request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
+        try:
+            if self._socket is not None and perf_counter() - self._used_s > IDLE_S and _is_readable(self._socket):
+                self.close()
+            stream = self._socket or self._open()
+            if (sent := stream.send(request)) < len(request):
+                stream.sendall(request[sent:])
+            self._wait_readable()
+            data = stream.recv(READ_BYTES)
+            response = usual_reply(data) or self._parsed(stream, data)
+        except (OSError, UnicodeError) as error:
+            self.close()
+            return Response(0, b"", {}, error=error)
+        except BaseException:
+            # The user is being stopped. The late reply must not be taken for the answer to a request in ``on_stop``.
+            self.close()
+            raise
+        self._used_s = perf_counter()
+        return response
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._readable.close()
+            self._socket.close()
+            self._socket = None
+
+    def _open(self) -> socket.socket:
+        try:
+            self._socket = _dial(self._node, self._timeout_s, self._tls)
+        except TimeoutError:
+            raise
+        except (OSError, UnicodeError) as error:
+            raise ConnectionRefusedError(f"nothing was sent: {error}") from error
+        self._readable = self._hub.loop.io(self._socket.fileno(), _READABLE)
+        return self._socket
+
+    def _wait_readable(self) -> None:
+        """Wait until the reply starts to arrive.
+
+        gevent's own ``recv`` would first make a system call in vain, and its timeout costs several times as much CPU.
+        """
+        # A new timer each time: a restarted timer would continue with its remaining time.
+        timer = self._hub.loop.timer(self._timeout_s)
+        timer.start(_time_out, getcurrent(), update=True)
+        try:
+            self._hub.wait(self._readable)
+        finally:
+            timer.close()
+
+    def _parsed(self, stream: socket.socket, data: bytes) -> Response:
+        reader = ReplyReader()
+        # Bounded: the reader limits the reply's size, and the socket's timeout limits each wait.
+        while (reply := reader.feed(data)) is None:
+            data = stream.recv(READ_BYTES)
+        if not reader.keeps_alive:
+            self.close()
+        return Response.of(reply.status, reply.body, reply.headers)
+
+
+def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """Connect to a node, skipping name resolution if its host is an IP address.
+
+    gevent resolves even IP addresses in a thread pool, where a thousand new users would queue for seconds.
+    """
+    target = Target(node)
+    try:
+        family = socket.AF_INET6 if ip_address(target.host).version == 6 else socket.AF_INET
+    except ValueError:
+        return dial(node, timeout_s, tls)
+    with ExitStack() as undo:
+        stream = undo.enter_context(socket.socket(family))
+        stream.settimeout(timeout_s)
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        stream.connect((target.host, target.port))
+        if tls is not None:
+            return tls.wrap_socket(stream, server_hostname=target.host)  # The TLS socket takes over the descriptor.
+        undo.pop_all()
+    return stream
+
+
+def _time_out(waiting: Any) -> None:
+    waiting.throw(TimeoutError("timed out"))
+
+
+def _is_readable(stream: socket.socket) -> bool:
+    """Return whether the socket is readable. Between two requests, that means that the node has closed it."""
+    poll = _poll()
+    poll.register(stream, _READABLE)
+    return bool(poll.poll(0))

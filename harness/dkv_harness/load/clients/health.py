@@ -1,0 +1,87 @@
+"""Keeps Locust users away from nodes that are silent or not ready, as a load balancer's health checks do."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import gevent
+from gevent.pool import Group
+
+from dkv.client.nodes import Nodes
+from dkv_harness.load.clients.connection import Connection
+from dkv_harness.load.clients.targets import Access
+
+CHECK_S, RECHECK_S = 1.0, 0.1
+"""A healthy node is checked every CHECK_S, and an avoided one every RECHECK_S. So the measured end of an outage may be
+late by RECHECK_S.
+"""
+ANSWER_S = 1.0
+"""The timeout of a check. A slower node counts as silent; the others would soon hold an election without it."""
+NOT_READY_S, SILENT_S = 60.0, 600.0
+"""How long a node that is not ready, or silent, is excluded unless it passes a check.
+
+If all nodes are excluded, ``Nodes`` picks the one whose exclusion ends first. SILENT_S is the longer, so that during an
+election users try the nodes that answer, and do not wait at the one that hangs.
+"""
+NOT_READY_CODES = ("NO_LEADER", "NOT_READY", "SHUTTING_DOWN")
+
+
+class Health:
+    """Keeps users away from unhealthy nodes.
+
+    A node is avoided from when a request or a check fails until a check of ``/readyz`` passes. Users' requests are
+    never used to probe a node, since each would wait for its whole timeout. Checks do not count in the test's results.
+
+    ``nodes`` returns the current ``Nodes`` (the client's node chooser), which is replaced when the members change.
+    """
+
+    def __init__(self, nodes: Callable[[], Nodes]) -> None:
+        self._nodes = nodes
+        self._avoided_s: dict[str, float] = {}
+
+    def failed(self, node: str, status: int, code: str) -> None:
+        """Note that a user's request to ``node`` has failed. ``status`` is 0 if there was no reply."""
+        if status == 0 or code in NOT_READY_CODES:
+            self._avoid(node, status)
+
+    def checked(self, node: str, status: int) -> None:
+        """Note a check's HTTP status, 0 for no reply. Any reply but 503 passes: proxies or old nodes may give 404."""
+        if status in (0, 503):
+            self._avoid(node, status)
+        elif self._avoided_s.pop(node, None):
+            self._nodes().exclude(node, time.monotonic(), 0)
+
+    def renew(self) -> None:
+        """Exclude the avoided nodes again, after ``Nodes`` was replaced."""
+        for node, seconds in self._avoided_s.items():
+            self._nodes().exclude(node, time.monotonic(), seconds)
+
+    def _avoid(self, node: str, status: int) -> None:
+        self._avoided_s[node] = NOT_READY_S if status else SILENT_S
+        self._nodes().exclude(node, time.monotonic(), self._avoided_s[node])
+
+    def watch(self, access: Access) -> None:
+        """Check each node in a greenlet of its own, until the calling greenlet is killed."""
+        checks, running = Group(), dict[str, gevent.Greenlet]()
+        try:
+            while True:
+                for node in self._nodes().known:
+                    if node not in running or running[node].dead:
+                        running[node] = checks.spawn(self._check, node, access)
+                gevent.sleep(RECHECK_S)
+        finally:
+            checks.kill(block=False)
+
+    def _check(self, node: str, access: Access) -> None:
+        connection = Connection(node, access.tls, {}, ANSWER_S)
+        try:
+            while node in self._nodes().known:
+                self.checked(node, connection.exchange("GET", "/readyz", b"").status_code)
+                for _ in range(round(CHECK_S / RECHECK_S)):
+                    gevent.sleep(RECHECK_S)
+                    if node in self._avoided_s:
+                        break
+            self._avoided_s.pop(node, None)
+        finally:
+            connection.close()

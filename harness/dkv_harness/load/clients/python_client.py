@@ -1,0 +1,79 @@
+"""Sends the users' operations through dkv's Python client, so that a test measures what a program would see.
+
+All users of a process share one client, as the threads or tasks of a program do. Only its public interface is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any
+
+from dkv.client import Client, DkvError, Event, EventType
+from dkv_harness.load.clients import asyncio_loop, records
+from dkv_harness.load.clients.targets import Access
+
+
+class PythonClient:
+    """A ``Client``, or an ``AsyncClient`` if ``is_async``. ``on_answer`` gets the address of each node that answers."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        access: Access,
+        timeout_s: float,
+        on_answer: Callable[[str], None],
+        *,
+        is_async: bool,
+    ) -> None:
+        def on_event(event: Event) -> None:
+            if event.type is EventType.OK and event.node:
+                on_answer(event.node)
+
+        kind: Any = Client
+        if is_async:
+            from dkv.client import AsyncClient  # aiohttp takes a third of a second to import
+
+            kind = AsyncClient
+        self._client = kind(addresses, timeout_s, history=on_event, token=access.token, ca=access.tls)
+        self._is_async = is_async
+
+    def do(self, command: Mapping[str, Any], on_empty: Callable[[], None]) -> str | None:
+        """Run one operation, including the client's retries. Return its error code, or None if it succeeded.
+
+        A read that finds nothing calls ``on_empty``.
+        """
+        try:
+            result = self._finish(lambda: self._call(command))
+        except DkvError as error:
+            return str(error.code)
+        if result is None:
+            on_empty()
+        return None
+
+    def close(self) -> None:
+        self._finish(self._client.close)
+
+    def _call(self, command: Mapping[str, Any]) -> Any:
+        client = self._client
+        match command["cmd"]:
+            case "get":
+                return client.get(command["key"], command["level"])
+            case "set":
+                return client.set(command["key"], command["val"], ttl=command.get("ttl"))
+            case "delete":
+                return client.delete(command["key"])
+            case "scan":  # Taking the first item fetches the whole page.
+                items = client.scan(
+                    records.PREFIX, after=command["after"], level=command["level"], page_size=command["limit"]
+                )
+                return anext(items, None) if self._is_async else next(items, None)
+            case _:
+                txn = client.txn().then(*command["then"]).otherwise(*command["else"])
+                return txn.compare(**command["compare"][0]).commit()
+
+    def _finish(self, call: Callable[[], Any]) -> Any:
+        return asyncio_loop.wait(_awaited(call)) if self._is_async else call()
+
+
+async def _awaited(call: Callable[[], Awaitable[Any]]) -> Any:
+    return await call()

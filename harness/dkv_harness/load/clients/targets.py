@@ -1,0 +1,247 @@
+"""Finds the nodes to put under load, and the credentials for them.
+
+The nodes are those of ``--host``, else those that the testbed runs in its run directory, else those of ``DKV_NODES``.
+"""
+
+from __future__ import annotations
+
+import http.client
+import ssl
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from dkv.client.arguments import credentials
+from dkv.client.dialling import tls_for
+from dkv.client.nodes import parse_address, parse_addresses
+from dkv.protocol.auth import first_token_in
+from dkv_harness.cluster.rundir import RunDir, find
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.clients.replies import document
+from dkv_harness.masking import hide
+
+ASK_S = 3.0
+VARIABLE, TOKEN_VARIABLE = "DKV_NODES", "DKV_TOKEN_FILE"
+
+
+class NoCluster(Exception):
+    """There is no cluster to load. The message says what to do."""
+
+
+class NoneNamed(NoCluster):
+    """No cluster was named and none runs, so a temporary one may be started."""
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """The API token and the TLS context for requests to the nodes, if the cluster needs them."""
+
+    token: str | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = None
+
+    @property
+    def scheme(self) -> str:
+        """The scheme of the nodes' URLs."""
+        return "http" if self.tls is None else "https"
+
+    def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
+        """GET ``path`` and return the reply's JSON object, or {} if it has none. Raises OSError or HTTPException."""
+        return document(self.read(address, path, timeout_s))
+
+    def read(self, address: str, path: str, timeout_s: float) -> bytes:
+        """GET ``path`` and return the reply's body. Raises OSError or HTTPException."""
+        authority, slash, prefix = address.partition("/")  # A proxy may serve the nodes under a path.
+        if self.tls is None:
+            connection = http.client.HTTPConnection(authority, timeout=timeout_s)
+        else:
+            connection = http.client.HTTPSConnection(authority, timeout=timeout_s, context=self.tls)
+        try:
+            connection.request("GET", slash + prefix + path, headers=credentials(self.token))
+            return connection.getresponse().read()
+        finally:
+            connection.close()
+
+
+OPEN = Access()
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A cluster to put under load.
+
+    - ``source``: where the addresses came from, for messages.
+    - ``run_dir``: the testbed's run directory, if the testbed runs the cluster.
+    - ``follows``: whether membership changes are followed during the test. An explicit list of addresses is not.
+    - ``is_typed``: whether only a visitor of Locust's page has named the cluster, which therefore gets no token.
+    """
+
+    addresses: tuple[str, ...]
+    access: Access
+    source: str
+    run_dir: RunDir | None = None
+    follows: bool = False
+    is_typed: bool = False
+
+    def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
+        """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
+        kind = "temporary" if is_temporary else "typed" if self.is_typed else "testbed" if self.run_dir else "named"
+        return {"addresses": self.addresses, "kind": kind, "scheme": self.access.scheme, "follows": self.follows}
+
+
+NO_NODES = Target((), OPEN, "no cluster")
+"""The target of a test of an application alone."""
+
+
+def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """Find the cluster to test. Raises NoneNamed if none is named or running, and NoCluster for other problems."""
+    if host:
+        target = _named(host, "--host", environ)
+        with suppress(NoneNamed):
+            if run_dir and set(target.addresses) <= set(_started(run_dir)):
+                return replace(target, run_dir=_directory(run_dir))
+        return replace(target, source="--host (not those of --dkv-run-dir)") if run_dir else target
+    try:
+        addresses = _started(run_dir)
+    except NoneNamed as error:
+        if run_dir:
+            raise NoCluster(str(error)) from None
+        if environ.get(VARIABLE, "").strip():
+            return _named(environ[VARIABLE], VARIABLE, environ)
+        raise
+    directory, access = _directory(run_dir), find_access(None, run_dir, environ)
+    return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
+
+
+def typed_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """Find the cluster of a host that a visitor of Locust's page has typed. Raises NoCluster."""
+    return replace(find_target(host, run_dir, {**environ, TOKEN_VARIABLE: ""}), is_typed=True)
+
+
+def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
+    access, addresses = find_access(text, None, environ), _given(text, source)
+    if len(addresses) > 1:
+        return Target(tuple(addresses), access, source)
+    members, is_direct = _members(addresses[0], access)
+    return Target(tuple(members), access, source, follows=is_direct)
+
+
+def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
+    """At a worker: build the target that the master described in ``description``. Raises NoCluster.
+
+    The token in a testbed's run directory is used only if all addresses belong to that directory's nodes.
+    """
+    addresses = tuple(description["addresses"])
+    if description["kind"] == "typed":
+        environ = {**environ, TOKEN_VARIABLE: ""}
+    if description["kind"] == "temporary" or not addresses:
+        access = OPEN
+    else:
+        is_here = False
+        with suppress(NoCluster):
+            is_here = description["kind"] == "testbed" and set(addresses) <= set(_started(run_dir))
+        access = find_access(None if is_here else f"{description['scheme']}://{addresses[0]}", run_dir, environ)
+    return Target(addresses, access, "the master", follows=description["follows"])
+
+
+def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
+    """Load the token and the certificate authority named by DKV_TOKEN_FILE and DKV_TLS_CA. Raises NoCluster.
+
+    Without ``host``, they default to the testbed's own files. They are not flags, because a master sends its flags to
+    the workers and shows them in the web UI.
+    """
+    token_file, ca = environ.get(TOKEN_VARIABLE) or None, environ.get("DKV_TLS_CA") or None
+    if not host:
+        directory = _directory(run_dir)
+        token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
+    try:
+        token = None if token_file is None else first_token_in(Path(token_file).read_bytes())
+        hide(token or "")
+        credentials(token)
+    except (OSError, ValueError) as error:
+        raise NoCluster(f"DKV_TOKEN_FILE: no token can be read from {token_file}: {error}") from error
+    try:
+        return Access(token, tls_for([host or ""], ca))
+    except ValueError as error:
+        raise NoCluster(f"DKV_TLS_CA: {error}") from error
+
+
+def _if_there(path: Path) -> str | None:
+    return str(path) if path.exists() else None
+
+
+def _given(text: str, source: str) -> list[str]:
+    try:
+        return parse_addresses(text)
+    except ValueError as error:
+        raise NoCluster(f"{source}: {error}") from error
+
+
+def _directory(run_dir: str | None) -> RunDir:
+    try:
+        return find(run_dir or None)  # Locust passes "" for a flag that was not given.
+    except HarnessError as error:
+        raise NoCluster(str(error)) from error
+
+
+def _started(run_dir: str | None) -> list[str]:
+    directory = _directory(run_dir)
+    try:
+        roster = directory.load()
+    except HarnessError as error:
+        raise NoCluster(str(error)) from error
+    if roster is None or directory.supervisor_pid() is None:
+        other = "" if run_dir else f" or {VARIABLE}, or have temporary ones started by --dkv-nodes 3"
+        raise NoneNamed(
+            f"no cluster is running in {directory.path}: start one with `dkv-harness up`, name nodes by --host{other}"
+        )
+    return [node.rest for node in roster.nodes]
+
+
+def _members(address: str, access: Access) -> tuple[list[str], bool]:
+    """Ask the node at ``address`` for the members. Return one address for each, with that node's first.
+
+    Also return whether that node is reachable from here at the address that it advertises.
+    """
+    try:
+        reply = access.get(address, "/nodes", ASK_S)
+        if reply.get("code") == "UNAUTHORIZED":
+            raise NoCluster(
+                f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE, and the node by "
+                "--host or DKV_NODES. A host that is typed into the page gets no token"
+            )
+        members = advertised(reply)
+    except ssl.SSLError as error:
+        raise NoCluster(f"no TLS with the node at {address}: {error}; DKV_TLS_CA names its authority") from error
+    except (OSError, UnicodeError, http.client.HTTPException) as error:
+        raise NoCluster(f"the node at {address} does not answer: {error}") from error
+    own = members.pop(str(reply.get("node")), address)
+    # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
+    is_direct = own == address or _is_same(reply, own, access)
+    return list(dict.fromkeys([own if is_direct else address, *members.values()])), is_direct
+
+
+def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -> dict[str, str]:
+    """Map member ids to addresses, given a reply to ``GET /nodes``; empty if the reply is not of the expected form.
+
+    If the ``known`` addresses are given, new members that do not vote yet are left out.
+    """
+    try:
+        members = [member for member in reply["members"] if member["rest"] and _serves(member, known)]
+        return {str(member["id"]): parse_address(member["rest"]) for member in members}
+    except (ValueError, KeyError, TypeError):
+        return {}
+
+
+def _serves(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
+    """Return whether a member should get requests. One that is not yet ``known`` is catching up until it votes."""
+    return known is None or member["rest"] in known or member.get("voter") is not False
+
+
+def _is_same(reply: Mapping[str, Any], address: str, access: Access) -> bool:
+    try:
+        other = access.get(address, "/nodes", ASK_S)
+    except (OSError, UnicodeError, http.client.HTTPException):
+        return False
+    return all(other.get(field) == reply.get(field) for field in ("node", "cluster"))

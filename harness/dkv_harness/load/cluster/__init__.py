@@ -1,0 +1,1 @@
+"""The cluster under load: finding or starting it, polling it, and carrying out events on it."""

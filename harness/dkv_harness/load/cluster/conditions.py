@@ -1,0 +1,127 @@
+"""Polls the cluster under load for its leader, voters and faults, and for its nodes' CPU and memory use.
+
+The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if that is what runs the nodes.
+"""
+
+from __future__ import annotations
+
+import http.client
+import re
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+import psutil
+
+from dkv_harness.cluster import observe, partitions
+from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.status import NO_LEADER
+from dkv_harness.cluster.survey import State
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.clients.targets import Access
+from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
+
+STATUS_S = 1.0
+"""The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
+_NORMAL_STATES = (State.RUNNING, State.STOPPED)
+_USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
+
+
+def of_processes(run_dir: RunDir) -> list[Condition]:
+    """Return a condition for each node process that is paused, stopping, killed or dead.
+
+    Only the testbed's supervisor is asked, so a silent node does not delay this.
+    """
+    try:
+        nodes = ask(run_dir, "state")["nodes"]
+    except HarnessError:
+        return []
+    states = {node["name"]: observe.state_of(node) for node in nodes}
+    states_told = [Condition.of(name, state) for name, state in states.items() if state not in _NORMAL_STATES]
+    stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
+    return [*states_told, *map(Condition, stopping)]
+
+
+def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
+    """Poll a testbed cluster for what ``of_processes`` omits: the leader, link faults, stopped voters, node troubles.
+
+    ``known_pids`` is updated in place. It holds the processes that ran at the first poll or have answered since; any
+    other process is reported as starting.
+    """
+    try:
+        broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir)
+        serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
+    except HarnessError:
+        return Poll([Condition("the testbed does not answer")])
+    faults = [*map(Condition, broken.sentences())]
+    known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
+    for member in survey.members:
+        if member.pid and member.pid not in known_pids:
+            faults.append(Condition.of(member.name, STARTING))
+            continue
+        if member.name not in survey.voters or member.state not in _NORMAL_STATES:
+            continue  # It is joining or has left, or ``of_processes`` reports it.
+        if member.state is State.STOPPED:
+            faults.append(Condition.of(member.name, member.state))
+        elif member.status is None and member.pid in serving:
+            faults.append(Condition.of(member.name, SILENT))
+    troubles = [(name, trouble.code) for name, trouble in survey.troubles if name in survey.voters]
+    faults += [Condition(f"{name}: {code}") for name, code in troubles if code != NO_LEADER]
+    leader = survey.leader.name if survey.leader else None
+    return Poll([_leading(leader), *faults], survey.voters if leader else None)
+
+
+def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
+    """Poll ``/status`` on a cluster that the testbed does not run. This shows faults' effects, but not their causes."""
+
+    def status(address: str) -> dict[str, Any]:
+        try:
+            return access.get(address, "/status", STATUS_S)
+        except (OSError, http.client.HTTPException):
+            return {}
+
+    with ThreadPoolExecutor(len(addresses)) as pool:
+        bodies = dict(zip(addresses, pool.map(status, addresses), strict=True))
+    faults = [Condition.of(address, SILENT) for address, body in bodies.items() if not body]
+    if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in bodies.values()):
+        return Poll([Condition("the token may not read /status", is_fault=False), *faults])
+    faults += [
+        Condition(f"{address}: {each['code']}") for address, body in bodies.items() for each in body.get("troubles", ())
+    ]
+    leaders = [(body["term"], address) for address, body in bodies.items() if body.get("role") == "leader"]
+    leader = max(leaders)[1] if leaders else None
+    return Poll([_leading(leader), *faults], bodies[leader].get("voters") if leader else None)
+
+
+def _leading(name: str | None) -> Condition:
+    return Condition(LEADERLESS) if name is None else Condition.of(name, LEADS)
+
+
+def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
+    """Return each node's resource use from the OS's counters, which cost the node nothing and work if it is paused."""
+    used = {}
+    with suppress(HarnessError):
+        for node in ask(run_dir, "state")["nodes"]:
+            if node["running"]:
+                with suppress(psutil.Error):
+                    process = psutil.Process(node["pid"])
+                    times = process.cpu_times()
+                    if resident_bytes := process.memory_info().rss:  # 0 for a process that is exiting
+                        used[node["name"]] = Usage(times.user + times.system, resident_bytes)
+    return used
+
+
+def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage]:
+    """Return each node's resource use from its ``/metrics``, omitting nodes whose metrics cannot be read."""
+
+    def usage(address: str) -> Usage | None:
+        try:
+            found = dict(_USED.findall(access.read(address, "/metrics", STATUS_S)))
+            return Usage(float(found[b"cpu_seconds_total"]), int(float(found[b"resident_memory_bytes"])))
+        except (OSError, http.client.HTTPException, KeyError, ValueError):
+            return None
+
+    with ThreadPoolExecutor(len(addresses)) as pool:
+        return {address: used for address, used in zip(addresses, pool.map(usage, addresses), strict=True) if used}

@@ -1,0 +1,49 @@
+"""Fills a test's ``Timeline`` with the cluster's conditions and resource use. Each function runs until it is killed."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from gevent import sleep
+from gevent.pool import Group
+
+from dkv_harness.load.cluster.under_load import UnderLoad
+from dkv_harness.load.measurements.timeline import Poll, Timeline
+
+POLL_S = 0.25
+"""How often the cluster is polled for the chart. Elections take longer, so none is missed."""
+PROCESSES_S = 0.1
+"""How often the state of the nodes' processes is polled. A poll costs a millisecond."""
+
+
+def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int], tasks: Group) -> None:
+    """Poll the cluster for its leader and faults. ``users`` counts the running users.
+
+    A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
+    effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes.
+    """
+    poll = Poll(())
+
+    def note() -> None:
+        harmed = cluster.harmed()
+        timeline.note_poll(time.time(), [*poll.conditions, *harmed], users(), poll.voters)
+
+    def keep_polling() -> None:
+        nonlocal poll
+        while True:
+            poll = cluster.poll()
+            note()
+            sleep(POLL_S)
+
+    timeline.note_poll(time.time(), (), 0)  # The chart begins now, however long the first poll takes.
+    tasks.spawn(keep_polling)
+    while True:
+        sleep(PROCESSES_S)
+        note()
+
+
+def usage(cluster: UnderLoad, timeline: Timeline) -> None:
+    while True:
+        timeline.used(time.time(), cluster.usage())
+        sleep(1.001 - time.time() % 1)

@@ -1,0 +1,57 @@
+"""A temporary cluster for a load test that was given none. It ends with this process, even after a crash."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from dkv_harness.cluster import startup
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.operator import GRACE_S
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.status import NO_VOTE
+from dkv_harness.cluster.survey import Survey
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.clients.targets import OPEN, NoCluster, Target
+
+PORT_OFFSET = 4_000
+"""The first port offset that is tried, so that the default ports stay free for ``dkv-harness up``."""
+
+
+class Temporary:
+    """A temporary cluster, with fault injection enabled for the testbed's commands. Raises NoCluster if it fails."""
+
+    def __init__(self, count: int) -> None:
+        self._run_dir = run_dir = RunDir(Path(tempfile.mkdtemp(prefix="dkv-")))
+        self._supervisor: subprocess.Popen[bytes] | None = None
+        try:
+            startup.check_room(count)
+            plan = startup.prepare(run_dir, count, None, PORT_OFFSET, fault_ports=True)
+            self._supervisor = startup.launch(run_dir, plan.held, attached=True)
+            cluster = Cluster(run_dir, random.Random(), lambda _: None)
+            startup.wait_serving(cluster, self._supervisor, time.time())  # It may give up on the votes.
+            cluster.wait(all_vote, startup.VOTERS_S, "the votes of all nodes")
+        except BaseException as error:
+            self.stop()
+            if isinstance(error, HarnessError):
+                raise NoCluster(f"the temporary cluster did not start: {error}") from error
+            raise
+        addresses = tuple(node.rest for node in plan.roster.nodes)
+        self.target = Target(addresses, OPEN, f"a temporary cluster in {run_dir.path}", run_dir, follows=True)
+
+    def stop(self) -> None:
+        """End the nodes and delete their data."""
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None:
+            startup.give_up(supervisor, GRACE_S)
+        shutil.rmtree(self._run_dir.path, ignore_errors=True)
+
+
+def all_vote(survey: Survey) -> bool:
+    """Whether all nodes are voters, and know that. The leader counts a new voter before that node hears of it."""
+    voters = set(survey.voters) - {name for name, trouble in survey.troubles if trouble.code == NO_VOTE}
+    return all(member.status and member.name in voters for member in survey.members)

@@ -1,0 +1,165 @@
+"""Finds the events of a test that are not in its list, and gives each a window in the table of events. Pure.
+
+Commands that were given by hand, and crashes, come from the testbed's record. Polls add only what no act explains: new
+leaders, changes of members and silent nodes. That is all that is known of a cluster which the testbed does not run.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+
+from dkv_harness.cluster.acts import Act
+from dkv_harness.cluster.crashes import Crash
+from dkv_harness.cluster.operator import DISK_VERBS
+from dkv_harness.cluster.survey import State
+from dkv_harness.experiment.event_driver import LEAD_S
+from dkv_harness.experiment.event_list import ENDED_BY, Event
+from dkv_harness.load.measurements.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
+from dkv_harness.measures.event_costs import EventWindow
+
+POLLED_LEAD_S = 0.5
+"""A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""
+UNSEEN_S = 2.0
+"""The delay with which a poll may notice a change: it waits 1 s for a silent node's faults, and 1 s for its status."""
+START_S = 2.0
+"""About how long a node takes from its start until it serves. It is assumed if the cluster is not polled."""
+_ENDED_BY = {
+    **{verb: (end,) for verb, end in ENDED_BY.items()},
+    **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
+    "pause": ("resume", "kill", "stop"),
+    "throttle": ("heal", "resume", "kill", "stop"),
+}
+"""The acts that end each fault of a node, besides that node's leaving."""
+_POLLED: dict[str, tuple[str, str]] = {
+    State.PAUSED: ("pause {}, by hand", "resume {}, by hand"),
+    SILENT: ("{} falls silent", "{} answers again"),
+    JOINS: ("add {}, by hand", ""),
+    LEAVES: ("leave {}, by hand", ""),
+    LEADS: ("{} takes the lead", ""),
+}
+"""Maps a node's state to the names of the events that begin and end it. The second is "" if the end is no event."""
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """What happened to the cluster during a test. The acts of the process ``listed_by`` are those of the list."""
+
+    spans: Sequence[Span] = ()
+    acts: Sequence[Act] = ()
+    crashes: Sequence[Crash] = ()
+    listed_by: int = 0
+
+
+def windows(
+    seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float, window_s: float
+) -> list[EventWindow]:
+    """Return the windows of the ``listed`` events, followed by those of the others.
+
+    A window that begins within another takes over the rest of its time. If no events are listed, the time before the
+    first is the quiet (baseline) window. If there are no events at all, the result is empty.
+    """
+    found = [*_commands(seen, window_s), *_polled(seen, listed, window_s)]
+    found += [_window(f"{crash.node} dies", crash.at_s, LEAD_S, crash.at_s + window_s) for crash in seen.crashes]
+    found = [each for each in found if began_s + POLLED_LEAD_S < each.from_s and each.at_s < now_s]
+    found.sort(key=lambda window: window.at_s)
+    if found and not listed:
+        from_s = max(began_s, found[0].from_s - window_s)
+        listed = [EventWindow("quiet", from_s, from_s, found[0].from_s)]
+    every = [*map(replace, listed), *found]
+    begun = sorted((window for window in every if window.from_s or window.to_s), key=lambda window: window.at_s)
+    for before, window in pairwise(begun):
+        window.from_s = max(window.from_s, before.at_s)
+        if before.to_s is not None:
+            window.to_s = window.to_s and max(window.to_s, before.to_s)
+            before.to_s = min(before.to_s, window.from_s)
+    return [replace(window, to_s=window.to_s and min(window.to_s, now_s)) for window in every]
+
+
+def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float) -> tuple[float, float]:
+    """Return when the first event began that was listed or made by hand, and since when the cluster is whole again.
+
+    Either may be never. A crash, a silence or an election that nobody asked for is no such event, and excuses nothing.
+    """
+    done = [act for act in seen.acts if act.began_s < now_s]
+    periods = [(act.began_s - LEAD_S, ended_s(act, done)) for act in done]
+    periods += [(window.at_s - LEAD_S, window.done_s or math.inf) for window in listed if window.at_s]
+    for span in seen.spans:
+        if span.condition.state in (State.PAUSED, JOINS, LEAVES) and span.from_s > began_s + POLLED_LEAD_S:
+            periods.append((span.from_s - POLLED_LEAD_S, span.to_s))
+    begins_s, ends_s = zip(*periods or [(math.inf, math.inf)], strict=True)
+    return min(begins_s), max(*ends_s, _serving_s(done, seen.spans))
+
+
+def _serving_s(acts: Sequence[Act], spans: Sequence[Span]) -> float:
+    """Return when the last start of a node or election was over. An election that never ends is not waited for."""
+    if not spans:
+        return max((act.done_s + START_S for act in acts if act.verb == "start"), default=0)
+    polled_s = max(span.to_s for span in spans)
+    elected_s = [span.to_s for span in spans if span.condition.label == LEADERLESS and span.to_s < polled_s]
+    return max([0, *elected_s, *(span.to_s for span in spans if span.condition.state == STARTING)])
+
+
+def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindow:
+    return EventWindow(command, at_s - lead_s, at_s, to_s, done_s=at_s)
+
+
+def _commands(seen: Seen, window_s: float) -> Iterator[EventWindow]:
+    """Yield a window for each command by hand. That of a pause or a slowdown lasts as long as the fault."""
+    commands: dict[tuple[int, float], list[Act]] = {}
+    for act in seen.acts:
+        if act.pid != seen.listed_by:
+            commands.setdefault((act.pid, act.given_s), []).append(act)
+    for acts in commands.values():
+        first, done_s = acts[0], acts[-1].done_s
+        at_s, lead_s = (done_s, 0.0) if Event(first.command).ends_a_fault else (first.began_s, LEAD_S)
+        until_s = done_s if first.verb in ("kill", "stop") else ended_s(first, seen.acts)
+        window = _window(f"{first.command}, by hand", at_s, lead_s, max(until_s, done_s + window_s))
+        yield replace(window, done_s=done_s, nodes=tuple(dict.fromkeys(name for act in acts for name in act.nodes)))
+
+
+def ended_s(act: Act, acts: Sequence[Act]) -> float:
+    """Return when the fault that ``act`` made was ended, which may be never. Any other act ends when it is done."""
+    if act.verb not in _ENDED_BY:
+        return act.done_s
+    left = set(act.nodes)
+    if any(each.verb == "remove" and each.nodes == act.nodes and each.done_s <= act.began_s for each in acts):
+        return act.done_s  # ``remove`` stops the node afterwards, when it is no member any more.
+    for later in acts:
+        has_left = later.verb in ("leave", "remove") and act.nodes
+        if later.done_s > act.done_s and (later.verb in _ENDED_BY[act.verb] or has_left):
+            left -= set(later.nodes or act.nodes)
+            if not left:
+                return later.done_s
+    return math.inf
+
+
+def _polled(seen: Seen, listed: Sequence[EventWindow], window_s: float) -> Iterator[EventWindow]:
+    """Yield the windows of the polled changes that no act, crash or other fault explains."""
+    faults = [(act, ended_s(act, seen.acts)) for act in seen.acts]
+    causes = [(act.began_s, to_s) for act, to_s in faults] + [(crash.at_s, math.inf) for crash in seen.crashes]
+    causes += [(window.at_s, window.done_s) for window in listed if window.error]
+    polled_s = max((span.to_s for span in seen.spans), default=0)
+    first_leader = next((span for span in seen.spans if span.condition.state == LEADS), None)
+    for span in seen.spans:
+        node, state = span.condition.node, span.condition.state
+        if state not in _POLLED or span is first_leader:
+            continue
+        if state == State.PAUSED:
+            periods = [(act.began_s, to_s) for act, to_s in faults if node in act.nodes and act.verb != "start"]
+        else:
+            periods = causes + [(each.from_s - UNSEEN_S, each.to_s) for each in seen.spans if _causes(each, span)]
+        if not any(from_s <= span.from_s <= to_s + max(window_s, UNSEEN_S) for from_s, to_s in periods):
+            beginning, end = (name.format(node) for name in _POLLED[state])
+            yield _window(beginning, span.from_s, POLLED_LEAD_S, max(span.from_s + window_s, span.to_s if end else 0))
+            if end and span.to_s < polled_s:
+                yield _window(end, span.to_s, 0, span.to_s + window_s)
+
+
+def _causes(cause: Span, effect: Span) -> bool:
+    """Whether one polled condition explains another: any fault a new leader, and an injected fault a silence."""
+    if cause.condition.state == LEADS or cause.condition.label == LEADERLESS:
+        return False
+    return effect.condition.state == LEADS or (effect.condition.state == SILENT and cause.condition.state != SILENT)

@@ -1,0 +1,158 @@
+"""``Course`` takes a test from its first request to its planned end: by a rate, a search or a list of events."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Protocol
+
+import gevent.event
+from gevent import sleep
+from gevent.pool import Group
+
+from dkv_harness.experiment.event_driver import planned_windows
+from dkv_harness.load.cluster.event_process import Order
+from dkv_harness.load.events import quiet
+from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.measurements.ledger import Ledger
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options import flags
+from dkv_harness.load.options.edits import Edits
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pacing.limit import Step
+from dkv_harness.load.pacing.rates import READY_S, SHARE_S, Rates
+from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
+from dkv_harness.measures.event_costs import Request
+
+LOWERINGS_MAX = 3
+"""How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""
+ORDER_S = 1.5
+"""How long before a timed event the quiet window is judged at the latest, so that the event still comes on time."""
+CATCH_UP_S = 1.0
+"""The time for a load that is behind its rate to catch up, as it does if the cause was a hiccup."""
+
+
+class Steered(Protocol):
+    """What ``Course`` needs of the run."""
+
+    environment: Any
+    options: Any
+    plan: flags.Plan
+    ledger: Ledger
+    tasks: Group
+
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool: ...
+
+    def collect(self) -> None: ...
+
+    def cut(self) -> Window: ...
+
+    def say(self, *lines: str) -> None: ...
+
+
+class Course:
+    """The course of one test. ``trouble`` says why it could not be followed to its end."""
+
+    def __init__(self, run: Steered, events: EventRun, edits: Edits) -> None:
+        self._run, self._events, self._edits = run, events, edits
+        self._rates = Rates(run.environment, run.offer, lambda: run.ledger.window)
+        self.steps: list[Step] = []
+        self.all_spawned = gevent.event.Event()
+        self.trouble = ""
+        self.is_over = False
+
+    def follow(self) -> None:
+        """Return at the test's planned end. At a plain rate there is none."""
+        run, plan = self._run, self._run.plan
+        if not plan.rate_per_s:
+            run.say("dkv: the events begin when all users run; -r starts them sooner")
+            self._wait_spawned()
+            self._wait_quiet(began_s := self._begin())
+            self._carry_out(began_s)
+        elif not self._rates.wait_until_ready():
+            self.trouble = f"no user was ready to send within {READY_S:g} s; the log may tell why"
+        elif plan.finds_limit:
+            run.say(limit.HEAD)
+            times_s = run.options.dkv_step_time, run.options.dkv_timeout
+            for step in self._rates.search(int(plan.rate_per_s), plan.terms, run.cut, *times_s):
+                self.steps.append(step)
+                run.say(limit.row(step))
+        elif plan.events:
+            self._events_at(plan.rate_per_s, LOWERINGS_MAX if self._may_lower() else 0)
+        else:
+            self._measure_from_now()
+            self._rates.follow(self._edits.rate_at)
+        self.is_over = True
+
+    def _wait_spawned(self) -> None:
+        """Wait until all users run. A master says so after a second, even if its workers still prepare their data."""
+        self.all_spawned.wait()
+        workers, until_s = getattr(self._run.environment.runner, "clients", None), time.monotonic() + READY_S
+        while workers and workers.spawning and time.monotonic() < until_s:
+            sleep(SHARE_S)
+
+    def _may_lower(self) -> bool:
+        """Whether the rate is the default, and nobody relies on it: the run is neither gated nor kept."""
+        options = self._run.options
+        return not (str(options.dkv_rate).strip() or self._run.plan.terms or options.dkv_out)
+
+    def _measure_from_now(self) -> None:
+        """Leave the time in which no user could send out of the measurement."""
+        self._run.collect()
+        self._run.ledger.window.cpu_s.clear()
+        self._run.ledger.window.began_s = time.time()
+
+    def _begin(self) -> int:
+        """Wait for the next whole second, from which the list, the table and the chart count, and return it."""
+        began_s = math.ceil(time.time())
+        sleep(began_s - time.time())
+        self._run.ledger.timeline.begin_at(began_s)
+        self._events.windows = planned_windows(self._run.plan.events, began_s)
+        return began_s
+
+    def _wait_quiet(self, began_s: int) -> None:
+        times_s = [began_s + event.at_s - ORDER_S for event in self._run.plan.events if event.at_s]
+        until_s = min([self._events.windows[0].from_s + self._run.options.dkv_event_time, *times_s])
+        sleep(max(0, until_s - time.time()))
+
+    def _events_at(self, rate_per_s: float, lowerings: int) -> None:
+        run, began_s = self._run, self._begin()
+        self._measure_from_now()
+        offering = run.tasks.spawn(self._rates.follow, lambda _: rate_per_s)
+        self._wait_quiet(began_s)
+        if (lower := self._rate_to_try(rate_per_s, began_s)) is not None:
+            sleep(CATCH_UP_S)
+            lower = self._rate_to_try(rate_per_s, began_s)
+        if lower is None and lowerings and quiet.is_strained(self._quiet_requests(), run.ledger.window.generator_share):
+            lower = rate_per_s // 2
+        if lower is None:
+            self._carry_out(began_s)
+        elif lower < RATE_PER_S_MIN:
+            self.trouble = "no request ended before the first event: does the cluster serve?"
+        elif not lowerings:
+            self.trouble = f"{rate_per_s:,g} requests a second were not held before any event: try --dkv-rate {lower:g}"
+        else:
+            run.say(f"dkv: {rate_per_s:g} requests a second are too many here; beginning again at {lower:g}")
+            offering.kill()
+            run.offer(0, {})
+            sleep(min(run.options.dkv_timeout, run.options.dkv_event_time))  # The requests under way end.
+            run.environment.stats.reset_all()
+            run.plan = replace(run.plan, rate_per_s=lower)
+            self._events_at(lower, lowerings - 1)
+
+    def _rate_to_try(self, rate_per_s: float, began_s: int) -> float | None:
+        if (now_s := time.time()) - began_s < quiet.JUDGED_S_MIN:
+            return None
+        self._run.collect()
+        from_s = self._events.windows[0].from_s
+        return quiet.rate_to_try(rate_per_s, len(self._quiet_requests()), now_s - from_s)
+
+    def _quiet_requests(self) -> list[Request]:
+        return self._run.ledger.log.ended_between(self._events.windows[0].from_s, math.inf)
+
+    def _carry_out(self, began_s: int) -> None:
+        run = self._run
+        lead_s = quiet.lead_s(() if run.plan.rate_per_s else self._quiet_requests())
+        self._events.carry_out(Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s), run.say)

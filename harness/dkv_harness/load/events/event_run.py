@@ -1,0 +1,133 @@
+"""Runs the events of one load test, and builds the table of their effects on the requests.
+
+An event is a command such as ``kill leader``, from ``--dkv-events`` or given by hand. With ``--dkv-events``, a few
+extra clients record their operations for a linearizability check (``recorded_clients``).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+import gevent
+import gevent.event
+
+from dkv_harness.cluster import acts
+from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
+from dkv_harness.experiment.event_list import Event
+from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order, Setup
+from dkv_harness.load.cluster.under_load import UnderLoad
+from dkv_harness.load.events import by_hand, recorded_clients
+from dkv_harness.load.events.recorded_clients import RecordedClients
+from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.verdict.judging import Happened
+from dkv_harness.measures import event_costs
+from dkv_harness.measures.event_costs import Cost, EventWindow, RequestLog, costs
+from dkv_harness.measures.measurements import EventList
+
+MARGIN_S = 5.0
+"""While a test runs, a row is computed from the requests that ended in its window or within this time of it."""
+
+
+class EventRun:
+    """The events of one test. Every test has one, since events may be made by hand; ``prepare`` adds listed events."""
+
+    def __init__(self, cluster: UnderLoad, timeline: Timeline, log: RequestLog, window_s: float) -> None:
+        self._cluster, self._timeline, self._log, self._window_s = cluster, timeline, log, window_s
+        self.windows: list[EventWindow] = []
+        """The quiet window and those of the listed events, as last reported."""
+        self.error = ""
+        """Why the listed events broke off, if they did."""
+        self.judged: recorded_clients.Judged | None = None
+        """The recorded clients' history and its verdict; final after ``finish``."""
+        self._began_s, self._ended_s = time.time(), 0.0
+        self._process: EventProcess | None = None
+        self._listed_by = 0
+        self._listener: gevent.Greenlet | None = None
+        self._recorded: RecordedClients | None = None
+        self._rows_so_far: dict[tuple[float, float], Cost] = {}
+
+    def prepare(self, events: Sequence[Event], system: str) -> None:
+        """Start the processes of the events and of the recorded clients, until ``finish``. Raises HarnessError."""
+        run_dir, foreign = self._cluster.owned(), self._cluster.foreign
+        self.windows = planned_windows(events, time.time())
+        self.judged = recorded_clients.unjudged("Locust ended before they were judged")
+        starting = gevent.spawn(RecordedClients, run_dir, system, foreign.nodes if foreign else ())
+        try:
+            self._process = (foreign.process if foreign else None) or EventProcess(Setup(str(run_dir.path)))
+        finally:
+            self._recorded = starting.get()
+        self._listed_by = self._process.pid
+
+    def carry_out(self, order: Order, say: Callable[[str], None]) -> None:
+        """Have the events carried out, and return when the load may stop."""
+        process, over = self._process, gevent.event.Event()
+        assert process is not None, "the events were not prepared"
+        if self._ended_s:
+            return
+
+        def listen() -> None:
+            for report in process.reports():
+                self.windows, self.error = report.windows or self.windows, report.error
+                if report.kind == "done":
+                    say(event_costs.progress(self.windows, report.number, order.began_s))
+                else:
+                    over.set()
+
+        self._listener = gevent.spawn(listen)
+        self._listener.link(lambda _: over.set())
+        process.send(order)
+        over.wait()
+
+    def stop_clock(self) -> None:
+        """Mark the end of the measurement: no window extends past the first call, and no further event comes."""
+        if not self._ended_s:
+            self._ended_s = time.time()
+            if self._process is not None and self._listener is not None:
+                self._process.send(None)
+
+    def finish(self) -> None:
+        """Wait until the cluster has the faults that it had before, and check the recorded clients' history."""
+        self.stop_clock()
+        if self._listener is not None:
+            self._listener.join(END_S)
+            self._listener.kill()
+        process, recorded, self._process, self._recorded = self._process, self._recorded, None, None
+        if process is not None and not self._cluster.foreign:
+            process.close()
+        if recorded is not None:
+            self.judged = recorded.verdict()
+
+    def seen(self) -> by_hand.Seen:
+        """Return what has happened to the cluster since the test began."""
+        done = acts.read(run_dir, self._began_s) if (run_dir := self._cluster.run_dir) else []
+        return by_hand.Seen(self._timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
+
+    def happened(self, ended_s: float) -> Happened:
+        """Return the events of a test whose load ended at ``ended_s``. They have windows if it kept its requests."""
+        windows = self._windows(self._ended_s) if self.windows or len(self._log) else []
+        first_s, whole_s = by_hand.disturbed(self.seen(), self.windows[1:], self._began_s, ended_s)
+        return Happened(windows, first_s, whole_s, self.judged.check if self.judged else None)
+
+    def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
+        """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""
+        commands = tuple(row.command for row in rows[1:])
+        has_kernel, has_fuse = self._cluster.foreign.means if self._cluster.foreign else (False, False)
+        return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
+
+    def rows_so_far(self) -> list[Cost]:
+        """Return the table of a running test. Finished rows are cached, since computing them delays the load."""
+        now_s, rows = time.time(), list[Cost]()
+        for window in self._windows(self._ended_s or now_s):
+            if window.to_s is None or window.to_s > now_s - TAIL_S:
+                rows.append(Cost(window))
+                continue
+            if (times_s := (window.from_s, window.to_s)) not in self._rows_so_far:
+                requests = self._log.ended_between(window.from_s - MARGIN_S, window.to_s + MARGIN_S)
+                (self._rows_so_far[times_s],) = costs(requests, [window], rows[0] if rows else None)
+            rows.append(self._rows_so_far[times_s])
+        return rows
+
+    def _windows(self, now_s: float) -> list[EventWindow]:
+        began_s = self.windows[0].from_s if self.windows else self._began_s
+        return by_hand.windows(self.seen(), self.windows, began_s, now_s, self._window_s)

@@ -1,0 +1,181 @@
+"""A few clients that run alongside the load and record their operations for a linearizability check.
+
+The checker is that of ``dkv-harness chaos``. The clients run in a separate process, so that checking never delays the
+load generator. That process works until its standard input closes, then reads every key once more, and prints one
+``Judged`` as JSON.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shlex
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from dkv_harness.checker import checker
+from dkv_harness.clients.adapted_client import AdaptedClient
+from dkv_harness.clients.dkv_client import DkvClient
+from dkv_harness.cluster import security
+from dkv_harness.cluster.acts import Act
+from dkv_harness.cluster.process import module_command, write_output
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.experiment import checks, files
+from dkv_harness.history import files as history_files
+from dkv_harness.history.events import Event, EventType, Header
+from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
+from dkv_harness.load.events.by_hand import ended_s
+from dkv_harness.plan.plan import PlannedOperation
+from dkv_harness.report import files as reports
+from dkv_harness.system import Client
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapter import Node
+from dkv_harness.workloads.operations import Known, perform
+from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD, RandomClients
+from dkv_harness.workloads.recorder import Recorder
+
+PAUSE_S = 0.2
+"""A client's pause between operations. Together the clients make 30 per second, which hardly adds to the load."""
+OPERATIONS_PER_KEY = 6
+"""After this many operations the clients move on to a new key. With a single key, a later write would hide a lost one
+from the final reads.
+"""
+SHARES = {"read": 0.4, "write": 0.6}
+TIMEOUTS_S = (5.0, 5.0, 0.3)
+"""The clients' timeouts. As in ``chaos``, every third client gives up long before an election is over."""
+UNREAD_S, VERDICT_S = 15.0, 120.0
+"""The final reads give up when none has succeeded for UNREAD_S. VERDICT_S is the timeout for the process's verdict."""
+
+
+class Judged(msgspec.Struct):
+    """The verdict on the recorded clients. If it is a violation, ``events`` is their history since ``began_s``."""
+
+    check: Check
+    events: list[Event] = []
+    began_s: float = 0.0
+
+
+class RecordedClients:
+    """Starts the process, and waits until its clients are running. ``nodes`` is empty unless the system is not dkv."""
+
+    def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
+        arguments = (str(run_dir.path), system, msgspec.json.encode(nodes).decode())
+        command = [*module_command("dkv_harness.load.events.recorded_clients"), *arguments]
+        pipe = subprocess.PIPE
+        self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True)
+        assert self._process.stdout is not None, "the process has no pipe for stdout"
+        self._process.stdout.readline()
+
+    def verdict(self) -> Judged:
+        """Stop the clients, wait for the final reads and the checker, and return the result."""
+        try:
+            return msgspec.json.decode(self._process.communicate(timeout=VERDICT_S)[0], type=Judged)
+        except (subprocess.TimeoutExpired, msgspec.DecodeError):
+            self._process.kill()
+            return unjudged(f"their process gave no verdict (exit code {self._process.wait()})")
+
+
+def unjudged(why: str) -> Judged:
+    return Judged(_check(Validity.UNKNOWN, why))
+
+
+def keep(path: Path, judged: Judged, system: str, acts: Sequence[Act]) -> Path:
+    """Write a history that is not linearizable as ``chaos`` does, and return its page. Raises OSError and Refused."""
+    path.mkdir(parents=True, exist_ok=True)
+    history_files.write(path / files.HISTORY, Header(workload=WORKLOAD, system=system), judged.events)
+    (path / files.MANIFEST).write_bytes(msgspec.json.encode({"again": f"dkv-harness check {shlex.quote(str(path))}"}))
+    (path / files.VERDICT).write_bytes(msgspec.json.encode(checks.verdict([judged.check], (), {})))
+    (path / files.FAULTS).write_bytes(msgspec.json.Encoder().encode_lines(_faults(acts, judged)))
+    return reports.write(path)
+
+
+def _faults(acts: Sequence[Act], judged: Judged) -> Iterator[FaultRecord]:
+    for number, act in enumerate(acts, 1):
+        for phase, at_s in ((Phase.INJECT, act.began_s), (Phase.HEAL, ended_s(act, acts))):
+            time_s = min(at_s - judged.began_s, judged.events[-1].time_s)
+            yield FaultRecord(fault=number, kind=act.verb, phase=phase, began_s=time_s, ended_s=time_s, nodes=act.nodes)
+
+
+def _check(validity: Validity, sentence: str) -> Check:
+    return Check(name=checker.NAME, validity=validity, sentence=sentence)
+
+
+async def record_and_judge(make_client: Callable[[float], Client], wait_for_end: Callable[[], object]) -> Judged:
+    """Run the clients until the blocking function ``wait_for_end`` returns, then check their history.
+
+    ``make_client`` creates a client with the given timeout.
+    """
+    events, began_s, prefix = list[Event](), time.monotonic(), f"load-check-{uuid.uuid4().hex[:8]}-"
+    recorder, known = Recorder(lambda: time.monotonic() - began_s, (events.append,)), Known()
+    clients = RandomClients(
+        recorder, known, make_client, lambda number, _: f"{prefix}{number // OPERATIONS_PER_KEY}", SHARES, PAUSE_S
+    )
+    async with clients.running(TIMEOUTS_S):
+        await asyncio.to_thread(wait_for_end)
+    unread = [*{event.key: None for event in events if event.key}]
+
+    async def read_keys() -> None:
+        client, actor, until_s = make_client(TIMEOUTS_S[0]), recorder.actor(), time.monotonic() + UNREAD_S
+        while unread and time.monotonic() < until_s:
+            key = unread.pop()
+            if await perform(PlannedOperation(0.0, 0, "read", key, ""), WORKLOAD, client, actor, known) is EventType.OK:
+                until_s = time.monotonic() + UNREAD_S
+            else:
+                unread.append(key)
+                await asyncio.sleep(PAUSE_S)
+        await client.close()
+
+    await asyncio.gather(*(read_keys() for _ in range(CLIENTS)))
+    check = _judge(events, len(unread))
+    return Judged(check, events if check.validity is Validity.INVALID else [], time.time() - time.monotonic() + began_s)
+
+
+def _judge(events: Sequence[Event], unread: int) -> Check:
+    fed = checker.fed(events, WORKLOAD)
+    judgement = fed.verdict()
+    first = checker.checks(judgement, checker.explanations(fed, judgement))[0]
+    writes = sum(event.type is EventType.OK and event.f == "write" for event in events)
+    if first.validity is not Validity.VALID:
+        return first
+    if unread:
+        return _check(Validity.UNKNOWN, f"{unread:,} keys could not be read in the end; does a majority still run?")
+    if not writes:
+        return _check(Validity.UNKNOWN, "none of their writes was acknowledged")
+    return _check(Validity.VALID, f"linearizable, and none of {writes:,} acknowledged writes was lost")
+
+
+def _client_maker(run_dir: RunDir, system: str, nodes: Sequence[Node]) -> Callable[[float], Client]:
+    if nodes:
+        adapter = registry.find(system)()
+        return lambda timeout_s: AdaptedClient(adapter, nodes, random.sample(nodes, len(nodes)), timeout_s)
+
+    def of_dkv(timeout_s: float) -> Client:
+        roster = run_dir.load()
+        names = {node.rest: node.name for node in roster.nodes} if roster else {}
+        return DkvClient([*names], timeout_s, lambda rest: names.get(rest, rest), security.credentials(run_dir))
+
+    return of_dkv
+
+
+def main() -> None:
+    path, system, nodes = sys.argv[1:]
+    make_client = _client_maker(RunDir(Path(path)), system, msgspec.json.decode(nodes, type=list[Node]))
+
+    def wait_for_end() -> None:
+        print("ready", flush=True)
+        sys.stdin.read()
+
+    judged = asyncio.run(record_and_judge(make_client, wait_for_end))
+    with suppress(BrokenPipeError):  # Locust may have been killed.
+        write_output(msgspec.json.encode(judged))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,128 @@
+"""``Ledger`` has the requests of one test: each that began is answered, has failed, or is still open. Pure.
+
+A worker's ledger holds only what it has not yet reported. Times are wall-clock times.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+from dkv_harness.load.clients.replies import is_write
+from dkv_harness.load.measurements.latency import spellings
+from dkv_harness.load.measurements.requirement import FAILURES, Term
+from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.masking import masked
+from dkv_harness.measures.event_costs import RequestLog
+
+NAMES_MAX, OTHERS = 100, "(other names)"
+"""A process counts NAMES_MAX names apart, besides those of terms, and the rest together. A locustfile that does not
+name its requests has a name for each URL.
+"""
+
+
+class Wait(NamedTuple):
+    """A request that has no answer, or a user's silence after such a request."""
+
+    began_s: float
+    age_s: float
+    method: str
+    name: str
+    may_be_asleep: bool = False
+    """Whether it is a block that a locustfile has timed itself. That may hold a sleep, so it never fails by its age."""
+
+
+class Users(NamedTuple):
+    """What the users of one process were waiting for, when that was last looked at."""
+
+    open: Sequence[Wait] = ()
+    silent: Sequence[Wait] = ()
+    stopped_s: float = math.inf
+    """When the last user ended, if none runs."""
+
+
+class Row(NamedTuple):
+    """How the requests of one method and name are counted."""
+
+    name: str
+    is_write: bool
+    has_term: bool
+    """Whether a term on failures names these requests. That term alone then judges their failures."""
+
+
+class Ledger:
+    """The counts since the last reset (``window``), and if they are wanted each second's and each request's figures."""
+
+    def __init__(self, began_s: float) -> None:
+        self.window, self.timeline, self.log = Window(began_s), Timeline(), RequestLog()
+        self.keeps_seconds = self.keeps_requests = False
+        self.users: dict[str, Users] = {}
+        self.abandoned: list[Wait] = []
+        """The requests whose users Locust has stopped, with their ages then."""
+        self.reset_s = 0.0
+        self.is_stopping = False
+        self.require(())
+
+    def require(self, terms: Iterable[Term]) -> None:
+        """Count apart the requests that these terms name."""
+        self._terms = [term for term in terms if term.name]
+        self._rows: dict[tuple[str, str], Row] = {}
+
+    def row(self, method: str, name: str) -> Row:
+        if row := self._rows.get((method, name)):
+            return row
+        has_room = len(self._rows) < NAMES_MAX
+        shown = masked(name) if has_room or self._terms else OTHERS
+        measures = [term.measure for term in self._terms if term.name in spellings(shown, method)]
+        row = Row(shown if has_room or measures else OTHERS, is_write(method, name), FAILURES in measures)
+        if has_room:
+            self._rows[method, name] = row
+        return row
+
+    def note(self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0) -> None:
+        """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``."""
+        window, (name, writes, has_term) = self.window, self.row(method, name)
+        if code:
+            window.latencies.failed(name, code, method)
+            if not has_term:
+                window.failed_at[round(now_s, 1), writes] += 1
+                window.last_s[name, writes, True] = now_s
+        else:
+            if took_s is not None:
+                window.latencies.succeeded(name, took_s, method)
+            if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
+                window.last_s[name, writes, False] = now_s
+        if self.keeps_seconds:
+            self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
+        if self.keeps_requests:
+            self.log.note(now_s - (took_s or 0), took_s or 0, writes, code, held_s)
+
+    @property
+    def open(self) -> list[Wait]:
+        return [*self.abandoned, *(wait for users in self.users.values() for wait in users.open)]
+
+    def cut(self) -> Window:
+        """End the current window, begin the next, and return the one that ended."""
+        window, self.window, self.abandoned = self.window, Window(self.window.ended_s), []
+        self.reset_s = window.ended_s
+        return window
+
+    def take(self) -> dict[str, Any]:
+        """Remove what was counted, and return it as plain values for the master's ``add``."""
+        waits = {"users": self.users, "abandoned": self.abandoned}
+        kept = {"seconds": self.timeline.take(), "nodes": self.timeline.shares.take(), "requests": self.log.take()}
+        return self.cut().encode() | waits | kept
+
+    def add(self, taken: dict[str, Any]) -> None:
+        """Add what a worker's ``take`` returned."""
+        self.window.add(taken)
+        self.timeline.shares.add(taken["nodes"])
+        self.abandoned += map(Wait._make, taken["abandoned"])
+        for process, (requests, silent, stopped_s) in taken["users"].items():
+            self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], stopped_s)
+        if self.keeps_requests:
+            self.log.add(taken["requests"])
+        if self.keeps_seconds:
+            self.timeline.add(taken["seconds"])

@@ -1,0 +1,135 @@
+"""``Window`` holds the measurements of one period of a load test. Pure.
+
+The period is the whole test, the time since a reset, or one step of ``--dkv-find-limit``. "The generator" is the Locust
+process that sends the requests. In an open loop (load at a given rate), each request has a scheduled time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from dkv.notation import counted
+from dkv_harness.load.measurements.latency import Latencies, rounded
+from dkv_harness.measures import statistics, wording
+
+BY_LOCUST = "failures by Locust"
+"""The counter of the failures that Locust's own statistics were given."""
+GENERATOR_SHARE_MAX = 0.8
+"""The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
+LATE_MS_MAX = 1.0
+"""A request that is sent within this time of its scheduled time is punctual, as in ``bench``."""
+LATE_SHARE_MAX = 0.5
+"""How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
+about the generator than about the cluster.
+"""
+UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
+"""An open loop may fall short by UNSENT_SHARE_MAX of its requests, or by those due in UNSENT_S_MAX if that is more. The
+latter allows for the test's start and end, and for moving a dead worker's load to the others.
+"""
+
+
+class Window:
+    """The measurements of one period. Times are wall-clock times.
+
+    A worker regularly sends its window to the master with ``encode``, and begins a new one.
+    """
+
+    def __init__(self, began_s: float) -> None:
+        self.began_s = self.ended_s = began_s
+        self.latencies = Latencies()
+        self.failed_at: Counter[tuple[float, bool]] = Counter()
+        """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
+        self.last_s: dict[tuple[str, bool, bool], float] = {}
+        """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
+        self.cpu_s: defaultdict[str, float] = defaultdict(float)
+        """The CPU time of each process that generates load."""
+        self.late_micros: Counter[int] = Counter()
+        """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
+        self.counts: Counter[str] = Counter()
+        """BY_LOCUST, and an open loop's requests ``queued`` for lack of a user or ``unsent``, and users ``added``."""
+        self.empty: Counter[str] = Counter()
+        """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
+        self.due = 0.0
+        """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
+
+    @property
+    def seconds(self) -> float:
+        return max(self.ended_s - self.began_s, 1e-9)
+
+    @property
+    def generator_share(self) -> float:
+        """The share of a core that the busiest process used."""
+        return max(self.cpu_s.values(), default=0) / self.seconds
+
+    @property
+    def late_p99_ms(self) -> float:
+        return statistics.p99_ms(self.late_micros)
+
+    @property
+    def was_late(self) -> bool:
+        """Whether the generator's own lateness dominates the median or the p99 of the latencies."""
+        late, took = statistics.histogram(self.late_micros), self.latencies.histogram()
+        return any(
+            late.get_value_at_percentile(at) > max(LATE_MS_MAX * 1e3, LATE_SHARE_MAX * took.get_value_at_percentile(at))
+            for at in (50, 99)
+        )
+
+    def shortfall(self, rate_per_s: float) -> str:
+        """Return a message if an open loop sent too few requests, else "". ``rate_per_s`` is used if ``due`` is 0."""
+        due, made = self.due or rate_per_s * self.seconds, self.late_micros.total() + self.counts["queued"]
+        if due - made <= max(1, due * UNSENT_SHARE_MAX, due / self.seconds * UNSENT_S_MAX):
+            return ""
+        return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"
+
+    def sent(self, late_s: float) -> None:
+        """Count a request that is sent ``late_s`` after its scheduled time."""
+        self.late_micros[rounded(int(late_s * 1e6))] += 1
+
+    def encode(self) -> dict[str, Any]:
+        """Return the measurements as plain values, for the master's ``add``."""
+        own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        times = {"failed_at": [*self.failed_at.items()], "last_s": [*self.last_s.items()]}
+        return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
+
+    def add(self, encoded: dict[str, Any]) -> None:
+        """Add the measurements that a worker's ``encode`` returned."""
+        self.latencies.add(encoded)
+        self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
+        for key, at_s in encoded["last_s"]:
+            self.last_s[tuple(key)] = max(at_s, self.last_s.get(tuple(key), 0))
+        for process, cpu_s in encoded["cpu_s"].items():
+            self.cpu_s[process] += cpu_s
+        self.late_micros.update(dict(encoded["late"]))
+        self.counts.update(encoded["loop"])
+        self.empty.update(encoded.get("empty", {}))
+
+    def empty_lines(self) -> Iterator[str]:
+        """Yield a line for each kind of read that found nothing. Such reads are fast whatever the value size."""
+        for kind, count in sorted(self.empty.items()):
+            reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
+            yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
+
+    def generator_lines(self) -> Iterator[str]:
+        """Yield a line on the generator's CPU use and punctuality, and warnings if it distorted the results."""
+        parts = [f"{self.generator_share:.0%} of a core"]
+        if self.late_micros:
+            parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+        if added := self.counts["added"]:
+            parts.append(f"{counted(added, 'user')} added to keep the rate")
+        yield f"load generator: {'; '.join(parts)}"
+        if self.generator_share > GENERATOR_SHARE_MAX:
+            less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"
+            yield "WARNING: the load generator was too busy: these latencies contain its own queue."
+            yield f"Use {less}, or --processes."
+        elif self.was_late:
+            yield "WARNING: the load generator was late, and these latencies contain that. Give it a core of its own."
+        unsent = self.counts["unsent"]
+        if queued := self.counts["queued"]:
+            yield (
+                f"WARNING: no more users could be added: {queued:,} requests waited for one, which their latencies "
+                "contain." + (f" {unsent:,} were never sent." if unsent else "")
+            )
+        elif unsent > self.latencies.successes() / 100:
+            yield f"WARNING: the load generator was behind: {unsent:,} requests were never sent."

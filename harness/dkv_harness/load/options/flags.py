@@ -1,0 +1,237 @@
+"""Defines the ``--dkv-…`` flags in Locust's parser, validates them, and turns them into a ``Plan``."""
+
+from __future__ import annotations
+
+import argparse
+import math
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from dkv.notation import quoted, seconds_in
+from dkv_harness.experiment.event_driver import WINDOW_S
+from dkv_harness.experiment.event_list import Event, parse_events, parts_of
+from dkv_harness.load.measurements.requirement import RATE, Term, parse_requirement
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
+from dkv_harness.load.pacing.stages import Stage, mean_level, parse_stages
+from dkv_harness.workloads import ycsb
+
+NODES = 3
+"""The size of a cluster that the load test starts itself, unless ``--dkv-nodes`` says otherwise."""
+NO_WORKLOAD = "none"
+CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
+EVENTS_RATE_PER_S = 500
+"""The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
+COMMAND_S, EVENT_REQUESTS_MAX = 1, 5_000_000
+"""COMMAND_S is about how long an event's command takes. EVENT_REQUESTS_MAX is the most requests that are logged for the
+table of events; that many take a gigabyte.
+"""
+VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024
+"""VALUE_BYTES is the default size of a value. RECORD_BYTES is the default with ``--dkv-workload``: a YCSB record has
+ten fields of 100 bytes.
+"""
+LIMITS: dict[str, tuple[float, float]] = {
+    "dkv_nodes": (1, 15),
+    "dkv_keys": (1, 100_000_000),
+    "dkv_zipf": (0, 100),
+    "dkv_think_time": (0, 86_400),
+    "dkv_timeout": (0.001, 86_400),
+    "dkv_step_time": (0.1, 86_400),
+    "dkv_event_time": (0.5, 3_600),
+}
+"""Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
+
+
+class _Joined(argparse.Action):
+    """Joins the values of a flag that is given several times by ``const``, so that none is lost."""
+
+    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+        before = getattr(namespace, self.dest, "")
+        setattr(namespace, self.dest, f"{before}{self.const}{value}" if before and value else value)
+
+
+def _one_line(events: str) -> str:
+    """Drop a list's comments and line ends, which would affect a list after it, and which the page's field lacks."""
+    return ("; ".join(parts_of(events)) or ";") if {"#", "\n"} & set(events) else events
+
+
+def add_flags(parser: Any) -> None:
+    """Add dkv's flags to Locust's parser.
+
+    Locust's web UI labels a flag with its name and its help text, so the help is short and does not repeat the name.
+    The fields have the order of the flags, so the commonest come first.
+    """
+    group = parser.add_argument_group("dkv")
+
+    def add(flag: str, help_text: str, *, on_page: bool = True, **how: Any) -> None:
+        action = group.add_argument(flag, help=help_text, **how)
+        # Only Locust's parser takes this as an argument; an argument group does not.
+        action.include_in_web_ui = on_page
+
+    events = "churn, slow, all, busy, or commands such as 'kill leader; start all'; on the command line also @FILE"
+    add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
+    add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
+    add(
+        "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
+    )
+    add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
+    add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
+    add("--dkv-nodes", "start so many temporary nodes if there is no cluster", on_page=False, type=int)
+    add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
+    ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
+    add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
+    add("--dkv-event-time", "seconds of a window after its command", type=_seconds, default=WINDOW_S)
+    client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
+    add("--dkv-client", client, default=AUTO, choices=CLIENTS)
+    workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
+    add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
+    add("--dkv-keys", "how many there are", type=int, default=10_000)
+    add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
+    add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
+    add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
+    add("--dkv-think-time", "seconds between a user's requests", type=_seconds, default=0.02)
+    add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=5.0)
+    add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
+    add("--dkv-step-time", "seconds at each rate, to find the limit", type=_seconds, default=5.0)
+
+
+def _seconds(text: str) -> float:
+    if math.isnan(seconds := seconds_in(text)):
+        raise argparse.ArgumentTypeError(f"{quoted(text)} is neither seconds nor a time such as 500ms, 30s or 5m")
+    return seconds
+
+
+def _workload(text: str) -> str:
+    """Normalise a workload's name: ``A`` becomes ``ycsb-a``."""
+    return f"ycsb-{text.lower()}" if len(text) == 1 else text.lower()
+
+
+def completed(options: Any) -> Any:
+    """Add the default of each missing flag to ``options``, and return it. A script that runs Locust may pass None."""
+    parser = argparse.ArgumentParser()
+    add_flags(parser)
+    defaults = parser.parse_args([])
+    if options is None:
+        return defaults
+    for name, value in vars(defaults).items():
+        vars(options).setdefault(name, value)
+    return options
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What the flags ask of a test, beyond running its users.
+
+    ``rate_per_s`` is None for a closed loop. Otherwise it is the fixed rate, the mean rate of a ramp, or the first rate
+    of a search for the limit. ``terms`` are those of ``--dkv-require``.
+    """
+
+    rate_per_s: float | None = None
+    terms: tuple[Term, ...] = ()
+    finds_limit: bool = False
+    workload: ycsb.Workload | None = None
+    value_bytes: int = VALUE_BYTES
+    events: tuple[Event, ...] = ()
+    client: str = RAW
+
+    @property
+    def listed(self) -> str:
+        """The events as text, with files and named lists spelled out."""
+        return "; ".join(map(str, self.events))
+
+
+def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -> Plan:
+    """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
+
+    ``can_pace`` says that some of the users are dkv's, which alone can keep a rate. ``listed`` replaces
+    ``--dkv-events`` at a worker, which may not have its files.
+    """
+    for name, (least, most) in LIMITS.items():
+        if (value := getattr(options, name)) is not None and not least <= value <= most:
+            raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
+    (rate_per_s, stages), required = parse_rate(options.dkv_rate), options.dkv_require.strip()
+    terms = parse_requirement(required) if required else ()
+    events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
+    if not can_pace and (rate_per_s or options.dkv_find_limit):
+        raise ValueError(
+            "--dkv-rate and --dkv-find-limit need a KvUser, since other users keep their own waits: "
+            "set their load by -u and wait_time"
+        )
+    if events and can_pace:
+        rate_per_s = rate_per_s or EVENTS_RATE_PER_S
+    if options.dkv_find_limit:
+        if stages:
+            raise ValueError("--dkv-find-limit chooses the rates itself: give --dkv-rate only the first, and no ramp")
+        rate_per_s = math.ceil(rate_per_s or limit.FIRST_PER_S)
+        if all(term.measure == RATE for term in terms):
+            terms += parse_requirement(limit.USUAL_REQUIREMENT)
+    if rate_per_s and options.dkv_ramp:
+        raise ValueError(
+            "--dkv-ramp changes the users, which changes nothing at a given rate: leave out one of the two. "
+            "The rate is ramped by --dkv-rate 30s:1000,1m:1000"
+        )
+    workload = _chosen_workload(options)
+    value_bytes = _value_bytes(str(options.dkv_value_size).strip() or str(RECORD_BYTES if workload else VALUE_BYTES))
+    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes, events, _client(options, events))
+
+
+def _client(options: Any, events: tuple[Event, ...]) -> str:
+    if options.dkv_client not in CLIENTS:
+        raise ValueError(f"--dkv-client {options.dkv_client}: expected one of {', '.join(CLIENTS)}")
+    if options.dkv_client == AUTO:
+        return SYNC if events and options.dkv_system == "dkv" else RAW
+    if options.dkv_system != "dkv":
+        raise ValueError("--dkv-client is for dkv: another system is reached through its adapter")
+    return str(options.dkv_client)
+
+
+def _events(listed: str, options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
+    try:
+        events = parse_events(listed) if listed.strip() else ()
+    except ValueError as error:
+        raise ValueError(f"--dkv-events: {error}") from error
+    if beyond := [term.text for term in terms if term.event is not None and max(term.event, 1) > len(events)]:
+        raise ValueError(f"--dkv-require: {beyond[0]!r} is about an event that --dkv-events does not have")
+    if not events:
+        return ()
+    if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):
+        raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
+    test_s = max(event.at_s or 0 for event in events) + (options.dkv_event_time + COMMAND_S) * len(events)
+    if rate_per_s * test_s > EVENT_REQUESTS_MAX:
+        raise ValueError(f"--dkv-events keeps {EVENT_REQUESTS_MAX:,} requests at most: lower the rate")
+    return events
+
+
+def _value_bytes(text: str) -> int:
+    """Parse ``--dkv-value-size``. The flag is a string, because its field in Locust's web UI may be empty."""
+    with suppress(ValueError):
+        if 0 <= int(text) <= VALUE_BYTES_MAX:
+            return int(text)
+    raise ValueError(f"--dkv-value-size {text}: expected a number from 0 to {VALUE_BYTES_MAX}")
+
+
+def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:
+    """Parse ``--dkv-rate`` into its mean rate (None if empty) and, for a ramp, its stages. Raises ValueError."""
+    if not (text := str(given).strip()):
+        return None, ()
+    if ":" in text:
+        stages = parse_stages(text, "--dkv-rate", "RATE")
+        return mean_level(stages), tuple(stages)
+    try:
+        rate_per_s = float(text)
+    except ValueError:
+        rate_per_s = math.nan
+    if not RATE_PER_S_MIN <= rate_per_s <= RATE_PER_S_MAX:
+        raise ValueError(f"--dkv-rate {text}: expected requests a second from {RATE_PER_S_MIN} to {RATE_PER_S_MAX}")
+    return rate_per_s, ()
+
+
+def _chosen_workload(options: Any) -> ycsb.Workload | None:
+    if options.dkv_workload == NO_WORKLOAD:
+        return None
+    if options.dkv_workload not in ycsb.WORKLOADS:
+        raise ValueError(f"--dkv-workload {options.dkv_workload}: expected one of {', '.join(ycsb.WORKLOADS)}")
+    if getattr(options, "tags", None) or getattr(options, "exclude_tags", None):
+        raise ValueError("--dkv-workload has a mix of its own, in which tags choose nothing: leave out one of the two")
+    return ycsb.WORKLOADS[options.dkv_workload]

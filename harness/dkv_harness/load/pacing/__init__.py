@@ -1,0 +1,1 @@
+"""Decides how many users run, which of them sends, and when."""

@@ -1,0 +1,119 @@
+"""Decides which classes of Locust users run, and how many users, from class names, tags and ``--dkv-ramp``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import PurePath
+from typing import Any
+
+from locust import LoadTestShape
+from locust.runners import WorkerRunner
+
+from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
+
+
+class Ramp(LoadTestShape):
+    """The Locust load shape of ``--dkv-ramp``.
+
+    It must not be defined in a locustfile, because Locust would then always follow it and ignore ``--users``.
+    """
+
+    def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._stages, self._limit_s = stages, limit_s
+
+    def tick(self) -> tuple[int, float] | None:
+        """Return the number of users and a spawn rate, or None to end the test.
+
+        Locust calls this once per second, and the spawn rate is high enough to reach any level within that second.
+        """
+        time_s = self.get_run_time()  # type: ignore[no-untyped-call]
+        users = users_at(self._stages, time_s)
+        if users is None or (self._limit_s and time_s >= self._limit_s):
+            return None
+        return users, max(stage.level for stage in self._stages)
+
+
+def is_ours(user: Any) -> bool:
+    """Whether a user class is a ``KvUser``, which sends to the cluster and can keep a rate."""
+    return hasattr(user, "take_turn")
+
+
+def limit_user_settings(environment: Any) -> None:
+    """Let the page change only those attributes of dkv's users for which it has fields.
+
+    Locust sets any attribute that is posted, and a visitor's ``proxy_host`` would get the token.
+    """
+    update = environment.update_user_class
+
+    def update_fields(settings: dict[str, Any]) -> None:
+        user = environment.available_user_classes[settings["user_class_name"]]
+        fields = {"user_class_name", *(user.json() if is_ours(user) else settings)}
+        update({name: value for name, value in settings.items() if name in fields})
+
+    environment.update_user_class = update_fields
+
+
+def follow_ramp(environment: Any, options: Any) -> None:
+    """Install ``--dkv-ramp``, if given, as Locust's load shape. Raises ValueError if it is invalid or there is one."""
+    if not options.dkv_ramp:
+        return
+    if environment.shape_class is not None:
+        raise ValueError("--dkv-ramp: the locustfile has a load shape already; leave out one of the two")
+    environment.shape_class = Ramp(parse_stages(options.dkv_ramp), options.run_time)
+    environment.shape_class.runner = environment.runner
+
+
+def fit_users(environment: Any, operations: Sequence[str]) -> None:
+    """Remove the tasks that need more than ``operations``, for a test of a system other than dkv.
+
+    Raises ValueError if a user class is left without tasks.
+    """
+    lacking = {"scan", "txn", "watch", "delete"} - set(operations)
+    for user in environment.user_classes:
+        if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
+            user.tasks = tasks
+        elif not isinstance(environment.runner, WorkerRunner):
+            raise ValueError(f"{user.__name__} needs what only dkv has: an adapter reads, writes and may delete")
+
+
+def drop_unnamed_users(environment: Any, options: Any) -> None:
+    """Remove user classes that set ``only_by_name_or_file``, unless they or their locustfiles are named.
+
+    They are kept if no other class would be left. Giving them a weight of 0 would not do: Locust discards such a class
+    before it learns which classes its web UI or its master has chosen.
+    """
+    if getattr(options, "user_classes", None):
+        return
+    files = {PurePath(file.strip()).name for file in getattr(options, "locustfile", "").split(",")}
+    configured = {
+        each.get("user_class_name") for group in getattr(options, "config_users", None) or () for each in group
+    }
+
+    def stays(user: Any) -> bool:
+        own_file = vars(user).get("only_by_name_or_file")
+        return own_file is None or own_file in files or user.__name__ in configured
+
+    environment.user_classes[:] = list(filter(stays, environment.user_classes)) or environment.user_classes
+
+
+def drop_idle_users(environment: Any, options: Any) -> None:
+    """Remove the user classes that the tags leave without a task: Locust would start them, and they would fail.
+
+    Raises ValueError if no class is left.
+    """
+    wanted, unwanted = (set(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags"))
+    if not wanted and not unwanted:
+        return
+
+    def stays(task: Any) -> bool:
+        tags: set[str] = getattr(task, "locust_tag_set", set())
+        return hasattr(task, "tasks") or (bool(tags & wanted or not wanted) and not tags & unwanted)
+
+    busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
+    if not busy:
+        raise ValueError(
+            "the tags leave no task. There are read, write, get, set and delete; scan and txn if WideUser is named; "
+            "watch if WatchUser is named"
+        )
+    environment.user_classes[:] = busy

@@ -1,0 +1,125 @@
+"""The logic of ``--dkv-find-limit``, which searches for the highest rate that meets the requirement. Pure.
+
+Each step offers one rate for a while, and "holds" if the requirement is met. The rate doubles until a step fails. Then
+the search bisects between the highest rate that held and the lowest that failed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from dkv_harness.load.measurements.requirement import RATE, Finding, Term, judge
+from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX, Window
+from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
+from dkv_harness.measures import wording
+from dkv_harness.measures.measurements import LIMIT_GAP
+
+FIRST_PER_S = 500
+USUAL_REQUIREMENT = "p99<100ms,failures<0.1%"
+GAP = LIMIT_GAP
+FAILED_MAX = 5
+"""The search ends after this many failed steps, since each overloads the cluster. Five are enough to halve the first
+rate down to a sixteenth.
+"""
+ENDED_SHARE_MIN = 0.95
+"""A step holds only if this share of the offered requests ends, in success or failure. Latencies cover only answered
+requests, so they would not reveal a cluster that answers just some.
+"""
+
+
+class Step(NamedTuple):
+    """One step of the search: its rate and its measurements. ``missed`` lists what failed, and is empty if it held."""
+
+    rate_per_s: int
+    window: Window
+    missed: tuple[str, ...]
+
+    @property
+    def is_generators_limit(self) -> bool:
+        """Whether the load generator may be the bottleneck: too busy, or late by over half of the p99 latency."""
+        window = self.window
+        p99_ms = float(window.latencies.histogram().get_value_at_percentile(99)) / 1_000
+        return window.generator_share > GENERATOR_SHARE_MAX or window.late_p99_ms > p99_ms / 2 > 0
+
+
+def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
+    """Judge a step by the requirement's ``terms``. A term such as ``rate>2000`` applies only to the final result."""
+    findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
+    missed = [str(finding) for finding in findings if not finding.held]
+    if _is_behind(rate_per_s, window):
+        missed.append(f"only {wording.number(_ended(window) / window.seconds)} a second were answered")
+    return Step(rate_per_s, window, tuple(missed))
+
+
+def _ended(window: Window) -> int:
+    return window.latencies.successes() + window.latencies.failure_count()
+
+
+def _is_behind(rate_per_s: int, window: Window) -> bool:
+    return _ended(window) + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds  # + 1: one may be in flight
+
+
+def pause_s(step: Step, timeout_s: float) -> float:
+    """Return how long to pause after a step, so that its outstanding requests do not count in the next step."""
+    if _is_behind(step.rate_per_s, step.window) or step.window.latencies.failures:
+        return timeout_s
+    return min(float(step.window.latencies.histogram().get_max_value()) / 1e6, timeout_s)
+
+
+def best(steps: Sequence[Step]) -> Step | None:
+    """Return the step with the highest rate that held, or None if none held."""
+    return max((step for step in steps if not step.missed), key=lambda step: step.rate_per_s, default=None)
+
+
+def next_rate(steps: Sequence[Step]) -> int | None:
+    """Return the rate for the next step, or None if the search is over. ``steps`` must not be empty."""
+    held = max((step.rate_per_s for step in steps if not step.missed), default=0)
+    failed = [step.rate_per_s for step in steps if step.missed]
+    if not failed:
+        return min(2 * held, RATE_PER_S_MAX) if held < RATE_PER_S_MAX else None
+    between = (held + min(failed)) // 2
+    return between if between > held and min(failed) > GAP * held and len(failed) < FAILED_MAX else None
+
+
+def findings(steps: Sequence[Step], terms: Sequence[Term]) -> list[Finding]:
+    """Evaluate all ``terms`` at the highest rate that held, or else at the lowest rate that was tried."""
+    step = best(steps) or min(steps, key=lambda step: step.rate_per_s, default=None)
+    if step is None:
+        return [Finding(term, None) for term in terms]
+    return judge(terms, step.window.latencies, step.window.seconds)
+
+
+HEAD = f"{'offered':>9}{'per s':>10}{'p50 ms':>9}{'p99 ms':>9}{'failed':>8}{'generator':>11}"
+
+
+def row(step: Step) -> str:
+    """Format a step as a row of the table whose heading is HEAD."""
+    latencies, histogram = step.window.latencies, step.window.latencies.histogram()
+    times = "".join(f"{wording.number(histogram.get_value_at_percentile(at) / 1_000):>9}" for at in (50, 99))
+    return (
+        f"{step.rate_per_s:>9}{latencies.successes() / step.window.seconds:>10.1f}{times}"
+        f"{latencies.failure_count():>8}{step.window.generator_share:>11.0%}  "
+        + (f"missed {', '.join(step.missed)}" if step.missed else "held")
+    )
+
+
+def conclusion(steps: Sequence[Step]) -> Iterator[str]:
+    """Yield a line with the limit that was found, then warnings if the real limit may be higher."""
+    if not steps:
+        yield "limit: the test ended before the first step did"
+        return
+    held = best(steps)
+    failed = min((step for step in steps if step.missed), key=lambda step: step.rate_per_s, default=None)
+    parts = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
+    parts += (
+        [f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second"] if failed else []
+    )
+    yield f"limit: {', '.join(parts)}"
+    if next_rate(steps) is not None:
+        yield "WARNING: the test ended before the search did, so the limit may be higher."
+    if failed and failed.is_generators_limit:
+        yield (
+            f"WARNING: at {failed.rate_per_s:,} the load generator was busy or late itself, so the cluster may take "
+            "more. Use --processes, on cores that the nodes do not need."
+        )

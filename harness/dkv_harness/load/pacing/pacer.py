@@ -1,0 +1,297 @@
+"""The open loop of one Locust process: it lets users send at scheduled times, and adds users when none is idle.
+
+A user sends one request at a time, so with a fixed number of users slow replies would lower the rate. Added users are
+of the same classes as Locust's own, but Locust does not count them. They stay until the test ends.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import random
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import cycle, islice
+from time import perf_counter
+from typing import Any
+
+import gevent
+from gevent.hub import Waiter
+from gevent.pool import Group
+from locust.exception import StopUser
+from locust.runners import STATE_RUNNING
+
+from dkv.runtime import linux
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.pacing.choices import is_ours
+from dkv_harness.load.pacing.mix import Mix
+from dkv_harness.load.pacing.schedule import Schedule
+
+USERS_MAX = 1_000
+"""The most users in one process. Each has a connection to every node, and Locust allows for 10,000 open files."""
+ADDS_PER_TICK = 16
+"""The most users added in one tick of the timer. It is enough for any rate that one process can send."""
+BEHIND_S = 0.005
+"""A tick that is later than this adds at most one user. This process is then behind, and busy users may already have
+replies waiting. They catch up sooner than new users, whose connections would put the process further behind.
+"""
+TICK_S_MIN = 0.0002
+"""The shortest interval between ticks. More wake-ups would only cost CPU; all due requests are sent in one tick."""
+COARSE_TICK_S = 0.001
+"""The resolution of gevent's own timers, which are used where the system has no finer one."""
+HANDSHAKES_EVERY_S = 0.02
+"""The minimum interval between two users' TLS handshakes once the measurement has begun. One user's handshakes take
+this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
+"""
+TLS_USERS_MIN = 32
+"""With TLS, a process starts at least this many users before the measurement, since later ones are added slowly. They
+are enough for 3,000 requests per second that take 10 ms each.
+"""
+ADDS_PAUSE_S_MAX = 0.2
+"""The longest pause in adding users after one user's TLS handshakes. The pause is three times as long as the handshakes
+took, so that they use at most a quarter of the time even on a slow machine.
+"""
+
+
+class Pacer:
+    """Releases users one at a time, so that they send at a fixed rate. No user sends before ``set_rate`` is called.
+
+    ``window`` returns the ``Window`` in which requests are currently counted.
+    """
+
+    def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
+        self._environment, self._window = environment, window
+        self._schedule: Schedule | None = None
+        self._rate_per_s = 0.0
+        self._mix = Mix()
+        self._timer = ExitStack()
+        self._idle: defaultdict[str, list[Any]] = defaultdict(list)
+        """The gevent waiters of the users that are waiting to send, by class name."""
+        self._added = Group()
+        self._starting: dict[Any, str] = {}
+        """Maps the greenlet of each added user that has not yet called ``turn`` to its class name."""
+        self._connecting = 0
+        self._handshakes_from_s = self._adds_from_s = 0.0
+        self._was_ready = self._has_spare_users = False
+        self._full_s = -math.inf
+        """The last time at which a request was due while no user was idle and none could be added."""
+        self._ticked_s = self._sent_s = 0.0
+        self._is_stopped = False
+
+    def is_ready(self) -> bool:
+        """Return whether the initial users are running and connected, so that measuring can begin. It stays true."""
+        runner = self._environment.runner
+        if self._adds_from_s and not self._was_ready and not self._has_spare_users:
+            self._add_spare_users()
+            return False
+        self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
+        return self._was_ready
+
+    def _add_spare_users(self) -> None:
+        self._has_spare_users = True
+        runner, classes = self._environment.runner, self._environment.user_classes_by_name
+        ours = [name for name, user in classes.items() if is_ours(user) and not user.fixed_count]
+        names = [name for name in ours if runner.user_classes_count.get(name)]
+        for name in islice(cycle(names), max(0, TLS_USERS_MIN - runner.user_count)):
+            self._add(name)
+
+    @contextmanager
+    def handshakes(self) -> Iterator[None]:
+        """Pace the TLS handshakes that a user makes inside this context, before its first request."""
+        if self._was_ready:
+            at_s = max(self._handshakes_from_s, perf_counter())
+            self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
+            gevent.sleep(at_s - perf_counter())
+        self._connecting, began_s = self._connecting + 1, perf_counter()
+        self._adds_from_s = began_s + ADDS_PAUSE_S_MAX
+        try:
+            yield
+        finally:
+            self._connecting -= 1
+            self._adds_from_s = perf_counter() + min(3 * (perf_counter() - began_s), ADDS_PAUSE_S_MAX)
+
+    def turn(self, user_class: str) -> float:
+        """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""
+        if self._is_stopped:
+            return perf_counter()  # Do not delay requests that a user sends while it stops.
+        if self._starting:
+            self._starting.pop(gevent.getcurrent(), None)
+        intended_s = self._schedule.take(perf_counter()) if self._schedule else None
+        if intended_s is None:
+            intended_s = self._wait(self._idle[user_class])
+        self._mix.sent(user_class)
+        self._sent_s = perf_counter()
+        if intended_s <= self._full_s:
+            self._window().counts["queued"] += 1
+        else:
+            self._window().sent(self._sent_s - intended_s)
+        return intended_s
+
+    def set_rate(self, rate_per_s: float, users: Mapping[str, float]) -> None:
+        """Change the rate; 0 pauses, and drops overdue requests.
+
+        ``users`` maps each class to its number of users, which determines its share of the requests.
+        """
+        self._mix.weigh(users)
+        if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
+            return
+        self._timer.close()
+        self._rate_per_s, wait_s = rate_per_s, 0.0
+        if self._schedule and not rate_per_s:
+            self._window().counts["unsent"] += self._schedule.overdue(max(self._ticked_s, self._sent_s))
+            self._schedule = None
+            return
+        if self._schedule:
+            wait_s = self._schedule.suspend(perf_counter()) + 1 / rate_per_s - perf_counter()
+        if wait_s < COARSE_TICK_S:
+            self._resume()
+        else:
+            self._timer.enter_context(timer := gevent.get_hub().loop.timer(wait_s)).start(self._resume, update=True)
+            self._timer.callback(timer.stop)
+
+    def _resume(self) -> None:
+        """Start the schedule and the timer together, so that each tick comes just when a request is due."""
+        self._ticked_s = perf_counter()
+        if self._schedule:
+            self._schedule.resume(self._rate_per_s, self._ticked_s)
+        else:
+            self._schedule = Schedule(self._rate_per_s, self._ticked_s)
+        self._start_timer(max(1 / self._rate_per_s, TICK_S_MIN))
+        gevent.get_hub().loop.run_callback(self._tick)
+
+    def stop(self) -> float:
+        """Stop the added users, and Locust's users that are waiting to send, which ``--stop-timeout`` would wait for.
+
+        Return the seconds before this call in which the process was blocked and could not send. Locust blocks it for up
+        to 0.1 s when it stops a test, to note which code asked for the stop.
+        """
+        idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
+        blocked_s = idle_s - 1 / self._rate_per_s if self._rate_per_s else 0
+        self._is_stopped = True
+        self.set_rate(0, {})
+        for greenlet in self._added:
+            if greenlet.args:
+                gevent.spawn(greenlet.args[0].stop, force=not self._environment.stop_timeout)
+        # Without a stop timeout Locust kills the waiting users, and the kill must not find them in ``on_stop``.
+        if self._environment.stop_timeout:
+            gevent.get_hub().loop.run_callback(self._dismiss)
+        return max(0, blocked_s)
+
+    def join(self) -> None:
+        """Wait for the added users to end after ``stop``. They get the same stop timeout as Locust's own users."""
+        self._added.join(self._environment.stop_timeout or 0)
+        self._added.kill()
+
+    def _dismiss(self) -> None:
+        for waiters in list(self._idle.values()):
+            while waiters:
+                waiters.pop().throw(StopUser())
+
+    def _wait(self, waiters: list[Any]) -> float:
+        waiter = Waiter()
+        waiters.append(waiter)
+        try:
+            intended_s: float = waiter.get()
+        except BaseException:
+            with suppress(ValueError):
+                waiters.remove(waiter)
+            raise
+        return intended_s
+
+    def _start_timer(self, tick_s: float) -> None:
+        loop = gevent.get_hub().loop
+        try:
+            descriptor = linux.open_timer(math.ceil(tick_s * 1e9))
+        except OSError:
+            self._timer.enter_context(timer := loop.timer(0, COARSE_TICK_S)).start(self._tick)
+            self._timer.callback(timer.stop)
+            return
+
+        def expired() -> None:
+            with suppress(BlockingIOError):
+                os.read(descriptor, 8)
+            self._tick()
+
+        self._timer.callback(os.close, descriptor)
+        self._timer.enter_context(watcher := loop.io(descriptor, 1)).start(expired)
+        self._timer.callback(watcher.stop)
+
+    def _tick(self) -> None:
+        """Wake a user for each request that is due, and add users if too few are idle.
+
+        This runs in gevent's hub, so it must not block. The most recently used user is woken first, since its
+        connections are open.
+        """
+        schedule, now_s = self._schedule, perf_counter()
+        if schedule is None:
+            return
+        is_behind, self._ticked_s = now_s - self._ticked_s > 1 / self._rate_per_s + BEHIND_S, now_s
+        while (name := self._mix.first(filter(self._idle.get, self._idle))) is not None:
+            if (intended_s := schedule.take(now_s)) is None:
+                self._add_missing_class(now_s)
+                return
+            self._idle[name].pop().switch(intended_s)
+        if (wanted := schedule.overdue(now_s) - len(self._starting)) <= 0:
+            return
+        names = self._addable()
+        if not names:
+            self._full_s = now_s
+        elif now_s >= self._adds_from_s:
+            most = 1 if is_behind or self._adds_from_s else ADDS_PER_TICK
+            for name in random.choices(names, [self._mix.shares[name] for name in names], k=min(wanted, most)):
+                self._add(name)
+
+    def _addable(self) -> list[str]:
+        """Return the names of the classes of which another user may be started."""
+        classes = self._environment.user_classes_by_name
+        return [name for name in self._mix.shares if not classes[name].fixed_count] if self._has_room() else []
+
+    def _has_room(self) -> bool:
+        return bool(len(self._added) + self._environment.runner.user_count < USERS_MAX)
+
+    def _add_missing_class(self, now_s: float) -> None:
+        """Add a user to a class that is behind its share and has no idle user, so that the mix of requests is kept."""
+        name = self._mix.behind()
+        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
+            return
+        if name in self._addable():
+            self._add(name)
+
+    def _add(self, name: str) -> None:
+        if self._has_room():
+            self._await_first_turn(self._added.spawn(lambda: self._start_user(name)), name)
+
+    def _start_user(self, name: str) -> None:
+        if self._is_stopped:
+            return
+        self._window().counts["added"] += 1
+        user = self._environment.user_classes_by_name[name](self._environment)
+        self._await_first_turn(user.start(self._added), name)
+        self._added.discard(gevent.getcurrent())  # This greenlet was a placeholder for the user.
+
+    def _await_first_turn(self, greenlet: Any, name: str) -> None:
+        self._starting[greenlet] = name
+        greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
+
+
+class PacedEvent:
+    """Wraps a user's ``self.client``, so that requests sent through it are paced too.
+
+    It replaces the client's ``request`` method and its ``request_event``.
+    """
+
+    WAITED = "dkv_waited_ms"
+
+    def __init__(self, client: Any, turn: Callable[[], float]) -> None:
+        self._event, self._request, self._turn = client.request_event, client.request, turn
+        client.request_event, client.request = self, self._paced
+
+    def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
+        intended_s = self._turn()
+        waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
+        return self._request(*arguments, context={**(context or {}), **waited}, **options)
+
+    def fire(self, *, response_time: float, context: dict[str, Any], **fields: Any) -> None:
+        """Fire Locust's request event, with the latency counted from the request's scheduled start."""
+        self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **fields)

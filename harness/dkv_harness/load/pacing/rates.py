@@ -1,0 +1,101 @@
+"""Decides the request rate over time: that of ``--dkv-rate``, or the steps of ``--dkv-find-limit``.
+
+It runs at the Locust master, or in the only process.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from gevent import sleep
+from locust.runners import STATE_RUNNING
+
+from dkv_harness.load.measurements.requirement import Term
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pacing.choices import is_ours
+from dkv_harness.load.pacing.limit import Step
+
+SHARE_S = 0.02
+"""How often the rate is offered again, which divides it among the processes that can send at that moment."""
+SETTLE_S = 1.0
+"""The unmeasured start of each step of a search, in which users are added and connections opened."""
+READY_S = 60.0
+"""How long the first user may take to be ready. A thousand users' TLS handshakes take half as long."""
+MIX_S = 0.25
+"""How often the users of each class are counted. Counting is slow, since it visits every user."""
+
+Offer = Callable[[float, Mapping[str, float]], bool]
+"""Takes a rate and the number of users of each class, and makes the load generators send at that rate. Repeating a call
+changes nothing. Returns whether any process is ready to send.
+"""
+
+
+class Rates:
+    """Changes the request rate over time. Its methods block, so call them in a greenlet that is killed at the end.
+
+    ``window`` returns the ``Window`` in which the due requests are counted. They are counted here, because a worker
+    that has died cannot report what it failed to send.
+    """
+
+    def __init__(self, environment: Any, offer: Offer, window: Callable[[], Window]) -> None:
+        self._environment, self._offer, self._window = environment, offer, window
+        self._users: dict[str, float] = {}
+        self._counted_s = -math.inf
+
+    def wait_until_ready(self) -> bool:
+        """Return True when some process has users that can send, or False after READY_S."""
+        for _ in range(round(READY_S / SHARE_S)):
+            sleep(SHARE_S)  # Let newly spawned users start connecting before readiness is checked.
+            if self._offer(0, {}):
+                return True
+        return False
+
+    def follow(self, rate_at: Callable[[float], float | None]) -> None:
+        """Keep offering the rate ``rate_at(time.monotonic())``, and return when that is None."""
+        now_s = time.monotonic()
+        while (rate_per_s := rate_at(now_s)) is not None:
+            self._offer(rate_per_s, self._mix(now_s))  # repeated, since workers may come or go
+            sleep(SHARE_S)
+            before_s, now_s = now_s, time.monotonic()
+            self._window().due += rate_per_s * (now_s - before_s)
+
+    def _hold(self, rate_per_s: float, seconds: float) -> None:
+        until_s = time.monotonic() + seconds
+        self.follow(lambda now_s: rate_per_s if now_s < until_s else None)
+
+    def _mix(self, now_s: float) -> dict[str, float]:
+        """Return the number of running users of each ``KvUser`` class, or the classes' weights while none runs."""
+        if now_s - self._counted_s >= MIX_S:
+            runner = self._environment.runner
+            counts = runner.target_user_classes_count
+            if runner.state != STATE_RUNNING:
+                counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
+            ours = [user for user in self._environment.user_classes if is_ours(user)]
+            self._users = {user.__name__: counts[user.__name__] for user in ours if counts.get(user.__name__)}
+            self._users = self._users or {user.__name__: user.weight for user in ours if not user.fixed_count}
+            self._counted_s = now_s
+        return self._users
+
+    def search(
+        self, first_per_s: int, terms: Sequence[Term], cut: Callable[[], Window], step_s: float, timeout_s: float
+    ) -> Iterator[Step]:
+        """Search for the highest rate that meets ``terms``, and yield each step when it ends.
+
+        ``cut`` ends the current measurement window, returns it, and begins the next.
+        """
+        steps: list[Step] = []
+        rate_per_s: int | None = first_per_s
+        while rate_per_s is not None:
+            self._hold(rate_per_s, SETTLE_S)
+            cut()
+            self._hold(rate_per_s, step_s)
+            window = cut()
+            self._offer(0, {})
+            steps.append(step := limit.judged(rate_per_s, window, terms))
+            yield step
+            if (rate_per_s := limit.next_rate(steps)) is not None:
+                sleep(limit.pause_s(step, timeout_s))

@@ -1,0 +1,136 @@
+"""Adds dkv's section to Locust's web UI and HTML reports: the verdict, the table of events and the chart."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from html import escape
+from pathlib import Path
+from typing import Any
+
+import gevent
+
+from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.pages import chart
+from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
+from dkv_harness.masking import masked
+from dkv_harness.measures import event_costs
+from dkv_harness.measures.event_costs import Cost
+from dkv_harness.report import theme
+
+MARK = 'id="dkv-timeline"'
+ROOT = '<div id="root">'
+ROUTE = "dkv/section"
+RED, GREEN, AMBER = chart.RED, chart.GREEN, chart.AMBER
+GUARDED_OPTIONS = (
+    *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
+    *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
+)
+"""The options that name a file or a module, or start nodes. They have no field, but Locust takes any that is posted."""
+START_S = 0.2
+"""How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
+
+
+def style(*more: str) -> str:
+    """Render the stylesheet of dkv's section, followed by the files ``more``."""
+    layout = "".join(theme.asset(__package__, name) for name in ("load.css", *more))
+    return f"<style>{theme.stylesheet(layout)}</style>"
+
+
+def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
+    """Render a coloured box with a heading, or "" if it has no lines and is not green."""
+    if colour != GREEN and not lines:
+        return ""
+    body = f"<b>{escape(title)}</b>" + "".join(f"<div>{escape(line)}</div>" for line in lines)
+    return f'<div class="dkv"><div class="banner" role="status" style="--tone:{colour}">{body}</div></div>'
+
+
+def verdict_banner(verdict: Verdict) -> str:
+    return banner(PASSED if verdict.held else FAILED, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
+
+
+def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = False) -> str:
+    """Render the table of events and the chart as HTML, or "" if nothing was recorded."""
+    if not timeline.users:
+        return ""
+    legend = f"{event_costs.LEGEND}. The events' longest stall is marked"
+    lines = [legend, *event_costs.remarks(rows), *([CLOSED_LOOP] if is_closed_loop else [])]
+    remarks = " ".join(f"{escape(line[0].upper() + line[1:])}." for line in lines)
+    events = f'<div class="dkv">{_table(rows, timeline.zero_s)}<p>{remarks}</p></div>' if rows else ""
+    return (
+        f'{events}<section class="dkv" {MARK}><h2>Load and faults</h2><p>{chart.caption(timeline)}</p>'
+        f'<div class="scroll">{chart.svg(timeline, rows)}</div></section>'
+    )
+
+
+def _table(rows: Sequence[Cost], zero_s: float) -> str:
+    worst_ms = max((row.stall_ms or 0 for row in rows[1:]), default=0)
+    markup = "<tr>" + "".join(f"<th>{title}</th>" for title in event_costs.TITLES)
+    for number, row in event_costs.numbered(rows):
+        stalls_ms = {"write stall": row.write_stall_ms, "read stall": row.read_stall_ms} if number else {}
+        markup += "</tr><tr>"
+        for title, text in zip(event_costs.TITLES, map(escape, event_costs.cells(number, row, zero_s)), strict=True):
+            markup += f"<td><mark>{text}</mark></td>" if stalls_ms.get(title) == worst_ms else f"<td>{text}</td>"
+    return f'<div class="scroll"><table>{markup}</tr></table></div>'
+
+
+def with_section(document: str, markup: str, *styles: str) -> str:
+    """Put ``markup`` before Locust's own part of one of its pages, unless that page already has dkv's section."""
+    if not markup or MARK in document:
+        return document
+    head, root, tail = document.rpartition(ROOT if ROOT in document else "</body>")
+    script = f'<script type="module">{theme.asset(__package__, "locust.js")}</script>'
+    return head + style(*styles) + markup + script + root + tail
+
+
+def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> str:
+    """Return why a visitor may not post this form, or "". The page has no login, so a visitor may be anybody.
+
+    ``given`` has the options of the command line, and ``here`` is the working directory.
+    """
+    changed = {name: value for name, value in form.items() if value != str(given.get(name) or "")}
+    if named := [name for name in GUARDED_OPTIONS if name in changed]:
+        return f"{named[0]} can be set only on the command line"
+    if "@" in changed.get("dkv_events", ""):
+        return "--dkv-events: @FILE is read only on the command line; write the events themselves here"
+    if (out := changed.get("dkv_out")) and here.resolve() not in Path(os.path.realpath(here / out)).parents:
+        return "--dkv-out: the page writes only below the working directory; name another on the command line"
+    return ""
+
+
+def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str]) -> None:
+    """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download.
+
+    ``on_start`` gets the form of Start or Edit after Locust has taken it, and returns why it was refused, or "".
+    """
+    import flask  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
+
+    def add_to(response: Any) -> Any:
+        if response.status_code == 200 and flask.request.path.endswith("/stats/report"):
+            response.set_data(with_section(response.get_data(as_text=True), current()))
+        elif response.status_code == 200 and flask.request.endpoint == "locust.index":
+            live = f'<div id="dkv" data-route="{ROUTE}"></div>'
+            response.set_data(with_section(response.get_data(as_text=True), live, "locust.css"))
+        elif response.status_code == 200 and flask.request.endpoint == "locust.swarm" and response.json["success"]:
+            gevent.sleep(START_S)
+            if refusal := on_start(flask.request.form):
+                return refused(refusal)
+        return response
+
+    def refused(message: str) -> Any:
+        return flask.jsonify(success=False, message=masked(message), host=masked(web_ui.environment.host or ""))
+
+    def checked_start() -> Any:
+        try:
+            refusal = forbidden(flask.request.form, given, Path.cwd())
+            return refused(refusal) if refusal else start()
+        except ValueError as error:  # Locust converts each field to its flag's type.
+            return refused(f"a field needs a number: {error}")
+
+    views, given = web_ui.app.view_functions, dict(getattr(web_ui.environment.parsed_options, "__dict__", {}))
+    start, views["locust.swarm"] = views["locust.swarm"], web_ui.auth_required_if_enabled(checked_start)
+    base = getattr(web_ui.environment.parsed_options, "web_base_path", "") or ""
+    web_ui.app.add_url_rule(f"{base}/{ROUTE}", "dkv_section", web_ui.auth_required_if_enabled(lambda: current()))
+    web_ui.app.after_request(add_to)
+    # The form has its fields in the order of the template's JSON, which is then that of the flags.
+    web_ui.app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False}

@@ -1,0 +1,343 @@
+"""Saves a load test to a directory: a report with plots, and the files of a ``bench`` run, for ``compare``.
+
+``compare`` needs several samples, which ``bench`` gets from repeated rounds. A load test has no rounds, so its whole
+seconds are divided into stretches of equal length, and each stretch is saved as one round's sample.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from html import escape
+from itertools import count
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+import msgspec
+
+from dkv.notation import counted
+from dkv_harness.errors import how_to_install
+from dkv_harness.history.records import Validity
+from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options.flags import RAW, Plan
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pages import chart
+from dkv_harness.load.pages.page import section, style, verdict_banner
+from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
+from dkv_harness.masking import masked
+from dkv_harness.measures import plots, statistics, wording
+from dkv_harness.measures.event_costs import kept_rows
+from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
+from dkv_harness.measures.plots import Curves, Line, Point
+from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
+from dkv_harness.report import fields, theme
+from dkv_harness.workloads import ycsb
+
+PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
+HISTORY = "recorded-clients"
+"""The folder with the recorded clients' history and its page, if that is not linearizable."""
+ROUNDS_MAX = 10
+"""The most stretches per test: enough for a confidence interval, yet each long enough to have a p99."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """Everything that is saved of one test. ``figures`` are the printed lines about the test as a whole."""
+
+    system: str
+    cell: Cell
+    manifest: dict[str, Any]
+    verdict: Verdict
+    timeline: Timeline
+    figures: Sequence[str]
+    listed: EventList | None = None
+    """The events of the verdict's table and their conditions; None if there were none."""
+
+
+def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
+    """Describe the test's workload as a ``Cell``, by which ``compare`` pairs tests. Users count as its connections."""
+    return Cell(
+        operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
+        level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
+        keys=options.dkv_keys, loop=Loop.OPEN if plan.rate_per_s else Loop.CLOSED,
+        offered_per_s=math.ceil(plan.rate_per_s or 0),
+    )  # fmt: skip
+
+
+def load_of(options: Any, plan: Plan) -> dict[str, Any]:
+    """Return the flags that shape the load but have no field in ``Cell``. ``compare`` warns if they differ."""
+    load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
+    load |= {"require": masked(options.dkv_require)} if options.dkv_find_limit else {}
+    load |= {"events": plan.listed, "event_time": options.dkv_event_time} if plan.events else {}
+    return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
+
+
+def definition_of(options: Any, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
+    """Describe what the test's workload means, where one cell could stand for several different loads.
+
+    ``compare`` refuses to judge two runs whose descriptions differ, so change the wording whenever a workload changes.
+    ``rates`` lists the rates of a test that had more than one.
+    """
+    definition = {"rate": " then ".join(rates)} if rates else {}
+    definition |= {"client": "dkv's Python client, with its retries"} if plan.client != RAW else {}
+    if options.dkv_workload in ycsb.WORKLOADS:
+        skew = "YCSB's skew" if options.dkv_zipf == ycsb.THETA else f"Zipf {options.dkv_zipf:g} over the records"
+        definition["workload"] = f"{skew}, scattered inserts, a read-modify-write is one operation"
+    return definition
+
+
+def holds_a_run(path: Path) -> bool:
+    return any((path / name).exists() for name in (MANIFEST, SAMPLES, FIGURES, PAGE, SUMMARY))
+
+
+def reserve(path: Path) -> None:
+    """Create the output directory before the test starts. Raises ValueError if it is unwritable or holds a run."""
+    try:
+        if holds_a_run(path):
+            raise ValueError(f"--dkv-out: {path} holds a run already: name another directory")
+        path.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise ValueError(f"--dkv-out: {path}: {error.strerror}: name another directory") from error
+    if not os.access(path, os.W_OK):
+        raise ValueError(f"--dkv-out: {path} cannot be written: name another directory")
+
+
+def free_place(path: Path) -> Path:
+    """Return the first of ``path``, ``path-2``, … that holds no run. One web UI session can run several tests."""
+    places = (path if number == 1 else Path(f"{path}-{number}") for number in count(1))
+    return next(place for place in places if not holds_a_run(place))
+
+
+def write(path: Path, outcome: Outcome) -> None:
+    """Write all files of the run. Raises Refused and OSError."""
+    judged = {"held": outcome.verdict.held, "missed": outcome.verdict.missed}
+    files, kept = RunFiles(path, outcome.manifest | judged), list(samples(outcome))
+    for sample in kept:
+        files.sample(sample)
+    if outcome.verdict.steps:
+        files.figure(_highest_rate(outcome))
+    _write_rows(path / SECONDS, _seconds(outcome.timeline))
+    if outcome.listed:
+        files.events(kept_rows(outcome.listed, outcome.system, 1, outcome.verdict.costs, outcome.timeline.zero_s))
+    images = {"timeline": chart.svg(outcome.timeline, outcome.verdict.costs)} if outcome.timeline.users else {}
+    lacking = ""
+    try:
+        images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
+        images |= {each.stem: plots.svg(each) for each in _percentiles(outcome, kept)}
+    except ImportError:
+        lacking = f"Some plots need matplotlib: {how_to_install('load')}."
+    (path / PLOTS).mkdir(exist_ok=True)
+    for stem, image in images.items():
+        write_atomically(path / PLOTS / f"{stem}.svg", theme.standalone(image).encode())
+    write_atomically(path / PAGE, page(outcome, images, lacking).encode())
+    write_atomically(path / SUMMARY, _summary(outcome, list(images)).encode())
+
+
+def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
+    write_atomically(path, b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
+
+
+def _highest_rate(outcome: Outcome) -> Figure:
+    """Return the highest rate that held in a search as a ``Figure``; its value is 0 if no rate held."""
+    held = limit.best(outcome.verdict.steps)
+    return Figure(
+        system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
+        nodes=outcome.cell.nodes, keys=outcome.cell.keys,
+        note="" if limit.next_rate(outcome.verdict.steps) is None else "the test ended before the search did",
+    )  # fmt: skip
+
+
+def samples(outcome: Outcome) -> Iterator[Sample]:
+    """Yield one sample per stretch of the test. In a search, each step's rate is a separate cell."""
+    windows = {outcome.cell: outcome.verdict.window}
+    if outcome.verdict.steps:
+        windows = {
+            msgspec.structs.replace(outcome.cell, offered_per_s=step.rate_per_s): step.window
+            for step in outcome.verdict.steps
+        }
+    for cell, window in windows.items():
+        for number, seconds in enumerate(stretches(window.began_s, window.ended_s), 1):
+            yield _sample(outcome, cell, window, number, seconds)
+
+
+def stretches(began_s: float, ended_s: float) -> list[range]:
+    """Divide the whole seconds between two times into up to ROUNDS_MAX ranges, whose lengths differ by at most 1."""
+    whole = range(math.ceil(began_s), math.floor(ended_s))
+    rounds = min(ROUNDS_MAX, len(whole))
+    return [whole[len(whole) * number // rounds : len(whole) * (number + 1) // rounds] for number in range(rounds)]
+
+
+def _sample(outcome: Outcome, cell: Cell, window: Window, number: int, seconds: range) -> Sample:
+    timeline = outcome.timeline
+    requests = timeline.during(seconds)
+    p50, p90, p99, p999, longest = (requests.percentile_ms(at) or 0.0 for at in (50, 90, 99, 99.9, 100))
+    cores = [fmean(node.get(at_s, 0.0) for at_s in seconds) for node in timeline.cores.values()]
+    return Sample(
+        system=outcome.system, cell=cell, round=number, started_s=seconds.start - timeline.zero_s,
+        duration_s=len(seconds), generator="locust", completed=requests.succeeded, failed=requests.failed,
+        p50_ms=p50, p90_ms=p90, p99_ms=p99, p999_ms=p999, max_ms=longest,
+        generator_cores=round(sum(window.cpu_s.values()) / window.seconds, 3), server_cores=round(sum(cores), 3),
+        busiest_cores=round(max(cores, default=0.0), 3), load_average=os.getloadavg()[0],
+        histogram=statistics.histogram(requests.micros).encode().decode(),
+    )  # fmt: skip
+
+
+def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
+    """Yield the chart's data as one dict per second, for ``seconds.jsonl``."""
+    times = range(timeline.zero_s, max(timeline.users, default=0))
+    for at_s in times[1:]:
+        requests = timeline.during([at_s])
+        yield {
+            "at_s": at_s - times.start,
+            "succeeded": requests.succeeded,
+            "failed": requests.failed,
+            **{name: requests.percentile_ms(at) for name, at in (("p50_ms", 50), ("p99_ms", 99), ("max_ms", 100))},
+            "cores": {node: round(cores[at_s], 2) for node, cores in timeline.cores.items() if at_s in cores},
+            "memory_bytes": {node: used[at_s] for node, used in timeline.memory_bytes.items() if at_s in used},
+            "conditions": [
+                span.condition.label for span in timeline.spans if span.from_s < at_s + 1 and span.to_s >= at_s
+            ],
+        }
+
+
+def _over_rate(outcome: Outcome) -> Iterator[Curves]:
+    """Yield a search's plot of latency against offered rate: the median, the required percentile, and its limit."""
+    steps = sorted(
+        (step for step in outcome.verdict.steps if step.window.latencies.successes()), key=lambda step: step[0]
+    )
+    if not steps:
+        return
+    bounded = next(
+        (term for term in outcome.verdict.plan.terms if term.measure.startswith("p") and not term.name), None
+    )
+    tail = bounded.measure if bounded and bounded.measure != "p50" else "p99"
+    median = "median" if wording.style("p50").light == wording.style(tail).light else "p50"
+
+    def line(name: str, values_ms: Sequence[float]) -> Line:
+        points = zip(steps, values_ms, strict=True)
+        return Line(name, tuple(Point(step.rate_per_s, statistics.spread([value])) for step, value in points))
+
+    histograms = [step.window.latencies.histogram() for step in steps]
+    lines = [
+        line(name, [histogram.get_value_at_percentile(at) / 1_000 for histogram in histograms])
+        for name, at in ((median, 50), (tail, float(tail[1:])))
+    ]
+    lines += [line("allowed", [bounded.limit_ms] * len(steps))] if bounded and bounded.limit_ms else []
+    ticks: list[int] = []
+    room = (steps[-1].rate_per_s / steps[0].rate_per_s) ** 0.08  # the width of a label on the log axis, as a factor
+    for step in steps:
+        ticks += [step.rate_per_s] if not ticks or step.rate_per_s > ticks[-1] * room else []
+    yield Curves(
+        "latency-over-rate",
+        "Latency by the rate that is offered",
+        next(limit.conclusion(outcome.verdict.steps)).removeprefix("limit: ").capitalize(),
+        "requests a second   (open loop; latency from the intended start)",
+        "ms",
+        tuple((rate, f"{rate:,}") for rate in ticks),
+        tuple(lines),
+        log_y=True,
+    )
+
+
+def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
+    """Yield the plot of latency by percentile, as ``bench`` draws it. A search has none."""
+    answered = [sample for sample in kept if sample.completed]
+    if outcome.verdict.steps or not answered:
+        return
+    window = outcome.verdict.window
+    whole = _sample(outcome, outcome.cell, window, 1, range(math.ceil(window.began_s), math.floor(window.ended_s)))
+    points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.percentile_curve(whole))
+    yield Curves(
+        "percentiles",
+        "How long a request takes",
+        "All requests of the test that succeeded",
+        "percentile",
+        "ms",
+        tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD),
+        (Line(outcome.system, points, statistics.curve(answered)),),
+        log_x=False,
+        log_y=True,
+    )
+
+
+def _title(outcome: Outcome) -> str:
+    operation = outcome.cell.operation
+    what = wording.operation(outcome.cell) if operation in ycsb.WORKLOADS else operation.replace("+", ", ")
+    return f"{outcome.system} under Locust: {what}"
+
+
+def abstract(outcome: Outcome) -> str:
+    """Summarise the test in a sentence, for the report and for the index of all results."""
+    if outcome.verdict.steps:
+        return f"Search for the {next(limit.conclusion(outcome.verdict.steps))}."
+    window, cell = outcome.verdict.window, outcome.cell
+    latencies = window.latencies
+    load = (
+        f"{cell.offered_per_s:,} requests a second offered" if cell.offered_per_s else counted(cell.connections, "user")
+    )
+    p50, p99 = (wording.number(latencies.histogram().get_value_at_percentile(at) / 1_000) for at in (50, 99))
+    return (
+        f"Locust on {counted(cell.nodes, 'node')} for {window.seconds:.0f} s, {load}: "
+        f"{wording.number(latencies.successes() / window.seconds)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
+        f"{latencies.failure_count():,} of {latencies.successes() + latencies.failure_count():,} failed."
+    )
+
+
+def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
+    manifest, timeline = outcome.manifest, outcome.timeline
+    events = (f"{span.condition.label} ({span.when(timeline.zero_s)})" for span in timeline.spans)
+    host = manifest["host"]
+    facts = {
+        "events": "; ".join(events),
+        "definition": "; ".join(manifest.get("definition", {}).values()),
+        "command": manifest["command"],
+        "versions": ", ".join(manifest["versions"].values()),
+        "load generator's host": f"{host['system']}, {host['processors']} processors, "
+        f"load average before {wording.number(host['load_average_before'])}",
+        "begun": fields.in_words(manifest["began"], "began"),
+    }
+    yield from ((name, value) for name, value in facts.items() if value)
+
+
+def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
+    """Render ``report.html``, a self-contained page.
+
+    Only the timeline is embedded as markup, and ``chart`` escapes its texts. The other plots are data URLs.
+    """
+    title, verdict = escape(_title(outcome)), outcome.verdict
+    head = f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"
+    if verdict.history and verdict.history.validity is Validity.INVALID:
+        head += f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>'
+    parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict)]
+    for stem, image in images.items():
+        if stem == "timeline":
+            parts.append(section(outcome.timeline, verdict.costs, is_closed_loop=not verdict.plan.rate_per_s))
+        else:
+            source = f"data:image/svg+xml;base64,{b64encode(image.encode()).decode()}"
+            parts.append(f'<div class="dkv"><img alt="{stem}" src="{source}"></div>')
+    table = escape("\n".join(outcome.figures))
+    facts = "".join(f"<dt>{name}</dt><dd>{escape(value)}</dd>" for name, value in _facts(outcome) if name != "events")
+    return (
+        f'<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
+        f'<title>{title}</title>{style()}<body>{"".join(parts)}<div class="dkv"><h2>Figures</h2>'
+        f'<pre class="scroll">{table}</pre><h2>Set-up</h2><dl>{facts}</dl></div></body></html>\n'
+    )
+
+
+def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
+    """Render ``summary.md``, the report as Markdown. Text that comes from users or nodes is put in code blocks."""
+    verdict = outcome.verdict
+    blocks = [f"# {escape(_title(outcome))}", f"> {PASSED if verdict.held else FAILED}. {abstract(outcome)}"]
+    blocks.append(_code([*verdict.conclusion(), *verdict.table(outcome.timeline.zero_s)]))
+    blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
+    blocks += [_code(outcome.figures), "## Set-up", _code([f"{name}: {value}" for name, value in _facts(outcome)])]
+    return "\n\n".join(blocks) + "\n"
+
+
+def _code(lines: Sequence[str]) -> str:
+    return "\n".join(f"    {line}".rstrip() for line in "\n".join(lines).splitlines())

@@ -1,0 +1,463 @@
+"""The role of the Locust process that leads a test, polls the cluster and judges: the master, or the only process."""
+
+from __future__ import annotations
+
+import logging
+import math
+import sys
+import time
+from abc import abstractmethod
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import locust
+from gevent import GreenletExit, sleep, spawn
+from gevent.lock import RLock
+
+from dkv.notation import counted
+from dkv_harness.cluster import builds
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import event_list
+from dkv_harness.load.clients import records
+from dkv_harness.load.clients.targets import NoCluster
+from dkv_harness.load.cluster import polling
+from dkv_harness.load.events import recorded_clients
+from dkv_harness.load.events.course import Course
+from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.measurements.requirement import check_names, missed_so_far, verdict_lines
+from dkv_harness.load.measurements.window import BY_LOCUST, Window
+from dkv_harness.load.options import flags, unused
+from dkv_harness.load.options.edits import Edits
+from dkv_harness.load.pacing import choices
+from dkv_harness.load.pages import page, results
+from dkv_harness.load.roles.run_state import Run
+from dkv_harness.load.roles.sending import SendingRun
+from dkv_harness.load.roles.workers import BRIEFING, LEDGER, Briefing, Workers
+from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
+from dkv_harness.masking import masked
+from dkv_harness.terminal import clean
+from dkv_harness.workloads import ycsb
+
+EARLY_S = 1.0
+"""A test that ends within this time of ``--run-time`` is complete. Locust starts that timer just before the test."""
+LOG_LINES = 5
+
+
+class CoordinatingRun(Run):
+    """Checks the flags, leads each test to its end, and gives its verdict."""
+
+    def __init__(self, environment: Any) -> None:
+        super().__init__(environment)
+        self.refusal = ""
+        """Why the last test did not start."""
+        self.verdict: Verdict | None = None
+        """The verdict on the last test."""
+        self._out: Path | None = None
+        self._preloaded: object = None
+        self._manifest: dict[str, Any] = {}
+        self._unprinted: list[str] = []
+        self._ending = RLock()
+        """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
+        self._needs_verdict = self._is_starting = False
+        self._started_s = time.monotonic()
+
+    def listen(self, hooks: Any) -> None:
+        hooks.quitting.add_listener(self.quitting)
+        # Locust calls these in reverse. The verdict comes last, so that a locustfile's own exit code is a part of it.
+        hooks.quitting._handlers.insert(0, self.decide)
+        hooks.quit.add_listener(self.report)
+        if getattr(self.options, "html_file", None):
+            hooks.quit.add_listener(self.draw)
+        if self.environment.web_ui:
+            page.extend(self.environment.web_ui, self.section, self._on_form)
+            choices.limit_user_settings(self.environment)
+        super().listen(hooks)
+
+    @abstractmethod
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        """Have the load generators send at this rate. Return whether any is ready."""
+
+    def say(self, *lines: str) -> None:
+        """Print lines. With ``--json`` they go to stderr, so that stdout holds only JSON."""
+        print(*lines, sep="\n", file=sys.stderr if getattr(self.options, "json", False) else None, flush=True)
+
+    # Starting a test.
+
+    def starting(self, **_: Any) -> None:
+        self.refusal, self._started_s = "", time.monotonic()
+        with self._ending:
+            if self.verdict is not None:  # Locust would hold an exception against all later tests of the page.
+                locust.log.unhandled_greenlet_exception = False
+            self._is_starting = True
+            super().starting()
+
+    def begin(self, **_: Any) -> None:
+        self._is_starting = False
+        with self._ending:
+            super().begin()
+
+    @property
+    def _has_our_users(self) -> bool:
+        return any(map(choices.is_ours, self.environment.user_classes))
+
+    @property
+    def _has_only_packaged_users(self) -> bool:
+        return all(user.__module__.endswith("dkv_users") for user in self.environment.user_classes)
+
+    def prepare(self, *, may_start: bool = True) -> None:
+        options = self.options
+        self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
+        if self._has_only_packaged_users:
+            check_names(self.plan.terms)
+        plan, out = self.plan, Path(options.dkv_out).absolute() if options.dkv_out else None
+        if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
+            results.reserve(out)
+        self._out = out
+        if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
+            raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
+        if sentence := self.cluster.aim(plan.events, may_start=may_start):
+            self.say(sentence)
+        if plan.events:
+            roster = self.cluster.owned().load()
+            event_list.check_names(plan.events, list(roster.names) if roster else [])
+        # Else the quiet window, by which listed events and those by hand are judged, would read mostly missing keys.
+        expects_events = plan.events or (self.environment.web_ui and may_start and self.cluster.run_dir)
+        is_cheap = self._has_only_packaged_users and records.are_few(options.dkv_keys, plan.value_bytes)
+        if plan.workload or (expects_events and is_cheap):
+            self._preload()
+
+    def _preload(self) -> None:
+        """Write each key once. Only a workload depends on that, so any other test begins even if it fails."""
+        options, workload = self.options, self.plan.workload
+        if self._preloaded == (wanted := (self.environment.host, options.dkv_keys, self.plan.value_bytes)):
+            return
+        who = f"{options.dkv_workload} ({workload.title})" if workload else options.dkv_system
+        self.say(f"{who}: writing {options.dkv_keys:,} records first")
+        try:
+            self.cluster.fill(self.value)
+        except NoCluster as error:
+            if workload:
+                raise
+            self.say(masked(f"{who}: {error}"))
+        self._preloaded = wanted
+
+    def _refuse(self, error: str) -> None:
+        """Abort the test before any load, by killing the greenlet that starts it."""
+        super()._refuse(error)
+        self.refusal, self.verdict, self._needs_verdict = error, None, False
+        self.end()
+        raise GreenletExit
+
+    def _on_form(self, form: Mapping[str, str]) -> str:
+        self.hide_secrets()
+        if not form.get("run_time"):
+            self.options.run_time = None  # Locust keeps that of an earlier test, but does not apply it.
+        return self.refusal
+
+    def _clear(self) -> None:
+        super()._clear()
+        self._users_max = self._added_before = 0
+        self._stopped_s = math.inf
+        self._warnings: list[str] = []
+        self._troubles: list[Reason] = []
+        self._edits = Edits(self.options)
+        self._events = EventRun(self.cluster, self.timeline, self.ledger.log, self.options.dkv_event_time)
+        self._course = Course(self, self._events, self._edits)
+
+    def _start(self) -> None:
+        plan, options = self.plan, self.options
+        self.verdict, self._needs_verdict, self._nodes_at_start = None, True, len(self.cluster.addresses)
+        self._began_preloaded = self._preloaded is not None
+        may_be_kept = bool(self._out or plan.finds_limit or plan.events)
+        self.ledger.keeps_seconds = may_be_kept or bool(getattr(options, "html_file", None) or self.environment.web_ui)
+        self.ledger.keeps_requests = self.ledger.keeps_seconds and not plan.finds_limit
+        self._warn(unused.in_flags(options, plan, has_our_users=self._has_our_users))
+        if may_be_kept:
+            versions = {"locust": f"Locust {locust.__version__}"}
+            self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
+            self.tasks.spawn(self._note_version)
+        if plan.events:
+            if plan.rate_per_s and not str(options.dkv_rate).strip():
+                self.say(f"dkv: events are measured at {plan.rate_per_s} requests a second; --dkv-rate chooses another")
+            self._events.prepare(plan.events, options.dkv_system)
+        if not self.is_running:  # It was stopped meanwhile.
+            raise GreenletExit
+        self.window.began_s = time.time()
+        super()._start()
+        self.tasks.spawn(self._supervise)
+        if self.ledger.keeps_seconds:
+            self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
+            self.tasks.spawn(polling.usage, self.cluster, self.timeline)
+        if plan.rate_per_s or plan.events:
+            self.tasks.spawn(self._course.follow).link(lambda _: self._end_test())
+
+    # While a test runs.
+
+    def _warn(self, sentences: Iterable[str]) -> None:
+        for sentence in map(masked, sentences):
+            logging.getLogger(__name__).warning("dkv: %s", sentence)
+            self._warnings.append(sentence)
+
+    def _supervise(self) -> None:
+        """Follow the page's edits, and stop logging requests when the log is full."""
+        while True:
+            sleep(polling.POLL_S)
+            self._warn(self._edits.follow())
+            is_bounded = self.plan.events and self.plan.rate_per_s  # ``flags`` has refused what would be too many.
+            if self.ledger.keeps_requests and not is_bounded and len(self.ledger.log) >= flags.EVENT_REQUESTS_MAX:
+                self.ledger.keeps_requests = False
+                self._events.stop_clock()
+                self._warn([f"the table of events ends here: it keeps {flags.EVENT_REQUESTS_MAX:,} requests at most"])
+
+    def _note_version(self) -> None:
+        if version := self.cluster.version():
+            self._manifest["versions"]["dkv"] = version
+
+    def _users(self) -> int:
+        return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
+
+    def spawned(self, user_count: int, **_: Any) -> None:
+        self._users_max = max(self._users_max, user_count)
+        super().spawned(user_count)
+        self._course.all_spawned.set()
+
+    def cut(self) -> Window:
+        """End the current measurement window, begin the next, and return the one that ended."""
+        self.collect()
+        window = self.ledger.cut()
+        self._added_before += window.counts["added"]
+        return window
+
+    def reset(self, **_: Any) -> None:
+        """Reset dkv's statistics along with Locust's. The chart is kept, and a search for the limit is not affected."""
+        super().reset()
+        if self.is_running and not self.plan.finds_limit:
+            self.cut()
+            self.timeline.shares.take()
+
+    # Ending a test.
+
+    def _end_test(self) -> None:
+        runner, web_ui = self.environment.runner, self.environment.web_ui
+        if not self.is_running:
+            return
+        if web_ui is None:
+            runner.quit()
+            return
+        runner.stop()
+        if (autoquit_s := getattr(self.options, "autoquit", -1)) >= 0:
+            sleep(autoquit_s)
+            runner.quit()
+            web_ui.stop()
+
+    def _stop(self) -> None:
+        self._preloaded, ran_s = None, time.monotonic() - self._started_s
+        if self.options.dkv_require.strip() and self._is_cut_short(ran_s):
+            stopped = f"it was stopped after {ran_s:.1f} s"
+            self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
+        super()._stop()
+        self._stopped_s = time.time()
+
+    def _is_cut_short(self, ran_s: float) -> bool:
+        """Whether the test has a planned end, and has not reached it. The rows tell that of a list of events."""
+        run_time_s, shape = getattr(self.options, "run_time", None), self.environment.shape_class
+        if self._course.is_over or self.plan.events or (run_time_s and ran_s >= run_time_s - EARLY_S):
+            return False
+        if shape is not None:
+            return shape.tick() is not None
+        return bool(run_time_s or self.plan.finds_limit or ":" in self._edits.rates[-1])
+
+    def end(self, **_: Any) -> None:
+        """Clean up after a test. With the web UI, Locust keeps running, so the test is also judged and reported now."""
+        with self._ending:
+            super().end()
+            self._events.finish()
+            if self.environment.web_ui is not None and self._needs_verdict:
+                self.report()
+        # Locust only stops a test that has lost its last worker or raised StopTest, and would then wait for ever.
+        if self._has_no_sequel() and self.environment.web_ui is None and hasattr(self.options, "locustfile"):
+            spawn(self.environment.runner.quit)
+
+    def _has_no_sequel(self) -> bool:
+        """Whether Locust has nothing left to do after this test. Otherwise a locustfile may start another."""
+        return bool(self.refusal or self.plan.events or self.plan.finds_limit)
+
+    def quitting(self, **_: Any) -> None:
+        """Stop a test that still runs when Locust quits, as after a signal."""
+        if self.is_running:
+            self.environment.runner.stop()
+        with self._ending:
+            self._events.finish()
+
+    def decide(self, **_: Any) -> None:
+        """Set Locust's exit code from the verdict, unless a locustfile has already set a failing one."""
+        self._judge()
+        if self.environment.process_exit_code:
+            return
+        if self.verdict is not None:
+            self.environment.process_exit_code = self.verdict.exit_code
+        elif self._is_starting and (self.plan.terms or self.plan.events):
+            self.say("dkv: the test ended within a test_start listener, so nothing was measured")
+            self.environment.process_exit_code = 1
+        elif self.refusal:
+            self.environment.process_exit_code = 1
+
+    def _crashes(self) -> list[Reason]:
+        return [Reason(Cause.CRASH, f"{crash.node} crashed: it {crash.how}") for crash in self._events.seen().crashes]
+
+    def _all_troubles(self) -> Iterator[Reason]:
+        yield from (*self._crashes(), *self._troubles)
+        if self._course.trouble:
+            yield Reason(Cause.NO_LOAD, self._course.trouble)
+        if self._events.error:
+            yield Reason(Cause.EVENT, masked(self._events.error))
+        if raised := list(self.environment.runner.exceptions.values()):
+            yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(raised[0]['msg'])}")
+        if locust.log.unhandled_greenlet_exception:
+            yield Reason(
+                Cause.LISTENER_RAISED, "a listener or a greenlet raised an exception; the log has its traceback"
+            )
+
+    def _happened(self) -> Happened:
+        events, code = self._events.happened(self._stopped_s), self.environment.process_exit_code
+        return replace(events, steps=self._course.steps, troubles=[*self._all_troubles()], own_exit_code=code)
+
+    def _judge(self) -> None:
+        """Give the verdict and write the files, once for each test."""
+        if not self._needs_verdict:
+            return
+        self._needs_verdict = False
+        verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
+        nodes = self._nodes_at_start
+        cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
+        shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
+        figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
+        self._unprinted = ["", *figures]
+        for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
+            log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
+            self._unprinted += [f"the log of {crash.node} ends with:", *(f"  {clean(masked(line))}" for line in log)]
+        if self._out or self.plan.finds_limit or (self._events.judged and self._events.judged.events):
+            try:
+                self._keep(verdict, figures)
+            except (HarnessError, OSError) as error:
+                unsaved = Reason(Cause.UNSAVED, f"the run could not be saved: {error}")
+                verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
+        self.verdict = verdict
+
+    def _keep(self, verdict: Verdict, figures: list[str]) -> None:
+        options, environment = self.options, self.environment
+        names = [user.__name__ for user in environment.user_classes]
+        users = self._users_max or environment.runner.target_user_count
+        cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
+        manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
+        manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
+        manifest["definition"] = results.definition_of(
+            options, self.plan, self._edits.rates if self._edits.rate_varies else ()
+        )
+        name = time.strftime(f"%Y-%m-%d-%H%M%S-{'limit' if self.plan.finds_limit else 'events'}")
+        path, system = results.free_place(self._out or Path("runs", name)), options.dkv_system
+        if (judged := self._events.judged) and judged.events:
+            history = recorded_clients.keep(path / results.HISTORY, judged, system, self._events.seen().acts)
+            self._unprinted.append(f"history: {history}")
+        listed = self._events.listed(self.plan.listed, verdict.costs)
+        results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed))
+        self._unprinted.append(f"plots: {path / results.PAGE}")
+
+    def report(self, **_: Any) -> None:
+        """Print dkv's figures after Locust's own, once for each test, and then the last test's events and verdict."""
+        self._judge()
+        if self.verdict is not None:
+            events = self.verdict.table(self.timeline.zero_s)
+            self.say(*self._unprinted, *events, *map(clean, self.verdict.conclusion()))
+        self._unprinted = []
+
+    def draw(self, **_: Any) -> None:
+        """Add dkv's section to the report that Locust has just written. After SIGTERM it has written none."""
+        path = Path(self.options.html_file)
+        if path.is_file() and path.stat().st_mtime >= self.timeline.zero_s:
+            path.write_text(page.with_section(path.read_text("utf-8"), self.section()), "utf-8")
+
+    def section(self) -> str:
+        """Render dkv's section of the web UI and reports. During a test it shows what was missed so far."""
+        if self.refusal:
+            return page.banner("The test did not start", [self.refusal])
+        if not self.timeline.users:
+            return ""
+        if self.verdict is not None:
+            rows, top = self.verdict.costs, page.verdict_banner(self.verdict)
+        else:
+            rows = self._events.rows_so_far()
+            missed = verdict_lines(missed_so_far(self.plan.terms, rows))
+            top = page.banner("Failing", [*map(str, self._crashes()), *missed])
+        top += page.banner("Not applied", self._warnings, page.AMBER)
+        return top + page.section(self.timeline, rows, is_closed_loop=not self.plan.rate_per_s)
+
+
+class LocalRun(CoordinatingRun, SendingRun):
+    """The only process: it leads the test, and generates its load."""
+
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        return SendingRun.offer(self, rate_per_s, users)
+
+
+class MasterRun(CoordinatingRun):
+    """The master: it divides the rate among its workers, and adds up what they measure."""
+
+    def __init__(self, environment: Any) -> None:
+        super().__init__(environment)
+        self._workers, self._lost_workers = Workers(environment.runner, self.receive), False
+
+    def listen(self, hooks: Any) -> None:
+        super().listen(hooks)
+        hooks.worker_report.add_listener(self.receive)
+        hooks.worker_connect.add_listener(self._brief)
+
+    def _start(self) -> None:
+        super()._start()
+        self._brief()
+        self.tasks.spawn(self._workers.follow)
+
+    def _brief(self, client_id: str | None = None, **_: Any) -> None:
+        """Tell one worker or all about the test, before Locust has them start it."""
+        if self.is_running:
+            cluster, keeps_requests = self.cluster.description, self.ledger.keeps_requests
+            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, self._warm_users)
+            self.environment.runner.send_message(BRIEFING, briefing, client_id)
+
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        return self._workers.share(rate_per_s, users)
+
+    def receive(self, data: dict[str, Any], **_: Any) -> None:
+        """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""
+        if LEDGER in data:
+            self.ledger.add(data[LEDGER])
+            # Users without a rate keep sending until the master has cleaned up, and has told their worker to quit.
+            if data[LEDGER]["is_running"] and not self.plan.rate_per_s:
+                self.window.ended_s = time.time()
+        elif "stats_total" in data:
+            self.window.counts[BY_LOCUST] += data["stats_total"]["num_failures"]
+
+    def collect(self) -> None:
+        super().collect()
+        self._workers.collect()
+
+    def _stop(self) -> None:
+        self._lost_workers = self._workers.are_gone
+        if self._lost_workers:
+            self._troubles.append(Reason(Cause.NO_LOAD, "the last worker was lost, which ended the test early"))
+        self._workers.share(0, {})
+        super()._stop()
+
+    def _has_no_sequel(self) -> bool:
+        return self._lost_workers or super()._has_no_sequel()
+
+    def quitting(self, **_: Any) -> None:
+        if self.is_running:
+            self.environment.runner.quit()
+        super().quitting()
+
+    def _happened(self) -> Happened:
+        return replace(super()._happened(), lost_users_s=self._workers.lost_users_s)

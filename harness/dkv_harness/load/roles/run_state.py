@@ -1,0 +1,212 @@
+"""``Run`` is what a load test has in every Locust process: the plan, the cluster and the measurements.
+
+Its subclasses add a process's role. ``sending`` generates the load, and ``coordinating`` leads and judges the test.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import time
+from abc import ABC, abstractmethod
+from functools import cache
+from typing import Any
+
+from gevent.pool import Group
+from locust.argument_parser import get_parser
+
+from dkv.client.nodes import Nodes
+from dkv_harness import masking
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.clients import replies
+from dkv_harness.load.clients.targets import Access, NoCluster
+from dkv_harness.load.cluster.foreign import Foreign
+from dkv_harness.load.cluster.under_load import UnderLoad
+from dkv_harness.load.measurements.calls import CALLS
+from dkv_harness.load.measurements.hiccups import Hiccups
+from dkv_harness.load.measurements.latency import Latencies
+from dkv_harness.load.measurements.ledger import Ledger, Wait
+from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.measurements.window import BY_LOCUST, Window
+from dkv_harness.load.options import flags
+from dkv_harness.workloads.zipf import Zipf
+
+
+class Run(ABC):
+    """The state of the load test in this process, stored as ``environment.dkv``.
+
+    With Locust's web UI, one ``Run`` serves several tests in turn.
+    """
+
+    def __init__(self, environment: Any) -> None:
+        self.environment, self.options = environment, flags.completed(environment.parsed_options)
+        self.cluster = UnderLoad(environment, self.options)
+        self.renew_routes = self.cluster.renew_routes
+        self.plan = flags.Plan()
+        self.tasks = Group()
+        """The greenlets that end with the test."""
+        self.ledger = Ledger(time.time())
+        self.is_running = False
+        self._warm_users: int | None = None
+        """The number of users at which ``--reset-stats`` has last reset the statistics."""
+        # Take over --reset-stats (see ``spawned``): Locust would reset again whenever a worker comes or goes.
+        self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
+        self.hide_secrets()
+        self._clear()
+
+    def listen(self, hooks: Any) -> None:
+        """Register with Locust's hooks."""
+        # These come first, because a locustfile's listener may take long, or raise an exception that skips the rest.
+        hooks.test_start._handlers.insert(0, self.starting)
+        hooks.request._handlers.insert(0, self.record)
+        hooks.test_start.add_listener(self.begin)
+        hooks.spawning_complete.add_listener(self.spawned)
+        hooks.test_stopping.add_listener(self.stopping)
+        hooks.test_stop.add_listener(self.end)
+        hooks.quit.add_listener(self.cluster.stop)
+        self._follow(self.environment.stats)
+
+    def _follow(self, stats: Any) -> None:
+        """Hear of each failure and reset of Locust's statistics. A locustfile can cause both without any event."""
+        log_error, reset_all = stats.log_error, stats.reset_all
+
+        def count_error(*arguments: Any, **named: Any) -> None:
+            self.window.counts[BY_LOCUST] += 1
+            log_error(*arguments, **named)
+
+        def reset_both() -> None:
+            self.reset()
+            reset_all()
+
+        self.window.counts[BY_LOCUST] += stats.total.num_failures
+        stats.log_error, stats.reset_all = count_error, reset_both
+
+    @property
+    def has_nodes(self) -> bool:
+        """Whether the cluster was found. It is false at a worker that cannot use the cluster that its master named."""
+        return self.cluster.has_nodes
+
+    @property
+    def nodes(self) -> Nodes:
+        return self.cluster.nodes
+
+    @property
+    def access(self) -> Access:
+        return self.cluster.access
+
+    @property
+    def foreign(self) -> Foreign | None:
+        return self.cluster.foreign
+
+    @property
+    def latencies(self) -> Latencies:
+        return self.window.latencies
+
+    @property
+    def window(self) -> Window:
+        return self.ledger.window
+
+    @property
+    def timeline(self) -> Timeline:
+        return self.ledger.timeline
+
+    def starting(self, **_: Any) -> None:
+        """Open a test's ledger, before the locustfile's own listeners prepare that test."""
+        self.ledger, self._warm_users = Ledger(time.time()), None
+        self.hide_secrets()
+
+    def hide_secrets(self) -> None:
+        """Tell ``masking`` the secrets among the arguments, which the web UI may have changed."""
+        hosts = [self.environment.host, *(user.host for user in self.environment.user_classes)]
+        masking.hide_arguments([*sys.argv[1:], *map(str, hosts)])
+        for value in (getattr(self.options, name, None) for name in _secret_options()):
+            for each in value if isinstance(value, list) else [value or ""]:
+                masking.hide(str(each))
+
+    def begin(self, **_: Any) -> None:
+        """Start a test. The web UI may have changed the host and the flags since the last one."""
+        try:
+            self.prepare()
+            self._clear()
+            self.is_running = True
+            self._start()
+        except (NoCluster, ValueError, HarnessError) as error:
+            self._refuse(masking.masked(str(error)))
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Read the flags and find the cluster. Raises NoCluster and ValueError."""
+
+    def _adopt(self, plan: flags.Plan) -> None:
+        self.plan = plan
+        self.ledger.require(plan.terms)
+        self.zipf, self.value = Zipf(self.options.dkv_keys, self.options.dkv_zipf), "v" * self.plan.value_bytes
+
+    def _clear(self) -> None:
+        self._hiccups: Hiccups | None = None
+
+    def _start(self) -> None:
+        self.tasks.spawn(self.cluster.follow_members)
+
+    def _refuse(self, error: str) -> None:
+        """Report why a test cannot start, in the log and among Locust's failures."""
+        logging.getLogger(__name__).error("dkv: %s", error)
+        self.environment.events.request.fire(
+            request_type="START", name="dkv", response_time=0, response_length=0, exception=Exception(error), context={}
+        )
+
+    def record(
+        self,
+        name: str,
+        response_time: float | None,
+        exception: object = None,
+        request_type: str = "",
+        response: object = None,
+        **_: Any,
+    ) -> None:
+        """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
+        now_s, took_s = time.time(), None if response_time is None else response_time / 1e3
+        code = replies.code_of(exception, response) if exception else ""
+        if took_s and not code and CALLS.is_cut_off():
+            self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))
+            return
+        held_s = self._hiccups.held_s(now_s, took_s) if self._hiccups and took_s and not code else 0.0
+        CALLS.reported(request_type, name)
+        self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s)
+
+    def spawned(self, user_count: int, **_: Any) -> None:
+        """With ``--reset-stats``, reset the statistics once all users run, unless they were only redistributed."""
+        if self._leaves_out_warm_up and user_count != self._warm_users:
+            self._warm_users = user_count
+            logging.getLogger(__name__).info("Resetting stats")
+            self.environment.runner.stats.reset_all()
+
+    def reset(self, **_: Any) -> None:
+        """Reset dkv's statistics along with Locust's. Before the load, that drops the requests that prepared data."""
+        if not self.is_running and not self.ledger.is_stopping:
+            self.ledger.cut()
+
+    def collect(self) -> None:
+        """Bring the ledger up to now."""
+        self.window.ended_s = time.time()
+
+    def stopping(self, **_: Any) -> None:
+        """End the measurement, before Locust stops its users."""
+        if self.is_running:
+            self.is_running = False
+            self._stop()
+
+    def _stop(self) -> None:
+        self.tasks.kill(block=False)
+        self.collect()
+        self.ledger.is_stopping = True
+
+    def end(self, **_: Any) -> None:
+        """Clean up after a test."""
+        self.stopping()
+
+
+@cache
+def _secret_options() -> list[str]:
+    """Return the names of the arguments that a locustfile has added with ``is_secret``."""
+    return [action.dest for action in get_parser()._actions if getattr(action, "is_secret", False)]

@@ -1,0 +1,145 @@
+"""The role of a Locust process that has users: a worker, or the only process."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+import uuid
+from collections.abc import Mapping
+from typing import Any
+
+from gevent import sleep, spawn
+
+from dkv_harness.load.clients.python_client import PythonClient
+from dkv_harness.load.clients.records import Records
+from dkv_harness.load.measurements.calls import CALLS, speaks_http, wait_of
+from dkv_harness.load.measurements.hiccups import BEAT_S, Hiccups
+from dkv_harness.load.measurements.ledger import Users
+from dkv_harness.load.options import flags
+from dkv_harness.load.pacing.pacer import Pacer
+from dkv_harness.load.roles.run_state import Run
+from dkv_harness.load.roles.workers import LEDGER, Master
+from dkv_harness.workloads import ycsb
+
+PARENT_S = 1.0
+"""How often a worker of ``--processes`` checks that its master lives. Locust by itself takes a minute to notice."""
+
+
+class SendingRun(Run):
+    """Holds what the process's users share: the pacer, the workload's records and the client."""
+
+    def _clear(self) -> None:
+        super()._clear()
+        self.pacer: Pacer | None = None
+        self.records: Records | None = None
+        self.python_client: PythonClient | None = None
+        self._cpu_s = time.process_time()
+
+    def _start(self) -> None:
+        super()._start()
+        plan, options = self.plan, self.options
+        CALLS.ledger = self.ledger
+        if plan.workload:
+            own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
+            self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
+        if plan.rate_per_s:
+            self.pacer = Pacer(self.environment, lambda: self.window)
+        if plan.client == flags.RAW:
+            self.tasks.spawn(self.cluster.follow_health)
+        elif self.cluster.addresses:
+            self.python_client = PythonClient(
+                self.nodes.known,
+                self.access,
+                options.dkv_timeout,
+                lambda node: self.timeline.shares.answered(node, time.time()),
+                is_async=plan.client == flags.ASYNC,
+            )
+        # Another kind of user may block the process while it waits, and a stall would then pass for a hiccup.
+        if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
+            self.tasks.spawn(self._beat)
+
+    def _beat(self) -> None:
+        hiccups = self._hiccups = Hiccups(time.time())
+        while True:
+            sleep(BEAT_S)
+            hiccups.beat(time.time())
+
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        """Send at this rate from now on. Return False if the users are not ready for that."""
+        if self.pacer is None or not self.pacer.is_ready():
+            return False
+        self.pacer.set_rate(rate_per_s, users)
+        return True
+
+    def collect(self) -> None:
+        super().collect()
+        before_s, self._cpu_s = self._cpu_s, time.process_time()
+        self.window.cpu_s[self._process] += self._cpu_s - before_s
+        self._note_users()
+
+    @property
+    def _process(self) -> str:
+        return getattr(self.environment.runner, "client_id", "")
+
+    def _note_users(self) -> None:
+        """Note what the users wait for. Once Locust stops them, only their open requests can still change."""
+        users = self.ledger.users.get(self._process, Users())
+        if not self.ledger.is_stopping:
+            have_stopped = not self.pacer and not self.environment.runner.user_count
+            users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
+        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
+
+    def _stop(self) -> None:
+        blocked_s, self._hiccups = self.pacer.stop() if self.pacer else 0, None
+        super()._stop()
+        self.window.ended_s -= blocked_s
+
+    def end(self, **_: Any) -> None:
+        super().end()
+        if self.pacer:
+            self.pacer.join()
+        self.ledger.abandoned += map(wait_of, CALLS.open.values())  # Those of a locustfile's own greenlets.
+        CALLS.open.clear()
+        self._note_users()
+        if self.python_client:
+            self.python_client.close()
+
+
+class WorkerRun(SendingRun):
+    """A worker: it takes the flags, the cluster and its rate from the master, and reports what it measures."""
+
+    def __init__(self, environment: Any) -> None:
+        super().__init__(environment)
+        self._master = Master(environment.runner, self.send, self.offer)
+        if getattr(self.options, "processes", None):
+            spawn(self._quit_with_parent, os.getppid())
+
+    def listen(self, hooks: Any) -> None:
+        super().listen(hooks)
+        hooks.report_to_master.add_listener(self.send)
+
+    def prepare(self) -> None:
+        briefing = self._master.briefing
+        self._warm_users = briefing.warm_users
+        self.ledger.keeps_seconds, self.ledger.keeps_requests = True, briefing.keeps_requests
+        self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
+        self.cluster.follow_master(briefing.cluster)
+
+    def _start(self) -> None:
+        super()._start()
+        self.tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
+
+    def send(self, data: dict[str, Any], **_: Any) -> None:
+        """Move the measurements since the last report into ``data``, which is sent to the master."""
+        self.collect()
+        data[LEDGER] = self.ledger.take() | {"is_running": self.is_running}
+
+    def end(self, **_: Any) -> None:
+        super().end()
+        self._master.report()
+
+    def _quit_with_parent(self, parent: int) -> None:
+        while os.getppid() == parent:
+            sleep(PARENT_S)
+        self.environment.runner.quit()

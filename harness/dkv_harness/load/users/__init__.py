@@ -1,0 +1,1 @@
+"""The base classes of dkv's Locust users, and the check of what a watch delivers."""

@@ -1,0 +1,351 @@
+"""``KvUser`` is the base class of dkv's Locust users. It draws a key, sends the operation, and reports the outcome.
+
+A dead node never causes an exception. The request is reported as a failure with an error code, and the node is avoided
+until it is ready again. "At a given rate" means an open loop, in which ``Pacer`` decides when each user sends.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+import time
+from itertools import count
+from typing import Any
+
+import msgspec
+from gevent import getcurrent
+from locust import FastHttpUser, tag
+from locust.exception import CatchResponseError, StopUser
+
+from dkv.client.arguments import credentials
+from dkv.client.choice import HOPS_MAX
+from dkv.client.nodes import Nodes
+from dkv.errors import LeaderHint
+from dkv_harness.load.clients import asyncio_loop, records
+from dkv_harness.load.clients.connection import Connection
+from dkv_harness.load.clients.replies import Response, document, failure, found_nothing
+from dkv_harness.load.measurements.calls import CALLS
+from dkv_harness.load.pacing.pacer import PacedEvent
+from dkv_harness.load.run import SEED, run_of
+from dkv_harness.workloads import ycsb
+
+PAGE = 100
+"""The number of keys that one scan reads."""
+_EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
+
+_numbers = count()
+_encode = msgspec.json.Encoder().encode
+
+
+class KvUser(FastHttpUser):
+    """A Locust user with a task for each key-value operation. Subclasses choose the mix of tasks.
+
+    For speed, the operations use their own connections. ``self.client`` is Locust's, for a subclass's own requests.
+    """
+
+    abstract = True
+    max_redirects = 0  # ``_send_raw`` follows redirects, so that it can track the leader.
+    takes_workload = True
+    """Whether ``--dkv-workload`` replaces this class's tasks."""
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        """Let a class of ``loadtests/`` stand for its namesake in ``dkv_users``, so that one test may have both files.
+
+        Locust refuses two classes of one name unless they claim the same file.
+        """
+        super().__init_subclass__(**options)
+        packaged = sys.modules.get("dkv_harness.load.dkv_users")
+        if packaged and cls.__module__.rpartition(".")[2] in _EXAMPLES and hasattr(packaged, cls.__name__):
+            cls.__module__ = packaged.__name__
+
+    def __init__(self, environment: Any) -> None:
+        self.run_of = run = run_of(environment)
+        self.network_timeout = self.connection_timeout = run.options.dkv_timeout
+        worker = getattr(environment.runner, "worker_index", 0)
+        self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process numbers its users from 0
+        access = run.access
+        self._headers = {"Content-Type": "application/json", **credentials(access.token)}
+        self._connections: dict[str, Connection] = {}
+        self._intended_s: float | None = None
+        self._rmw_began_s: float | None = None
+        """When the current read-modify-write began; None outside of one."""
+        self._needs_handshakes = access.tls is not None and not self.proxy_host and run.python_client is None
+        if access.tls is not None:
+            self.insecure = False  # By default Locust accepts any certificate.
+            self.ssl_context_factory = lambda **_: access.tls
+        self.host = run.cluster.url if run.has_nodes else environment.host or "http://localhost"  # Locust needs a URL.
+        if run.foreign:
+            self._store = run.foreign.client(self.rng, self.network_timeout)
+        if run.records and self.takes_workload:
+            self.tasks = [KvUser.ycsb]
+        super().__init__(environment)
+        self._unpaced_request = self.client.request
+        if run.pacer:
+            PacedEvent(self.client, self._turn)
+
+    def start(self, group: Any) -> Any:
+        """Start the user, and close its connections when it ends, even if a subclass overrides ``on_stop``."""
+        greenlet = super().start(group)
+        greenlet.link(self._close_connections)
+        return greenlet
+
+    def _close_connections(self, _: object) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    def on_start(self) -> None:
+        """Stop this user if no cluster was found. ``Run`` has already reported why."""
+        if not self.run_of.has_nodes:
+            raise StopUser
+
+    def on_stop(self) -> None:
+        """Close the adapter's connections, if the system under test is not dkv."""
+        if self.run_of.foreign:
+            asyncio_loop.wait(self._store.close())
+
+    def wait_time(self) -> float:
+        """Return the seconds to wait between two tasks: the think time, or 0 if the pacer decides."""
+        return 0.0 if self.run_of.pacer else float(self.run_of.options.dkv_think_time)
+
+    def take_turn(self) -> None:
+        """At a given rate, wait until the next operation is due. Optional: operations otherwise wait by themselves."""
+        if self.run_of.pacer and self._intended_s is None:
+            self._intended_s = self._turn()
+
+    def _turn(self) -> float:
+        pacer = self.run_of.pacer
+        if pacer is None:
+            return time.perf_counter()
+        if self._needs_handshakes:
+            self._needs_handshakes = False
+            with pacer.handshakes():
+                self._connect_to_all()
+        return pacer.turn(type(self).__name__)
+
+    def _connect_to_all(self) -> None:
+        """Open the TLS connections in advance, so that no request's latency includes a handshake.
+
+        The ``/readyz`` request makes each connection read the session tickets that follow a handshake. Left unread,
+        they would make the idle socket readable, which ``Connection`` takes to mean that the node has closed it.
+        """
+        nodes = self.run_of.nodes
+        for node in nodes.known:
+            if not nodes.is_excluded(node, time.monotonic()):
+                self._connect(node).exchange("GET", "/readyz", b"")
+
+    @tag("get", "read")
+    def get(self, key: str | None = None) -> None:
+        """Read ``key`` or a drawn one, at any node unless the level needs the leader."""
+        self._get(self._key() if key is None else key)
+
+    @tag("set", "write")
+    def set(self, key: str | None = None, value: str | None = None) -> None:
+        """Write ``key`` or a drawn one. Without a ``value`` it gets one of ``--dkv-value-size``."""
+        self._set(self._key() if key is None else key, value)
+
+    @tag("delete", "write")
+    def delete(self, key: str | None = None) -> None:
+        """Delete ``key`` or a drawn one."""
+        self._do({"cmd": "delete", "key": self._key() if key is None else key}, at_leader=True)
+
+    @tag("scan", "read")
+    def scan(self) -> None:
+        """Read a page of keys, at any node unless the level needs the leader."""
+        self._scan(self._key(), PAGE)
+
+    @tag("txn", "write")
+    def txn(self) -> None:
+        """Run a transaction that writes two keys if the first exists, and otherwise only the first."""
+        first, second = self._key(), self._key()
+        both = [first] if first == second else [first, second]
+        sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
+        document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
+        if self.run_of.python_client:
+            self._do_by_client({"cmd": "txn", **document})
+        else:
+            self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
+
+    def ycsb(self) -> None:
+        """Run one operation of ``--dkv-workload``."""
+        known = self.run_of.records
+        assert known is not None, "the YCSB task runs without --dkv-workload"
+        match known.workload.operation(self.rng):
+            case ycsb.Operation.READ:
+                self._get(known.chosen(self.rng))
+            case ycsb.Operation.UPDATE:
+                self._set(known.chosen(self.rng))
+            case ycsb.Operation.INSERT:
+                if self._set(known.name(number := known.new())):
+                    known.inserted(number)
+            case ycsb.Operation.SCAN:
+                self._scan(records.before(known.chosen(self.rng)), ycsb.scan_keys(self.rng))
+            case ycsb.Operation.READ_MODIFY_WRITE:
+                self._read_modify_write(known.chosen(self.rng))
+
+    def _read_modify_write(self, key: str) -> None:
+        """Read a key and, if that succeeds, write it. As in YCSB, this is paced and reported as one operation."""
+        self._rmw_began_s = self._begin()
+        try:
+            if self._get(key):
+                self._set(key)
+        finally:
+            self._rmw_began_s = None
+
+    def _key(self) -> str:
+        return records.key(self.run_of.zipf.draw(self.rng))
+
+    def _get(self, key: str) -> bool:
+        level = self.run_of.options.dkv_level
+        return self._do({"cmd": "get", "key": key, "level": level}, at_leader=level in ("weak", "strong"))
+
+    def _set(self, key: str, value: str | None = None) -> bool:
+        return self._do(
+            {"cmd": "set", "key": key, "val": self.run_of.value if value is None else value}, at_leader=True
+        )
+
+    def _scan(self, after: str, keys: int) -> bool:
+        level = self.run_of.options.dkv_level
+        if self.run_of.python_client:
+            return self._do_by_client({"cmd": "scan", "after": after, "limit": keys, "level": level})
+        path = f"/v1/kv?prefix={records.PREFIX}&after={after}&limit={keys}&level={level}"
+        return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
+
+    def _begin(self) -> float:
+        """Return the next operation's start time, by ``perf_counter``. At a given rate, first wait until it is due."""
+        if self._rmw_began_s is not None:
+            return self._rmw_began_s
+        intended_s, self._intended_s = self._intended_s, None
+        return self._turn() if intended_s is None else intended_s
+
+    def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
+        if self.run_of.foreign or self.run_of.python_client:
+            return self._do_by_client(command)
+        name = command["cmd"]
+        return self._send_raw(
+            name, "POST", "/", command, at_leader=at_leader, mutates=name != "get", key=command["key"]
+        )
+
+    def _do_by_client(self, command: dict[str, Any]) -> bool:
+        """Run an operation through a client that picks nodes and retries by itself: dkv's, or another system's."""
+        run, began_s = self.run_of, self._begin()
+
+        def on_empty() -> None:
+            run.ledger.window.empty[command["cmd"]] += 1
+
+        self._open_call("KV", command["cmd"], began_s)
+        try:
+            if run.foreign:
+                code = run.foreign.do(self._store, command, on_empty)
+            else:
+                assert run.python_client is not None, "the run has neither an adapter nor a Python client"
+                code = run.python_client.do(command, on_empty)
+        except BaseException as error:
+            CALLS.close(error)
+            raise
+        self._fire_request("KV", command["cmd"], began_s, code)
+        return code is None
+
+    def _send_raw(
+        self,
+        name: str,
+        method: str,
+        path: str,
+        document: Any,
+        *,
+        at_leader: bool,
+        mutates: bool,
+        key: str | None = None,
+    ) -> bool:
+        """Send a raw HTTP request, follow redirects, and return whether it succeeded.
+
+        Locust counts it as ``kv:<name>``. ``key`` determines the slot, and so the node that gets the request.
+        """
+        run = self.run_of
+        body = b"" if document is None else _encode(document)
+        run.renew_routes()
+        began_s = self._begin()
+        nodes = run.nodes
+        slot = nodes.slot(key)
+        node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=slot)
+        self._open_call(method, name, began_s)
+        try:
+            response = self._send(node, method, path, body)
+            hops = 0
+            while response.status_code == 307 and hops < HOPS_MAX and (leader := _redirect(nodes, node, response, key)):
+                node, response, hops = leader, self._send(leader, method, path, body), hops + 1
+        except BaseException as error:
+            CALLS.close(error)
+            raise
+        code = failure(response.status_code, response.content, response.error, mutates=mutates)
+        if code is None and not mutates and found_nothing(response):
+            run.ledger.window.empty[name] += 1
+        self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
+        self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
+        return code is None
+
+    def _send(self, node: str, method: str, path: str, body: bytes) -> Response:
+        if self.proxy_host:
+            response = self._send_by_client(node, method, path, body)
+        else:
+            response = (self._connections.get(node) or self._connect(node)).exchange(method, path, body)
+        if response.shards:
+            self.run_of.nodes.routes.heard(node, response.shards)
+        return response
+
+    def _connect(self, node: str) -> Connection:
+        headers = {**(self.default_headers or {}), **self._headers}
+        self._connections[node] = Connection(node, self.run_of.access.tls, headers, self.network_timeout)
+        return self._connections[node]
+
+    def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
+        """Send through Locust's client, which supports proxies.
+
+        ``catch_response`` without a ``with`` block keeps that client from firing its own request event.
+        """
+        url = f"{self.run_of.access.scheme}://{node}{path}"
+        got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)
+        if not got.status_code:
+            return Response(0, b"", {}, error=got.request_meta["exception"])
+        headers = {name.lower(): value for name, value in (got.headers or {}).items()}
+        return Response.of(got.status_code, bytes(got.content or b""), headers)
+
+    def _learn(self, node: str, status: int, code: str | None, at_leader: bool, slot: int | None) -> None:
+        nodes = self.run_of.nodes
+        if code is None:
+            nodes.answered(node, at_leader=at_leader, slot=slot)
+            self.run_of.ledger.timeline.shares.answered(node, time.time())
+            return
+        nodes.forget_leader(node, slot)
+        self.run_of.cluster.health.failed(node, status, code)
+
+    def _open_call(self, kind: str, name: str, began_s: float) -> None:
+        """Note a request as open, until it is reported."""
+        CALLS.open[getcurrent()] = began_s, kind, f"kv:{name}" if self._rmw_began_s is None else "kv:rmw"
+
+    def _fire_request(
+        self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
+    ) -> None:
+        """Fire Locust's ``request`` event, with the same fields as Locust's own clients give it."""
+        if self._rmw_began_s is not None:
+            if name == "get" and code is None:
+                return
+            name = "rmw"
+        took_s = time.perf_counter() - began_s
+        self.environment.events.request.fire(
+            request_type=kind,
+            name=f"kv:{name}",
+            response_time=took_s * 1e3,
+            response_length=len(response.content) if response else 0,
+            exception=None if code is None else CatchResponseError(code),
+            context=self.context(),
+            response=response,
+            start_time=time.time() - took_s,
+            url=url,
+        )
+
+
+def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
+    """Remember the node that ``node`` redirected to as the leader, and return its address."""
+    nodes.forget_leader(node, nodes.slot(key))
+    leader = document(response.content).get("leader") or {}
+    return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))

@@ -1,0 +1,1 @@
+"""Decides whether a test has passed, and says why. Pure."""

@@ -1,0 +1,129 @@
+"""The ``Verdict`` on a load test, with its printed tables and its exit code. Pure.
+
+Its ``reasons`` alone decide. The terminal, the exit code, the pages and the kept files all show them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
+
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.load.measurements.requirement import Finding, verdict_lines
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pacing.limit import Step
+from dkv_harness.measures import event_costs
+
+LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
+PASSED, FAILED = "PASSED", "FAILED"
+CLOSED_LOOP = (
+    "users wait for their answers, so they send less during a stall: that hides a part of it, in slow % and p99"
+)
+
+
+class Cause(Enum):
+    """The kinds of reasons. Each value begins with the subject of its ``MISSED`` line."""
+
+    CRASH = "cluster", auto()
+    STOPPED_EARLY = "test", auto()
+    EVENT = "events", auto()
+    HISTORY = "recorded clients", auto()
+    TERM = "requirement", auto()
+    NO_RATE = "limit", auto()
+    FAILURES = "requests", auto()
+    NO_RECOVERY = "requests", auto()
+    UNCOUNTED = "requests", auto()
+    NO_LOAD = "load", auto()
+    USERS_STOPPED = "load", auto()
+    TASK_RAISED = "locustfile", auto()
+    LISTENER_RAISED = "locustfile", auto()
+    OWN_EXIT_CODE = "locustfile", auto()
+    UNSAVED = "files", auto()
+
+
+class Reason(NamedTuple):
+    """One reason why a test has failed. ``heading`` replaces the usual beginning of its line."""
+
+    cause: Cause
+    detail: str
+    heading: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.heading or f'{self.cause.value[0]} MISSED'}: {self.detail}"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The result of a test, based on its last measurement window, or on its ``steps`` with ``--dkv-find-limit``."""
+
+    plan: Plan
+    window: Window
+    reasons: Sequence[Reason]
+    findings: Sequence[Finding] = ()
+    costs: Sequence[event_costs.Cost] = ()
+    """The table of events."""
+    steps: Sequence[Step] = ()
+    history: Check | None = None
+    lost_users_s: float = 0
+    code_on_error: int = 1
+
+    @property
+    def causes(self) -> set[Cause]:
+        return {reason.cause for reason in self.reasons}
+
+    @property
+    def missed(self) -> list[str]:
+        return [*map(str, self.reasons)]
+
+    @property
+    def held(self) -> bool:
+        return not self.reasons
+
+    @property
+    def exit_code(self) -> int:
+        if self.causes == {Cause.LISTENER_RAISED} and self.code_on_error in (0, 1):
+            return 2  # Locust's own code for that.
+        return 0 if self.held else self.code_on_error or 1
+
+    def figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[str]:
+        """Return the lines about the test as a whole. ``shares`` is the table of requests by node.
+
+        After a search, the first table shows the highest step that held.
+        """
+        window, rate_per_s = self.window, self.plan.rate_per_s
+        if self.steps:
+            shown = limit.best(self.steps) or self.steps[-1]
+            window, rate_per_s, shares = shown.window, shown.rate_per_s, ()
+        loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
+        if rate_varies:
+            loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
+        lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
+        lines += [*window.empty_lines(), *shares, *window.generator_lines()]
+        if self.lost_users_s and not rate_per_s and Cause.NO_LOAD not in self.causes:
+            lines.append(f"WARNING: {LOST_USERS.format(self.lost_users_s)}")
+        if self.plan.finds_limit:
+            by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
+            lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
+        return lines
+
+    def table(self, zero_s: float) -> list[str]:
+        """Return the lines of the table of events, if there is one. Its times count from ``zero_s``."""
+        if not any(cost.requests for cost in self.costs):
+            return []
+        return ["", *event_costs.lines(self.costs, zero_s), *([] if self.plan.rate_per_s else [CLOSED_LOOP])]
+
+    @property
+    def met(self) -> list[str]:
+        """The lines of what was checked and has held: the recorded clients' history, and terms of the requirement."""
+        lines = verdict_lines([finding for finding in self.findings if finding.held])
+        if self.history is not None and self.history.validity is Validity.VALID:
+            lines.insert(0, f"recorded clients: {self.history.sentence}")
+        return lines
+
+    def conclusion(self) -> list[str]:
+        """Return the last lines of a test: what has held, what was missed, and the verdict."""
+        return [*self.met, *self.missed, f"verdict: {PASSED if self.held else FAILED}"]

@@ -1,0 +1,97 @@
+"""A user's connection, against a server that follows a script."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+
+import pytest
+from dkv_harness.load.clients import connection
+from dkv_harness.load.clients.connection import Connection
+from dkv_harness.load.clients.replies import failure
+
+OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
+PATIENCE_S = 30.0
+Script = Callable[[socket.socket], object]
+
+
+@contextmanager
+def serving(*scripts: Script, timeout_s: float = PATIENCE_S) -> Iterator[Connection]:
+    """Each script has one connection, which is closed after it."""
+
+    def serve() -> None:
+        for script in scripts:
+            with server.accept()[0] as stream:
+                script(stream)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(PATIENCE_S)
+        (thread := threading.Thread(target=serve)).start()
+        with closing(Connection(f"127.0.0.1:{server.getsockname()[1]}/dkv", None, {"A": "b"}, timeout_s)) as made:
+            yield made
+        thread.join()
+
+
+def answering(*replies: bytes, after_s: float = 0) -> Script:
+    def script(stream: socket.socket) -> None:
+        for reply in replies:
+            stream.recv(9_999)
+            time.sleep(after_s)
+            stream.sendall(reply)
+
+    return script
+
+
+def code(made: Connection) -> str | None:
+    response = made.exchange("POST", "/", b"{}")
+    return failure(response.status_code, response.content, response.error, mutates=True)
+
+
+def test_a_large_request_and_a_large_reply_arrive_whole() -> None:
+    body, got = b"x" * 3_000_000, []
+
+    def echo(stream: socket.socket) -> None:
+        with stream.makefile("rb") as file:
+            got.extend(iter(file.readline, b"\r\n"))
+            stream.sendall(OK.replace(b": 2", b": 3000000")[:-2] + file.read(len(body)))
+
+    with serving(echo) as made:
+        assert made.exchange("POST", "/v1/txn", body).content == body
+    assert [got[0], *got[2:]] == [b"POST /dkv/v1/txn HTTP/1.1\r\n", b"A: b\r\n", b"Content-Length: 3000000\r\n"]
+
+
+@pytest.mark.parametrize(
+    ("reply", "first"),
+    [
+        (b"", "UNKNOWN_OUTCOME"),
+        (OK[:-1], "UNKNOWN_OUTCOME"),
+        (b"SSH-2.0\r\n", "UNKNOWN_OUTCOME"),
+        (OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"), None),
+    ],
+)
+def test_after_the_end_of_a_connection_the_next_request_has_a_new_one(reply: bytes, first: str | None) -> None:
+    with serving(answering(reply), answering(OK, OK)) as made:
+        assert [code(made) for _ in range(3)] == [first, None, None]
+
+
+def test_a_connection_that_was_closed_while_idle_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "IDLE_S", -1)
+    closed = threading.Event()
+    with serving(lambda stream: (answering(OK)(stream), stream.close(), closed.set()), answering(OK)) as made:
+        assert code(made) is None
+        assert closed.wait(PATIENCE_S)
+        assert code(made) is None
+
+
+def test_silence_is_a_timeout_and_closes_the_connection() -> None:
+    with serving(lambda stream: list(iter(lambda: stream.recv(9_999), b"")), timeout_s=0.05) as made:
+        assert code(made) == "TIMEOUT"
+
+
+@pytest.mark.slow
+def test_each_request_has_the_whole_timeout() -> None:
+    with serving(answering(*[OK] * 32, after_s=0.1), timeout_s=3) as made:
+        assert {code(made) for _ in range(32)} == {None}

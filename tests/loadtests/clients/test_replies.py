@@ -1,0 +1,80 @@
+"""How replies, and their absence, become one word."""
+
+from __future__ import annotations
+
+import pytest
+from dkv_harness.load.clients.replies import Response, document, failure, found_nothing, usual_reply
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from dkv.client.http1 import ReplyReader
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "mutates", "code"),
+    [
+        (200, b'{"val": "x"}', False, None),
+        (204, b"", True, None),
+        (404, b'{"code": "KEY_NOT_FOUND"}', False, None),
+        (404, b'{"code": "ROUTE_NOT_FOUND"}', False, "ROUTE_NOT_FOUND"),
+        (404, b"<html>", False, "HTTP_404"),
+        (307, b'{"code": "NOT_LEADER"}', True, "NOT_LEADER"),
+        (503, b'{"code": "NO_LEADER"}', True, "NO_LEADER"),
+        (504, b'{"code": "TIMEOUT"}', True, "TIMEOUT"),
+        (502, b"", True, "HTTP_502"),
+        (502, None, True, "HTTP_502"),
+        (500, b"[1]", True, "HTTP_500"),
+    ],
+)
+def test_a_reply(status: int, body: bytes | None, mutates: bool, code: str | None) -> None:
+    assert failure(status, body, None, mutates=mutates) == code
+
+
+@pytest.mark.parametrize(
+    ("error", "mutates", "code"),
+    [
+        (ConnectionRefusedError(111, "Connection refused"), True, "UNREACHABLE"),
+        (OSError(113, "No route: host unreachable"), True, "UNREACHABLE"),
+        (TimeoutError("timed out"), True, "TIMEOUT"),
+        (TimeoutError("timed out"), False, "TIMEOUT"),
+        (ConnectionResetError(104, "Connection reset by peer"), True, "UNKNOWN_OUTCOME"),
+        (ConnectionResetError(104, "Connection reset by peer"), False, "UNREACHABLE"),
+        (None, True, "UNKNOWN_OUTCOME"),
+    ],
+)
+def test_no_reply(error: BaseException | None, mutates: bool, code: str) -> None:
+    assert failure(0, None, error, mutates=mutates) == code
+
+
+@pytest.mark.parametrize("body", [None, b"", b"\xff", b"3", b'"x"', b"{"])
+def test_what_is_no_document(body: bytes | None) -> None:
+    assert document(body) == {}
+
+
+@given(
+    status=st.sampled_from([200, 307, 404, 503]),
+    body=st.binary(max_size=20) | st.just(b"\r\n\r\nX-DKV-Shards: 9\r\n"),
+    header=st.sampled_from([b"", b"X-DKV-Shards: 12\r\n", b"Connection: close\r\n"]),
+    more=st.integers(-30, 3),
+)
+@example(status=200, body=b"{}", header=b"X-DKV-Shards: 12\r\n", more=0)
+def test_the_usual_reply_is_what_the_parser_reads(status: int, body: bytes, header: bytes, more: int) -> None:
+    whole = b"HTTP/1.1 %d X\r\nContent-Type: a/b\r\nContent-Length: %d\r\n%b\r\n%b" % (status, len(body), header, body)
+    quick, parsed = usual_reply((whole + b"HTT")[: len(whole) + more]), ReplyReader().feed(whole)
+    assert (quick is not None) == (more == 0 and b"close" not in header)
+    if quick is not None:
+        assert (quick.status_code, quick.content, quick.headers) == (parsed.status, parsed.body, parsed.headers)
+        assert quick.shards == parsed.headers.get("x-dkv-shards", "") == quick.headers.get("X-DKV-Shards", "")
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "is_empty"),
+    [
+        (404, b"{}", True),
+        (200, b'{"items":[],"next":null}', True),
+        (200, b'{"items":[{}]}', False),
+        (200, b"{}", False),
+    ],
+)
+def test_reads_that_found_nothing(status: int, body: bytes, is_empty: bool) -> None:
+    assert found_nothing(Response(status, body, {})) is is_empty

@@ -1,0 +1,104 @@
+"""What ``--dkv-events`` reads, and what it refuses before any load."""
+
+from argparse import Namespace
+from pathlib import Path
+
+import pytest
+from dkv_harness.cli.main import verbs
+from dkv_harness.cluster.commands import FAULT_NAMES, VERBS
+from dkv_harness.experiment.event_driver import overtakes
+from dkv_harness.experiment.event_list import FORMS, Event, check_names, left_out, parse_events
+from dkv_harness.faults import catalog
+from dkv_harness.fixtures.cluster import ClusterUnderTest
+from dkv_harness.load.options import flags
+
+
+def test_events_are_commands_of_the_testbed() -> None:
+    assert set(FORMS) == set(VERBS) <= {*verbs.commands, "flood"}
+    assert parse_events("all") == parse_events("churn; slow")
+
+
+def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path) -> None:
+    (tmp_path / "list").write_text(
+        "\ufeff# first\r\nat 10s  kill n1,leader:2 ; add\n\nat 1.5m slow n1 any 5ms # last\n"
+    )
+    events = parse_events(f"@{tmp_path}/list")
+    assert events == (Event("kill n1,leader:2", 10), Event("add"), Event("slow n1 any 5ms", 90))
+    assert parse_events("; ".join(map(str, events))) == events
+
+
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        (";", "expected 1 to 200"),
+        ("all;" * 6, "expected 1 to 200"),
+        ("explode", "is no event"),
+        ("at soon kill leader", "is no event"),
+        ("kill", "expected kill SELECTOR"),
+        ("kill boss", "expected kill SELECTOR"),
+        ("add n4", "expected add."),
+        ("slow-disk leader long", "is not a duration"),
+        ("throttle leader 0%", "is not a share"),
+        *((f"flood {words}", "is not a flood") for words in ("", "leader", "gets 0", "gets 4097", "gets 1 2")),
+        ("at 9s add; at 5s add", "times must rise"),
+        ("at 0s add", "times must rise"),
+        ("@no-such-file", "cannot be read"),
+    ],
+)
+def test_a_list_that_cannot_be_read(text: str, told: str) -> None:
+    with pytest.raises(ValueError, match=f"^--dkv-events: .*{told}"):
+        flags.plan_of(flags.completed(Namespace(dkv_events=text)))
+
+
+def test_a_fault_that_a_system_lacks_is_left_out_with_the_command_that_ends_it() -> None:
+    events = parse_events("isolate n1; heal; isolate n1; throttle n2 5%; heal; heal; add")
+    reasons = left_out(events, lambda event: "no links" if event.verb == "isolate" else "")
+    assert reasons == ["no links", "the fault that it ends is left out", "no links", "", "", "", ""]
+
+
+def test_a_node_must_be_there_or_have_been_added() -> None:
+    check_names(parse_events("kill n1; add; kill n2"), ["n1"])
+    with pytest.raises(ValueError, match="there is no n2, only n1"):
+        check_names(parse_events("partition n1/n2; add"), ["n1"])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"dkv_find_limit": True},
+        {"dkv_rate": "5s:5"},
+        {"dkv_rate": "1000000", "dkv_events": "churn"},
+        {"dkv_system": "etcd", "dkv_client": "Client"},
+        {"dkv_require": "2.stall<1s"},
+        {"dkv_require": "stall<1s", "dkv_events": ""},
+        {"dkv_require": "events.p50<1s"},
+        {"dkv_require": "get.stall<1s"},
+        {"dkv_require": "slow<5"},
+    ],
+)
+def test_flags_that_do_not_go_with_the_events(options: dict[str, object]) -> None:
+    with pytest.raises(ValueError, match=r"^--dkv-"):
+        flags.plan_of(flags.completed(Namespace(**{"dkv_events": "add", **options})))
+
+
+@pytest.mark.parametrize("name", ["kill", "pause", "isolate", "partition", "slow-disk", *FAULT_NAMES])
+def test_a_fault_has_one_name_as_command_and_event_in_chaos_and_in_pytest(name: str) -> None:
+    assert verbs.commands[name] is verbs.commands[Event(name).verb]
+    assert Event(name).verb in FORMS
+    assert catalog.chosen([name])
+    assert hasattr(ClusterUnderTest, name.replace("-", "_"))
+
+
+@pytest.mark.parametrize(
+    ("text", "does"),
+    [
+        ("at 5s add; at 6s kill leader", True),
+        ("add; at 6s kill leader", False),
+        ("at 5s start n1; at 5s kill n1", False),
+        ("at 5s stop n1; at 6s start n1", False),
+        ("at 5s pause n1; at 6s resume n1", False),
+    ],
+)
+def test_only_a_timed_signal_overtakes_a_timed_command_that_waits(text: str, does: bool) -> None:
+    earlier, later = parse_events(text)
+    assert overtakes(later, earlier) is does

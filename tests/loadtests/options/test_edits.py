@@ -1,0 +1,43 @@
+"""The rate over a test's time: ramps, and what the page's Edit form changes."""
+
+from argparse import Namespace
+
+import pytest
+from dkv_harness.load.options import flags
+from dkv_harness.load.options.edits import Edits
+
+
+def test_a_ramp_asks_for_its_area_and_ends() -> None:
+    options = flags.completed(Namespace(dkv_rate="2s:100,1s:100,0s:20,1s:20"))
+    edits = Edits(options)
+    rates = [edits.rate_at(70 + step / 4) for step in range(17)]
+    assert (rates[0], rates[8], rates[12], rates[16]) == (6.25, 100, 20, None)
+    assert sum(rates[:16]) / 4 == 4 * flags.plan_of(options).rate_per_s == 220
+    assert edits.rate_varies
+
+
+def test_an_edited_rate_is_followed_and_noted() -> None:
+    edits = Edits(options := flags.completed(Namespace(dkv_rate=50)))
+    options.dkv_rate = "50"
+    assert (list(edits.follow()), edits.rate_varies) == ([], False)
+    options.dkv_rate = "200"
+    assert (list(edits.follow()), edits.rate_at(0), edits.rates) == ([], 200, ["50", "200"])
+
+
+@pytest.mark.parametrize(
+    ("before", "name", "value"),
+    [
+        ({"dkv_rate": "50"}, "dkv_rate", "fast"),
+        ({"dkv_rate": "50"}, "dkv_rate", ""),
+        ({}, "dkv_rate", "50"),
+        ({"dkv_rate": "50", "dkv_find_limit": True}, "dkv_rate", "60"),
+        ({}, "dkv_keys", 7),
+    ],
+)
+def test_an_edit_that_cannot_take_effect_is_told_once_and_undone(before: dict, name: str, value: object) -> None:
+    edits = Edits(options := flags.completed(Namespace(**before)))
+    began, rate_per_s = dict(vars(options)), edits.rate_at(0)
+    setattr(options, name, value)
+    (told,) = edits.follow()
+    assert told.startswith(f"--{name.replace('_', '-')} ")
+    assert (vars(options), edits.rate_at(1), list(edits.follow())) == (began, rate_per_s, [])

@@ -1,0 +1,91 @@
+"""What the flags ask of a test, and what is refused before any load."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+import pytest
+from dkv_harness.load.options.flags import Plan, add_flags, completed, plan_of
+from dkv_harness.load.pages.page import forbidden
+from dkv_harness.workloads.ycsb import WORKLOADS
+
+
+def plan(flags: str) -> Plan:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--tags")
+    add_flags(parser)
+    return plan_of(parser.parse_args(flags.split()))
+
+
+def test_without_options_there_is_a_closed_loop() -> None:
+    assert plan("") == plan_of(completed(None)) == plan_of(completed(argparse.Namespace())) == Plan()
+
+
+@pytest.mark.parametrize("name", ["e", "E", "ycsb-e"])
+def test_a_workload_by_its_letter_or_its_name(name: str) -> None:
+    assert plan(f"--dkv-workload {name}").workload is WORKLOADS["ycsb-e"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "rate", "terms"),
+    [
+        ("", 500, ["p99<100ms", "failures<0.1%"]),
+        ("--dkv-rate 80 --dkv-require p50<1ms", 80, ["p50<1ms"]),
+        ("--dkv-require rate>9", 500, ["rate>9", "p99<100ms", "failures<0.1%"]),
+    ],
+)
+def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate: int, terms: list[str]) -> None:
+    found = plan(f"--dkv-find-limit {flags}")
+    assert (found.rate_per_s, [term.text for term in found.terms]) == (rate, terms)
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        *(f"--dkv-rate={rate}" for rate in ("0", "-1", "nan", "inf", "fast")),
+        *(f"--dkv-rate={ramp}" for ramp in ("5s:x", "5s:0", "0s:5")),
+        "--dkv-find-limit --dkv-rate=5s:5",
+        "--dkv-nodes=0",
+        "--dkv-step-time=0",
+        "--dkv-require=quick",
+        "--dkv-ramp=1s:1 --dkv-rate=5",
+        "--dkv-workload=a --tags=get",
+    ],
+)
+def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
+    with pytest.raises(ValueError, match=f"^{flags.split()[0].partition('=')[0]}"):
+        plan(flags)
+
+
+@pytest.mark.parametrize(
+    ("flags", "size"), [("", 100), ("--dkv-workload a", 1_000), ("--dkv-workload a --dkv-value-size 100", 100)]
+)
+def test_a_record_has_a_thousand_bytes_unless_a_size_is_given(flags: str, size: int) -> None:
+    assert plan(flags).value_bytes == size
+
+
+@pytest.mark.parametrize("first", ["kill leader # x; add", "@~/drill #1.txt", "# a drill\nkill leader\n"])
+def test_each_list_of_events_is_read_alone(first: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "drill #1.txt").write_text("# a drill\r\nkill leader # now", "utf-16")
+    add_flags(parser := argparse.ArgumentParser())
+    options = parser.parse_args([f"--dkv-events={each}" for each in (first, "start all", first)])
+    assert plan_of(options).listed == "kill leader; start all; kill leader"
+
+
+@pytest.mark.parametrize(
+    ("field", "taken", "refused"),
+    [
+        ("dkv_nodes", [""], ["3"]),
+        ("dkv_events", ["@drill", "heal", ""], ["@token", " @token", "@drill; @token", "heal\n@token"]),
+        ("dkv_out", ["/kept", "runs/a", ""], ["/other", "../a", ".", "a/../..", "link/a", "/kept/../a"]),
+        ("html_file", [""], ["a.html"]),
+        ("dkv_run_dir", [""], ["other"]),
+        ("dkv_system", ["dkv"], ["mine:Store"]),
+    ],
+)
+def test_a_visitor_names_no_file_of_its_own(field: str, taken: list, refused: list, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(tmp_path.parent)
+    given = {"dkv_events": "@drill", "dkv_out": "/kept", "dkv_system": "dkv"}
+    assert [value for value in taken + refused if forbidden({field: value}, given, tmp_path)] == refused

@@ -1,0 +1,76 @@
+"""The search for the highest rate, on a cluster that is a formula."""
+
+from __future__ import annotations
+
+import pytest
+from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pacing.limit import Step
+from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
+
+from tests.loadtests.ledgers import verdict_of
+
+TERMS = parse_requirement("p99<20ms")
+
+
+def second(answered: int, micros: int) -> Window:
+    window = Window(0)
+    window.ended_s = 1
+    window.latencies.add({"counts": [("kv:get", "", [(micros, answered)])], "failures": []})
+    return window
+
+
+def searched(capacity: int) -> list[Step]:
+    steps, rate = [], limit.FIRST_PER_S
+    while rate is not None:
+        assert len(steps) < 20, "the search must end"
+        steps.append(limit.judged(rate, second(rate, 1_000 if rate <= capacity else 50_000), TERMS))
+        rate = limit.next_rate(steps)
+    return steps
+
+
+@pytest.mark.parametrize("capacity", [300, 499, 500, 999, 1_000, 7_777, 26_000, 900_000])
+def test_the_limit_is_found_from_below_within_the_gap(capacity: int) -> None:
+    assert capacity / limit.GAP <= limit.best(searched(capacity)).rate_per_s <= capacity
+
+
+def test_it_doubles_and_then_halves_the_gap() -> None:
+    steps = searched(2_600)
+    assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750]
+    assert list(limit.conclusion(steps)) == ["limit: 2,500 requests a second held, 2,750 did not"]
+    assert "ended before the search did" in list(limit.conclusion(steps[:3]))[1]
+
+
+def test_it_ends_at_the_highest_rate_that_can_be_asked_for() -> None:
+    assert searched(10**9)[-1].rate_per_s == RATE_PER_S_MAX
+
+
+@pytest.mark.parametrize(
+    ("capacity", "text", "code"), [(0, "p99<20ms", 1), (2_600, "rate>2000", 0), (2_600, "rate>3000", 1)]
+)
+def test_the_exit_code_is_of_the_limit(capacity: int, text: str, code: int) -> None:
+    verdict = verdict_of(Plan(500, parse_requirement(text), finds_limit=True), Window(0), steps=searched(capacity))
+    assert verdict.exit_code == code
+
+
+def test_a_term_on_the_rate_does_not_fail_the_first_steps() -> None:
+    assert limit.judged(500, second(500, 1_000), parse_requirement("rate>2000")).missed == ()
+
+
+def test_quick_answers_to_a_part_of_the_requests_do_not_hold() -> None:
+    assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 a second were answered",)
+
+
+@pytest.mark.parametrize(("answered", "pause_s"), [(500, 0.002), (300, 5)])
+def test_the_next_step_waits_for_what_may_be_on_its_way(answered: int, pause_s: float) -> None:
+    assert limit.pause_s(limit.judged(500, second(answered, 2_000), TERMS), 5) == pause_s
+
+
+@pytest.mark.parametrize(("cpu_s", "late_s", "is_ours"), [(0.3, 0.001, False), (0.9, 0.001, True), (0.3, 0.04, True)])
+def test_it_says_if_the_generator_was_the_limit(cpu_s: float, late_s: float, is_ours: bool) -> None:
+    steps = searched(2_600)
+    steps[-1].window.cpu_s["worker"] = cpu_s
+    steps[-1].window.sent(late_s)
+    assert any("load generator" in line for line in limit.conclusion(steps)) is is_ours

@@ -1,0 +1,66 @@
+"""Which class of users sends next in an open loop."""
+
+from collections import Counter
+from types import SimpleNamespace
+
+import gevent
+import pytest
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.pacing.mix import OWED_MAX, Mix
+
+
+def send(mix: Mix, free: str, count: int) -> Counter[str]:
+    sent = Counter[str]()
+    for _ in range(count):
+        name = mix.first(free)
+        mix.sent(name)
+        sent[name] += 1
+    return sent
+
+
+def mixed(**users: int) -> Mix:
+    mix = Mix()
+    mix.weigh(users)
+    return mix
+
+
+@pytest.mark.parametrize("users", [{"a": 1, "b": 1}, {"a": 4, "b": 1, "c": 1}, {"a": 1, "b": 99}])
+def test_each_round_has_the_shares_of_the_users(users: dict[str, int]) -> None:
+    mix = mixed(**users)
+    for _ in range(3):
+        assert (send(mix, "abc", sum(users.values())), mix.behind()) == (users, None)
+
+
+def test_a_class_that_was_passed_over_is_named_and_catches_up() -> None:
+    mix = mixed(a=1, b=1)
+    assert (send(mix, "a", 20), mix.behind()) == ({"a": 20}, "b")
+    assert (send(mix, "ab", 40), mix.behind()) == ({"a": 10, "b": 30}, None)
+
+
+def test_a_long_stall_is_made_up_for_only_in_part() -> None:
+    mix = mixed(a=1, b=1)
+    send(mix, "a", 10_000)
+    assert send(mix, "ab", 1_000)["b"] == 500 + OWED_MAX
+
+
+def test_the_pacer_gives_turns_by_class_and_not_to_whichever_user_was_last(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.pacing.pacer import Pacer
+
+    classes = dict.fromkeys("ab", SimpleNamespace(fixed_count=1))
+    environment = SimpleNamespace(user_classes_by_name=classes, runner=SimpleNamespace(user_count=2))
+    pacer, sent = Pacer(environment, lambda: Window(0)), Counter[str]()
+
+    def user(name: str) -> None:
+        while sent.total() < 40 or sent["a"] != 3 * sent["b"]:
+            pacer.turn(name)
+            sent[name] += 1
+
+    gevent.get_hub().loop.update_now()  # Else the timeout counts from the last test that ran the hub.
+    users = [gevent.spawn(user, name) for name in "ab"]
+    pacer.set_rate(100, {"a": 3, "b": 1})
+    try:
+        assert gevent.joinall(users, timeout=60, raise_error=True, count=1), sent
+    finally:
+        pacer.set_rate(0, {})
+        gevent.killall(users)

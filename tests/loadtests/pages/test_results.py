@@ -1,0 +1,103 @@
+"""A kept load test: what ``compare`` reads of it, and its page."""
+
+from __future__ import annotations
+
+import json
+from argparse import Namespace
+from pathlib import Path
+from random import Random
+
+import pytest
+from dkv_harness.bench import comparison, index
+from dkv_harness.errors import Refused
+from dkv_harness.load.measurements.timeline import Condition, Timeline, Usage
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options import flags
+from dkv_harness.load.pages import results
+from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
+from dkv_harness.measures import recording
+from dkv_harness.report import files as reports
+
+HOST = {"system": "Linux", "processors": 2, "load_average_before": 0.1}
+
+
+def outcome(took_ms: float, *troubles: Reason, **options: object) -> results.Outcome:
+    """Twelve seconds of 20 requests, with one that fails, on a node that uses half a core."""
+    window, timeline, given = Window(100), Timeline(), flags.completed(None)
+    window.ended_s = 112
+    vars(given).update(dkv_rate="20", **options)
+    for at_s in range(100, 113):
+        timeline.note_poll(at_s, [Condition("<script> killed")] * (at_s == 105), 5)
+        timeline.used(at_s, {"<script>": Usage(at_s / 2, 2**20)})
+        for _ in range(20):
+            timeline.request(at_s, took_ms, failed=False)
+            window.latencies.succeeded("<script>", took_ms / 1e3)
+    timeline.request(105, 0, failed=True)
+    manifest = {"kind": "locust", "command": "<script>", "host": HOST, "versions": {}, "began": "today"}
+    cell = results.cell_of(given, flags.plan_of(given), ["MixedUser"], 5, 1)
+    manifest["load"] = results.load_of(given, flags.Plan())
+    return results.Outcome(
+        "dkv", cell, manifest, Verdict(flags.Plan(), window, troubles), timeline, window.latencies.lines(12)
+    )
+
+
+@pytest.mark.parametrize(
+    ("began_s", "ended_s", "lengths"), [(0.5, 1.9, []), (0.5, 4.1, [1, 1, 1]), (0, 25, [2, 3] * 5)]
+)
+def test_stretches_have_each_whole_second_once(began_s: float, ended_s: float, lengths: list[int]) -> None:
+    made = results.stretches(began_s, ended_s)
+    assert [len(each) for each in made] == lengths
+    assert [at_s for each in made for at_s in each] == [at_s for at_s in range(30) if began_s <= at_s <= ended_s - 1]
+
+
+@pytest.mark.slow
+def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path) -> None:
+    results.write(tmp_path / "a", outcome(2, Reason(Cause.CRASH, "n1", "<script> MISSED")))
+    results.write(tmp_path / "b", outcome(4, dkv_zipf=0.5))
+    a, b = recording.read(tmp_path / "a"), recording.read(tmp_path / "b")
+    assert (sum(sample.completed for sample in a.samples), {sample.server_cores for sample in a.samples}) == (
+        240,
+        {0.5},
+    )
+    found = comparison.compare(a, b, Random(0))
+    assert [(row.unit, row.is_regression) for row in found.rows] == [
+        ("/s", False),
+        ("ms p50", True),
+        ("% failed", False),
+    ]
+    assert (found.rows[1].a, found.rows[1].b) == pytest.approx((2, 4), rel=0.01)
+    told = " ".join(found.warnings)
+    assert all(words in told for words in ("zipf 0.99 → 0.5", "In A 1 request failed", "stretches of one test"))
+
+    page = (tmp_path / "a" / results.PAGE).read_text()
+    assert "<script>" not in page
+    assert all(words in page for words in ("&lt;script&gt; killed", "Processor time", "Memory", "percentiles"))
+    seconds = [json.loads(line) for line in (tmp_path / "a" / results.SECONDS).read_text().splitlines()]
+    assert [(row["at_s"], row["conditions"]) for row in seconds if row["failed"]] == [(5, ["<script> killed"])]
+    assert "20 requests a second offered" in index.index(tmp_path)
+
+    assert page.index("FAILED") < page.index("&lt;script&gt; MISSED") < page.index("<svg")
+    assert "(a/summary.md) | FAILED." in index.index(tmp_path)
+    assert "A FAILED: <script> MISSED" in told
+    assert [comparison.compare(run, run, Random(0)).exit_code for run in (a, b)] == [2, 0]
+    with pytest.raises(Refused, match="holds a load test"):
+        reports.write(tmp_path / "a")
+
+
+def test_a_run_is_never_overwritten(tmp_path: Path) -> None:
+    results.reserve(out := tmp_path / "new" / "out")
+    assert results.free_place(out) == out
+    (out / recording.MANIFEST).touch()
+    assert results.free_place(out).name == "out-2"
+    for taken, told in ((out, "holds a run already"), (out / recording.MANIFEST / "below", "Not a directory")):
+        with pytest.raises(ValueError, match=told):
+            results.reserve(taken)
+
+
+def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
+    def definition(*rates: str, **options: object) -> str:
+        return str(results.definition_of(flags.completed(Namespace(**options)), flags.Plan(), rates))
+
+    assert definition() == definition(dkv_zipf=0.5) == "{}", "as in runs that note none"
+    others = definition(dkv_workload="ycsb-a"), definition(dkv_workload="ycsb-a", dkv_zipf=0.5), definition("5s:9")
+    assert len({"{}", *others}) == 4

@@ -1,0 +1,80 @@
+"""How a master divides a rate among workers that come, fall silent and return."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.loadtests.ledgers import verdict_of
+
+
+def test_only_workers_that_can_send_have_a_share(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.roles import workers
+
+    orders, listeners = dict[str, float](), dict[str, Any]()
+    runner = SimpleNamespace(
+        clients=SimpleNamespace(spawning=[], running=[SimpleNamespace(id=name) for name in "ab"]),
+        register_message=listeners.__setitem__,
+        send_message=lambda _, told, worker: orders.update({worker: told["rate_per_s"]}),
+    )
+    master = workers.Workers(runner, lambda _: None)
+
+    def ordered(now_s: float, **tests: str) -> dict[str, float]:
+        monkeypatch.setattr(workers, "monotonic", lambda: now_s)
+        for name, test in tests.items():
+            listeners[workers.REPORT](SimpleNamespace(node_id=name, data={"ready": test}))
+        orders.clear()
+        master.share(100, {})
+        return orders
+
+    assert ordered(0, a="", b="") == {}
+    assert ordered(1, a="first", b="") == {"a": 100}
+    assert ordered(1.5, a="first", b="first") == {"a": 50, "b": 50}
+    assert ordered(9) == {}, "if none is heard, it is the master that has stood still"
+    assert ordered(10, a="first") == {"a": 100, "b": 0}
+    assert ordered(11, a="first", b="first") == {"a": 50, "b": 50}
+    assert ordered(12, a="first", b="second") == {"b": 50}, "a worker that began anew has forgotten its share"
+
+
+def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.roles import workers
+
+    clients, dealt = SimpleNamespace(ready=[], spawning=[], running=[]), list[int]()
+    runner = SimpleNamespace(clients=clients, state="running", target_user_count=6, spawn_rate=6)
+    runner.register_message, runner.start = lambda *_: None, lambda *_: dealt.append(len(clients.running))
+    turns = iter(["ab", "ab", "a", "a", "ab", ""])
+
+    def sleep(_: float) -> None:
+        clients.running = [SimpleNamespace(id=name) for name in next(turns)]
+
+    sleep(0)
+    monkeypatch.setattr(workers, "gevent", SimpleNamespace(sleep=sleep))
+    with pytest.raises(StopIteration):
+        workers.Workers(runner, lambda _: None).follow()
+    assert dealt == [1, 2]
+
+
+def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.measurements.window import Window
+    from dkv_harness.load.options.flags import Plan
+    from dkv_harness.load.roles import workers
+
+    a, b = (SimpleNamespace(id=name, user_count=5, heartbeat=3) for name in "ab")
+    listeners = dict[str, Any]()
+    runner = SimpleNamespace(
+        clients=SimpleNamespace(running=[a, b]), register_message=listeners.__setitem__, target_user_count=10
+    )
+    master, found = workers.Workers(runner, lambda _: None), []
+    for now_s, names in ((0, "ab"), (0.5, "a"), (2, "a"), (4, "a")):
+        monkeypatch.setattr(workers, "monotonic", lambda now_s=now_s: now_s)
+        for name in names:
+            listeners[workers.REPORT](SimpleNamespace(node_id=name, data={}))
+        master._give_up_silent()
+        held = verdict_of(Plan(), Window(0), lost_users_s=master.lost_users_s).held
+        found.append((master.lost_users_s, a.heartbeat, b.heartbeat, held))
+    assert found == [(0, 3, 3, True), (0, 3, 3, True), (1, 3, -1, True), (2, 3, -1, False)]

@@ -1,0 +1,34 @@
+"""Which events a watch owes, and what their coming or not coming is reported as."""
+
+import pytest
+from dkv_harness.load.users.deliveries import LATE, MISSED, REPEATED, Deliveries
+
+
+@pytest.fixture
+def owed() -> Deliveries:
+    """Writes 1 and 2, sent at seconds 1 and 2."""
+    deliveries = Deliveries()
+    deliveries.sent(1, 1.0)
+    deliveries.sent(2, 2.0)
+    return deliveries
+
+
+def test_the_delay_counts_from_the_write_and_a_second_event_fails(owed: Deliveries) -> None:
+    assert owed.heard(1, 10, 2.5) == [(1.5, None)]
+    assert owed.heard(1, 10, 2.6) == [(0, REPEATED)]
+
+
+def test_an_event_that_is_passed_over_is_missed_once(owed: Deliveries) -> None:
+    assert owed.heard(2, 11, 3.0) == [(2, MISSED), (1, None)]
+    assert owed.overdue(99.0, 5.0) == []
+
+
+def test_a_write_of_unknown_outcome_may_show_late(owed: Deliveries) -> None:
+    owed.failed(1)
+    assert owed.heard(2, 10, 3.0) == [(1, None)]
+    assert owed.heard(1, 11, 4.0) == []
+
+
+def test_a_silent_watch_fails_each_write_once(owed: Deliveries) -> None:
+    assert owed.overdue(6.5, 5.0) == [(5.5, LATE)]
+    assert owed.heard(1, 10, 6.6) == []
