@@ -43,24 +43,24 @@ def blocks(seed: Seed, body: Iterable[bytes]) -> Iterator[bytes]:
     return chain([MAGIC + msgspec.msgpack.encode(seed)], body)
 
 
-def load(data: Iterator[bytes], kind: type[KeyValue] = KeyValue) -> KeyValue:
+def load(data: Iterator[bytes]) -> KeyValue:
     """Load the state from a checkpoint, which may be a seed. Raises ``BadBlocks`` or ``CheckpointCorrupt``."""
     first = next(data, b"")
     if not first.startswith(MAGIC):
-        return kind.load(chain([first], data))
+        return KeyValue.load(chain([first], data))
     try:
         seed = msgspec.msgpack.decode(first[len(MAGIC) :], type=Seed)
     except UNREADABLE as error:
         raise BadBlocks(f"The restored state cannot be read: {error}.") from None
     records = map(bytes, chain.from_iterable(map(Records().feed, data)))
-    replicas = [unshard.Replica(part.group, _replayed(part, records, kind)) for part in seed.parts]
+    replicas = [unshard.Replica(part.group, _replayed(part, records)) for part in seed.parts]
     if next(records, None) is not None:
         raise BadBlocks("The restored state goes on after its end.")
     if not unshard.has_each_slot_once({replica.group: replica.ownership for replica in replicas}):
         raise BadBlocks("The groups of the backup do not have all slots among them.")
     machine = replicas[0].machine
     if machine.shard is not None:
-        return kind.load(merged(replicas, seed.revision, NOT_RESTORED))
+        return KeyValue.load(merged(replicas, seed.revision, NOT_RESTORED))
     deletes = [Command(Op.DELETE, key) for key in sorted(machine.system) if key.startswith(NOT_RESTORED)]
     machine.apply(seed.revision, encode_batch(Batch(machine.clock_ms, deletes)))
     # Drop the history of changes, because a watch cannot be resumed in another cluster.
@@ -80,9 +80,9 @@ def merged(replicas: Sequence[unshard.Replica], revision: int, without: tuple[st
     return unshard.Merge(replicas).blocks(revision, system)
 
 
-def _replayed(part: Part, records: Iterator[bytes], kind: type[KeyValue]) -> KeyValue:
+def _replayed(part: Part, records: Iterator[bytes]) -> KeyValue:
     """Rebuild one group's state from its checkpoint and log in ``records``, and verify its digest (state hash)."""
-    machine = kind.load(islice(records, part.blocks)) if part.blocks else kind()
+    machine = KeyValue.load(islice(records, part.blocks)) if part.blocks else KeyValue()
     for index, command in enumerate(islice(records, part.entries), part.index - part.entries + 1):
         if command[0] == REGULAR:
             machine.apply(index, command[1:])

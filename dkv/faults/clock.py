@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Annotated, Any, NamedTuple
+from functools import partial
+from typing import Annotated, Any, NamedTuple, cast
 
 import msgspec
 
@@ -64,23 +65,29 @@ class FaultyClock:
         self._true = true
         # The linear function and its lower bound share one tuple, so that other threads see them change together.
         self._course = _Line(start := true.now(), start, 1.0), float("-inf")
+        self.now: Callable[[], float] = partial(true.now)
+        """Returns the time. A turn reads the time dozens of times, so until the first fault this calls the true clock
+        with no interpreted code in between. It is always the same object, because callers may keep it.
+        """
 
-    def now(self) -> float:
+    def _drifted_now(self) -> float:
         """Return the time. After a backward jump it stands still until the clock has caught up."""
         line, floor = self._course
         return max(floor, line.at(self._true.now()))
 
     def until(self, due: float) -> float:
         """Return the real seconds until ``due``. The result holds until the next ``drift``."""
-        line, _ = self._course
-        true = self._true.now()
-        return 0.0 if due <= self.now() else max(0.0, (due - line.at(true)) / line.rate)
+        line, floor = self._course
+        return 0.0 if due <= floor else max(0.0, (due - line.at(self._true.now())) / line.rate)
 
     def drift(self, jump_s: float, rate: float) -> None:
         """Jump once, and run at ``rate`` from now on."""
         line, floor = self._course
+        if not jump_s and rate == line.rate:
+            return
         true = self._true.now()
         self._course = _Line(true, line.at(true) + jump_s, rate), max(floor, line.at(true))
+        cast(Any, self.now).__setstate__((self._drifted_now, (), None, None))  # Gives the partial another function.
 
     @property
     def rate(self) -> float:

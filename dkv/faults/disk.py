@@ -31,7 +31,7 @@ from typing import Annotated, Any, Protocol
 import msgspec
 
 from dkv.faults.points import Points
-from dkv.runtime.files import OS_FILES, Overwritable, Readable, Writable, is_named, write_all_at
+from dkv.runtime.files import OS_FILES, NameCheckTimer, Overwritable, Readable, Writable, is_named, write_all_at
 from dkv.runtime.linux import sync_data
 
 
@@ -375,19 +375,33 @@ class _WrittenFile:
         self._files, self._inode, self._fd, self._disk = files, inode, raw.fd, disk
         self._at = 0
         self._closed = False
+        self._name_check = NameCheckTimer()
 
     def write(self, data: bytes) -> None:
         self.file.write_at(self._at, bytes(data))
         self._at += len(data)
 
     def write_at(self, offset: int, data: bytes) -> None:
-        self.file.write_at(offset, data)
+        if self._disk.is_sound:
+            write_all_at(self._fd, offset, data)
+        else:
+            self.file.write_at(offset, data)
 
     def holds(self, offset: int, data: bytes) -> bool:
-        return self._files.is_named(self._path, self._fd) and self.file.read_at(offset, len(data)) == data
+        if self._name_check.is_due():
+            if not self._files.is_named(self._path, self._fd):
+                return False
+            self._name_check.passed()
+        if self._disk.is_sound:
+            return os.pread(self._fd, len(data), offset) == data
+        return self.file.read_at(offset, len(data)) == data
 
     def sync(self) -> None:
-        self.file.sync()
+        if self._disk.is_sound:
+            self._disk.points.hit("fsync")
+            sync_data(self._fd)
+        else:
+            self.file.sync()
 
     def close(self) -> None:
         with self._disk.lock:
@@ -464,11 +478,15 @@ class DiskFaults:
         self.lock = threading.RLock()
         """Held while bytes move between memory and disk, never during an fsync."""
         self.state = DiskState()
+        self.is_sound = True
+        """Whether no fault is set and nothing is only in memory, so that the log's commits go straight to the file. A
+        write that is under way when a fault is set counts as made before that.
+        """
         self.files = FaultyFiles(self)
         self.open_files: set[FaultyFile] = set()
         self.effects = 0
         """How many operations were refused or delayed since the faults were set."""
-        self._points, self._sleep = points, sleep
+        self.points, self._sleep = points, sleep
         self._rng = rng if rng is not None else random.Random()
         self._torn: tuple[RawFile, int, bytes] | None = None
 
@@ -481,10 +499,12 @@ class DiskFaults:
         if state.torn and not state.volatile:
             raise ValueError("torn says what a power loss leaves of unflushed writes: set volatile as well")
         with self.lock:
+            self.is_sound = False
             self.state, self.effects = state, 0
             self._torn = self._torn if state.torn else None
             if not state.volatile:
                 self.flush()
+            self.is_sound = state == DiskState()
 
     def heal(self) -> None:
         """Remove all disk faults, without losing any writes."""
@@ -523,7 +543,7 @@ class DiskFaults:
         if delay_s:
             self.effects += 1
             self._sleep(delay_s)
-        self._points.hit("fsync")
+        self.points.hit("fsync")
         self.check_io()
 
     def tear(self, raw: RawFile, offset: int, data: bytes) -> None:

@@ -151,11 +151,8 @@ class Lane:
         self._clock = clock
         self._pipe: Sorter[Callable[[], object]] = Sorter(rng, course)
         self._timer: asyncio.TimerHandle | None = None
-
-    @property
-    def is_straight(self) -> bool:
-        """Whether the lane has no effect now, so that callers may bypass it."""
-        return self._pipe.is_straight
+        self.is_straight = self._pipe.is_straight
+        """Whether the lane has no effect now, so that callers may bypass it. It is stored, as each message asks."""
 
     @property
     def is_cut(self) -> bool:
@@ -171,8 +168,11 @@ class Lane:
 
     def put(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
         """Call ``call`` at once, later, twice or never, as the faults dictate."""
-        self._pipe.put(call, size_bytes, self._clock.now(), kind, name)
-        self._deliver_due()
+        if self.is_straight:
+            call()
+        else:
+            self._pipe.put(call, size_bytes, self._clock.now(), kind, name)
+            self._deliver_due()
 
     def reshape(self, course: Course) -> None:
         self._pipe.reshape(course, self._clock.now())
@@ -184,8 +184,10 @@ class Lane:
         self._deliver_due()
 
     def _deliver_due(self) -> None:
+        self.is_straight = self._pipe.is_straight
         for call in self._pipe.take_due(self._clock.now() + SLACK_S):
             call()
+        self.is_straight = self._pipe.is_straight
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

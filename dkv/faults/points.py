@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
-import threading
-from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol, TypeVar, cast
 
 Hit = Callable[[str], None]
 """The function that code calls when it reaches a crash point."""
@@ -43,13 +40,6 @@ A *turn* is one round of the Raft host: it persists, sends, and then answers.
 """
 
 
-class Machine(Protocol):
-    def apply(self, index: int, payload: bytes) -> Any: ...
-
-
-M = TypeVar("M", bound=Machine)
-
-
 def kill_self() -> None:
     """Kill this process with SIGKILL, so that no handler runs and nothing is flushed."""
     os.kill(os.getpid(), signal.SIGKILL)
@@ -60,12 +50,15 @@ def pass_by(name: str) -> None:
 
 
 class Points:
-    """Counts the hits of each crash point, and kills the process at armed ones. Thread-safe."""
+    """Counts the hits of each crash point, and kills the process at armed ones.
+
+    A turn passes a dozen points, so a hit takes no lock. Threads need none under the interpreter's own lock, which is
+    not given up within the count.
+    """
 
     def __init__(self, kill: Callable[[], None] = kill_self) -> None:
         self._kill = kill
-        self._lock = threading.Lock()
-        self._hits: Counter[str] = Counter()
+        self._hits = dict.fromkeys(POINTS, 0)
         self._armed: dict[str, tuple[int, int]] = {}
 
     def arm(self, wanted: Mapping[str, Mapping[str, int]]) -> None:
@@ -74,27 +67,24 @@ class Points:
         This replaces all armed points. An invalid document raises ``ValueError`` and changes nothing.
         """
         checked = {name: _kill_at(name, order) for name, order in wanted.items()}
-        with self._lock:
-            self._armed = {name: (k, self._hits[name] + k) for name, k in checked.items()}
+        self._armed = {name: (k, self._hits[name] + k) for name, k in checked.items()}
 
     def hit(self, name: str) -> None:
         """Count a hit of the point ``name``, and kill the process if the point is armed for this hit."""
-        assert name in POINTS, f"{name} is not a crash point"
-        with self._lock:
-            self._hits[name] += 1
-            dies = name in self._armed and self._hits[name] == self._armed[name][1]
-        if dies:
+        assert name in self._hits, f"{name} is not a crash point"
+        self._hits[name] = hits = self._hits[name] + 1
+        armed = self._armed
+        if name in armed and hits >= armed[name][1]:  # Not ``==``: another thread may have hit it during ``arm``.
+            del armed[name]
             self._kill()
 
     def status(self) -> dict[str, dict[str, int]]:
         """Return the armed points, as they were given."""
-        with self._lock:
-            return {name: {"kill_at": k} for name, (k, _) in self._armed.items()}
+        return {name: {"kill_at": k} for name, (k, _) in self._armed.items()}
 
     def hits(self) -> dict[str, int]:
         """Return how often each point was hit since the start, including those with none."""
-        with self._lock:
-            return {name: self._hits[name] for name in POINTS}
+        return dict(self._hits)
 
 
 def _kill_at(name: str, order: object) -> int:
@@ -104,15 +94,3 @@ def _kill_at(name: str, order: object) -> int:
     if not isinstance(k, int) or isinstance(k, bool) or k < 1:
         raise ValueError(f'{name}: say {{"kill_at": k}} with k = 1, 2, 3, …, not {order!r:.100}')
     return k
-
-
-def with_apply_points(machine: type[M], points: Points) -> type[M]:
-    """Return a subclass of ``machine`` that hits a point before and after each applied entry."""
-
-    def apply(self: M, index: int, payload: bytes) -> Any:
-        points.hit("apply.before")
-        result = machine.apply(self, index, payload)
-        points.hit("apply.after")
-        return result
-
-    return cast("type[M]", type(machine.__name__, (machine,), {"__slots__": (), "apply": apply}))

@@ -85,7 +85,7 @@ _CAS_MISMATCH: Final = Code.CAS_MISMATCH
 _ID_REUSED: Final = Code.ID_REUSED
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)  # Fault points and the simulator wrap ``apply``.
+@mypyc_attr(allow_interpreted_subclasses=True)  # The simulator wraps ``apply``.
 class KeyValue:
     """The state of one Raft group.
 

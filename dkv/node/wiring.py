@@ -25,7 +25,6 @@ from dkv.cluster.upgrade import FileFormat
 from dkv.config import Config
 from dkv.directory import Directory, HintsFile, name_in
 from dkv.errors import NoSpace, die
-from dkv.faults.points import with_apply_points
 from dkv.faults.state import Faults
 from dkv.kv import features
 from dkv.kv.blocks import BadBlocks
@@ -246,12 +245,10 @@ class Wiring:
     def _recover(
         self, storage: Storage, identity: Identity, host: Host, group: GroupId = HOME, groups: int = 1
     ) -> Replica[KeyValue]:
-        machine = KeyValue if self.faults is None else with_apply_points(KeyValue, self.faults.points)
-
         def load(blocks: Iterator[bytes]) -> KeyValue:
             # kv and raft do not import each other, so each has its own exception for an unreadable state.
             try:
-                return bootstrap.load(blocks, machine)
+                return bootstrap.load(blocks)
             except BadBlocks as error:
                 raise CheckpointCorrupt(str(error)) from error
 
@@ -261,12 +258,13 @@ class Wiring:
             me=identity.identity,
             log=storage.group(group),
             checkpoints=storage.checkpoints(identity.cluster, group),
-            new_machine=machine,
+            new_machine=KeyValue,
             load_machine=load,
             clock=self.clock,
             rng=self.rng,
             options=staggered(shared(self.config.raft_options, groups), identity.name),
             background=partial(host.background, group=group),
+            hit=host.hit,
         )
 
 

@@ -190,7 +190,7 @@ class Host:
         self._clock = clock
         self.metrics = metrics
         self._die = die
-        self._hit: Hit = pass_by if faults is None else faults.points.hit
+        self.hit: Hit = pass_by if faults is None else faults.points.hit
         self._groups: dict[GroupId, _HostedGroup] = {}
         self._active: list[_HostedGroup] = []
         """The groups that take part in the current turn."""
@@ -283,9 +283,9 @@ class Host:
         if hosted is None:  # This is normal for a moment while a replica moves between nodes.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
         elif isinstance(message, ReadProbe) and self._has_no_turn and hosted.replica.confirms(message):
-            self._hit("send.before")
+            self.hit("send.before")
             self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
-            self._hit("send.after")
+            self.hit("send.after")
         elif isinstance(message, AppendEntries) and message.quiet and self._takes_without_turn(hosted, sender, message):
             hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
             self._arm(self._next_timer())
@@ -506,7 +506,7 @@ class Host:
             future = self._writer.submit(self._storage.commit)
             future.add_done_callback(partial(self._threadsafe, self._written, started, thread_ran_s()))
             if self._is_flushing:
-                self._hit("answer.before")
+                self.hit("answer.before")
                 for hosted in self._active:
                     hosted.replica.release()
                 self._after_turn()
@@ -557,7 +557,7 @@ class Host:
             self.metrics.fsync_duration.observe(commit_s)
             self.flush_times.record(commit_s, self._clock.now(), loop_ran_s)
         self._send_all(self._active, early=False)
-        self._hit("answer.before")
+        self.hit("answer.before")
         short_of_room = self.space.room() is not Room.ALL
         for hosted in self._active:
             replica = hosted.replica
@@ -602,10 +602,10 @@ class Host:
             for node, message in replica.take_early_messages() if early else replica.take_messages():
                 frames.setdefault(node, []).append((replica.group, encode(message)))
         for node, batch in frames.items():
-            self._hit("send.before")
+            self.hit("send.before")
             self._send(node, batch)
         if frames:
-            self._hit("send.after")
+            self.hit("send.after")
 
     # ---- a full disk, and fatal errors
 

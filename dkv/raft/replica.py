@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeVar
 
 from dkv.errors import DkvError, NotLeader
+from dkv.faults.points import Hit, pass_by
 from dkv.raft import messages as m
 from dkv.raft.configuration import ChangeOp, decode_change
 from dkv.raft.contracts import CheckpointFile, CheckpointStore, Entry, GroupId, GroupLog, NodeId, StateMachine, Ticket
@@ -132,10 +133,11 @@ class Replica(Generic[M]):
         rng: random.Random,
         options: Options,
         background: Background,
+        hit: Hit = pass_by,
     ) -> None:
         """Open the log and load the checkpoint; later ticks apply the newer entries. Blocks; raises ``Damaged``."""
         self.group, self.me = group, me
-        self._clock, self._options = clock, options
+        self._clock, self._options, self._hit = clock, options, hit
         logged = log.load()
         start = recovery_point(logged, checkpoints.headers())
         self._log = Log(log, logged)
@@ -494,7 +496,12 @@ class Replica(Generic[M]):
             self._removed = decode_change(command) == ("rem", self.me) or (
                 self._removed and decode_change(command) != ("add", self.me)
             )
-        return self._state.apply(index, command[1:]) if kind == m.REGULAR else None
+        if kind != m.REGULAR:
+            return None
+        self._hit("apply.before")
+        result = self._state.apply(index, command[1:])
+        self._hit("apply.after")
+        return result
 
     def _role_changed(self, old: int, new: int) -> None:
         self._role = _ROLES[new]

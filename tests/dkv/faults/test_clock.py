@@ -1,5 +1,7 @@
 """Clocks that lie."""
 
+import sys
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -144,3 +146,21 @@ def test_the_machine_s_clock_knows_how_long_to_sleep():
     clock = MonotonicClock()
     assert clock.until(clock.now() - 1) == 0.0
     assert 0 < clock.until(clock.now() + 100) <= 100
+
+
+def test_until_its_first_fault_the_clock_runs_no_interpreted_code():
+    faults, frames = ClockFaults(), []
+    faults.heal()
+    sys.setprofile(lambda frame, event, _: event == "call" and frames.append(frame.f_code.co_name))
+    try:
+        faults.monotonic.now()
+    finally:
+        sys.setprofile(None)
+    assert frames == []
+
+
+def test_a_caller_that_has_kept_the_function_sees_a_later_fault():
+    clock = FaultyClock(Hand())
+    now = clock.now
+    clock.drift(10.0, 1.0)
+    assert now() == 1010.0

@@ -7,8 +7,7 @@ import sys
 
 import pytest
 
-from dkv.faults.points import POINTS, Points, with_apply_points
-from dkv.kv.state_machine import KeyValue
+from dkv.faults.points import POINTS, Points
 
 
 @pytest.fixture
@@ -74,21 +73,6 @@ def test_an_order_that_makes_no_sense_changes_nothing(points, deaths, wanted, co
 def test_no_shell_passes_an_unknown_point(points):
     with pytest.raises(AssertionError, match="not a crash point"):
         points.hit("lunch")
-
-
-def test_each_applied_entry_passes_two(points):
-    machine = with_apply_points(KeyValue, points)
-    assert machine.load(machine().freeze()).digest() == KeyValue().digest()
-    told = []
-    points.hit = told.append
-
-    class Echo:
-        def apply(self, index, payload):
-            told.append(index)
-            return payload
-
-    assert with_apply_points(Echo, points)().apply(3, b"x") == b"x"
-    assert told == ["apply.before", 3, "apply.after"]
 
 
 def test_the_death_is_sigkill():
