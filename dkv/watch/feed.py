@@ -158,6 +158,7 @@ class Feed:
         """See ``waits.Source``."""
         if self._groups is not None:
             return await self._groups.read_key(key, deadline)
+        self._replica.attend()  # A wait for the key's next change follows.
         read = await self._store.read((key,), Level.LINEARIZABLE, deadline=deadline)
         if self._groups is not None:  # The cluster was sharded meanwhile, so the index may be no revision.
             raise elsewhere()
