@@ -34,7 +34,7 @@ from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
 from dkv.gossip.wire.encryption import Keyring
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
-from dkv.notation import quoted, seconds_in
+from dkv.notation import TIMES, quoted, seconds_in
 from dkv.placement.table import AUTO, GROUPS_MAX, PER_NODE, REPLICAS_MAX, Groups
 from dkv.protocol.addresses import (
     Address,
@@ -496,7 +496,9 @@ def _replicas(where: str, value: Any) -> int:
 
 def _shutdown_delay(where: str, value: Any) -> float:
     if not 0 <= (delay_s := seconds_in(str(value))) <= SHUTDOWN_DELAY_S_MAX:
-        raise StartupError(f"{where} {quoted(value)}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds, such as 2s or 1m.")
+        raise StartupError(
+            f"{where} {quoted(value)}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds, written as {TIMES}."
+        )
     return delay_s
 
 
@@ -599,7 +601,8 @@ def _number(where: str, value: Any, *, whole: bool) -> float:
         fits = number == int(number)
     if not fits:
         expected = "a whole number from 0 on" if whole else f"a number from 0 to {SECONDS_MAX:.0f}"
-        raise StartupError(f"{where} = {quoted(value)}: expected {expected}, such as {'1000' if whole else '0.5'}.")
+        forms = f"written as {TIMES}" if is_time else f"such as {'1000' if whole else '0.5'}"
+        raise StartupError(f"{where} = {quoted(value)}: expected {expected}, {forms}.")
     return int(number) if whole else float(number)
 
 

@@ -6,19 +6,37 @@ import math
 import re
 from typing import Final
 
-UNIT_S: Final = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+UNIT_S: Final = {"us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+
+TIMES_WITH_UNIT: Final = "500ms, 30s, 1m30s, 1.5h or 2d"
+TIMES: Final = f"{TIMES_WITH_UNIT}, or as a number of seconds"
+"""The forms of a time. Every refusal of a time shows one of the two, after the words "written as"."""
+
+_PART: Final = re.compile(r"([0-9.]++)([a-zµ]++)")
+_PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
 
 QUOTED_CHARS_MAX: Final = 64
 """Enough to recognize a key or a name, while a file that was pasted by mistake does not bury the advice."""
 
 
-def seconds_in(text: str) -> float:
-    """Parse ``500ms``, ``30s``, ``5m``, ``1h`` or a number of seconds. Other text gives NaN, which is in no range."""
-    with_unit = re.fullmatch(r"([0-9.]+)([a-z]+)", text.strip())
+def seconds_in(text: str, *, needs_unit: bool = False) -> float:
+    """Parse a time that a user typed, in a form of ``TIMES``. Other text gives NaN, which is in no range.
+
+    The units of ``1m30s`` must fall, since ``30s1m`` and ``1m1m`` are slips. With ``needs_unit`` a bare number is
+    refused, for places where the user may as well mean milliseconds.
+    """
     try:
-        return float(with_unit[1]) * UNIT_S[with_unit[2]] if with_unit else float(text)
+        if not _PARTS.fullmatch(text.strip()):
+            return math.nan if needs_unit else float(text)
+        total_s, last_unit_s = 0.0, math.inf
+        for number, unit in _PART.findall(text):
+            if UNIT_S[unit] >= last_unit_s:
+                return math.nan
+            last_unit_s = UNIT_S[unit]
+            total_s += float(number) * last_unit_s
     except (KeyError, ValueError):
         return math.nan
+    return total_s
 
 
 def counted(how_many: int, one: str, many: str = "") -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 import re
 import shlex
+import subprocess
+import sys
 
 import click
 import pytest
@@ -35,7 +37,9 @@ def help_of(path: str) -> str:
 def test_each_command_is_listed_once_with_a_whole_sentence(path: str) -> None:
     group, listed = command_at(path), help_of(path).partition("Options:")[2]
     rows = re.findall(r"^  ([a-z][a-z-]*)  +(.*(?:\n    .*)*)", listed, re.MULTILINE)
-    assert sorted(name for name, _ in rows) == sorted({*group.list_commands(click.Context(group))} - {*FAULT_NAMES})
+    assert sorted(name for name, _ in rows) == sorted(
+        {*group.list_commands(click.Context(group))} - {*FAULT_NAMES.values()}
+    )
     assert [text for _, text in rows if not re.fullmatch(r"[A-Z].*[^.]\.", text, re.DOTALL)] == []
     assert len({text for _, text in rows}) == len(rows)
     assert [name for name, _ in rows if "Example" not in help_of(f"{path} {name}")] == []
@@ -49,14 +53,14 @@ def test_a_verbs_example_is_a_valid_command(name: str) -> None:
 
 
 def test_a_second_name_is_in_its_commands_help() -> None:
-    assert [second for second, name in FAULT_NAMES.items() if second not in help_of(f"dkv-harness {name}")] == []
+    assert [second for name, second in FAULT_NAMES.items() if f"`{second}`" not in help_of(f"dkv-harness {name}")] == []
 
 
 def test_keep_ttl_tells_of_a_missing_key() -> None:
     assert re.search(r"--keep-ttl .* missing key.* permanent", " ".join(help_of("dkv set").split()))
 
 
-TIMES = {"3500ms": 3.5, "30s": 30, "5m": 300, ".5h": 1800, "7.5": 7.5, "1e1": 10}
+TIMES = {"3500ms": 3.5, "30s": 30, "5m": 300, ".5h": 1800, "7.5": 7.5, "1e1": 10, "1m30s": 90, ".01d": 864}
 
 
 @pytest.mark.parametrize(
@@ -71,8 +75,8 @@ def test_an_option_for_a_time_takes_units(words: str) -> None:
     path, _, flag = words.rpartition(" ")
     (option,) = [each for each in command_at(path).params if flag in each.opts]
     assert {text: option.type(text) for text in TIMES} == TIMES
-    for wrong in ("", "s", "-5s", "5d", "5M", "1m30s", "1.2.3s", "nan", "5,5"):
-        with pytest.raises(click.BadParameter, match=f"'{wrong}' is not"):
+    for wrong in ("", "s", "-5s", "5w", "5M", "30s1m", "1m1m", "1m30", "1.2.3s", "nan", "5,5"):
+        with pytest.raises(click.BadParameter, match=f"'{wrong}' is not.* 1m30s, 1.5h or 2d"):
             option.type(wrong)
 
 
@@ -95,3 +99,32 @@ def test_ramps_events_and_delays_take_the_same_units() -> None:
     assert parse_stages("500ms:1,1.5m:2") == [(0.5, 1), (90, 2)]
     assert [event.at_s for event in parse_events("at 1500ms add; at 5m add")] == [1.5, 300]
     assert parse_duration("1m") == 60
+    assert [event.at_s for event in parse_events("at 1m30s slow-link n1 1s500ms")] == [90]
+
+
+@pytest.mark.parametrize("event", ["at 20 add", "at soon add", "at 1m30 add", "slow-link n1 50", "slow-disk n1 inf"])
+def test_an_events_time_needs_a_unit_and_the_refusal_shows_the_forms(event: str) -> None:
+    with pytest.raises(ValueError, match=r"written as 500ms, 30s, 1m30s, 1\.5h or 2d$"):
+        parse_events(event)
+
+
+def test_h_is_help() -> None:
+    """In a process of its own, since a command keeps the names for help that it was first called with."""
+    done = subprocess.run([sys.executable, "-m", "dkv", "shards", "-h"], capture_output=True, text=True, check=True)
+    assert "move-slots" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [("dkv gte", "get"), ("dkv bakup", "backup"), ("dkv token lsit", "list"), ("dkv-harness kil", "kill")],
+)
+def test_a_typo_gets_the_nearest_command(typed: str, meant: str) -> None:
+    name, *words = typed.split()
+    assert f"Did you mean '{meant}'" in CliRunner().invoke(command_at(name), words).stderr
+
+
+@pytest.mark.parametrize("path", ["dkv get", "dkv recover", "dkv-harness", "dkv-harness status", "dkv-harness chaos"])
+def test_both_programs_take_both_names_for_text(path: str) -> None:
+    context = click.Context(command_at(path))
+    (option,) = [each for each in context.command.params if "-o" in each.opts]
+    assert [option.process_value(context, name) for name in ("text", "table", "json")] == ["text", "text", "json"]

@@ -7,6 +7,7 @@ its meaning.
 
 from __future__ import annotations
 
+import math
 import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes
@@ -14,7 +15,7 @@ from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from dkv.errors import BadRequest
 from dkv.kv.commands import REVISION_MAX, TTL_MS_MAX
-from dkv.notation import UNIT_S
+from dkv.notation import TIMES, seconds_in
 from dkv.protocol.levels import BY_STRENGTH, Level
 
 Parameters = dict[str, str]
@@ -34,7 +35,9 @@ _AGES: Final = f"from 0 to {LIFETIME_S_MAX} seconds"
 
 _LEVELS: Final = {level.value: level for level in Level}
 _LEVEL_NAMES: Final = ", ".join(level.value for level in reversed(BY_STRENGTH))
-_DURATION: Final = re.compile(r"(\d{1,12}(?:\.\d{1,9})?)(us|ms|s|m|h)?", re.ASCII)
+_NUMBER: Final = r"\d{1,12}(?:\.\d{1,9})?"
+_DURATION: Final = re.compile(f"{_NUMBER}|(?:{_NUMBER}[a-z]{{1,2}}){{1,6}}", re.ASCII)
+"""Limits a time to plain digits of a bounded length. A command line also takes ``1e3``, ``.5`` and ``inf``."""
 _NO_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}")
 _FLAGS: Final = {"": True, "1": True, "true": True, "0": False, "false": False}
 
@@ -125,14 +128,14 @@ def parse_integer(name: str, text: str) -> int:
 
 
 def parse_duration(name: str, text: str, wanted: str = "a time") -> float:
-    """Parse ``500ms``, ``2s``, ``1m`` or a bare number of seconds, and return seconds. Raises ``BadRequest``.
+    """Parse ``500ms``, ``1m30s`` or a bare number of seconds, and return seconds. Raises ``BadRequest``.
 
     ``wanted`` describes the allowed range in the error message. The caller has to check that range.
     """
-    match = _DURATION.fullmatch(text)
-    if match is None:
-        raise BadRequest(f"{name} is {text[:100]!r}; it must be {wanted}, written as 500ms, 2s, 1.5m or 2.5.")
-    return float(match[1]) * UNIT_S[match[2] or "s"]
+    seconds = seconds_in(text) if _DURATION.fullmatch(text) else math.nan
+    if math.isnan(seconds):
+        raise BadRequest(f"{name} is {text[:100]!r}; it must be {wanted}, written as {TIMES}.")
+    return seconds
 
 
 def parse_wait(name: str, text: str, wait_s_max: float) -> float:

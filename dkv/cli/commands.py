@@ -23,6 +23,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from dkv.cli.local_cluster import LocalCluster, find_local_cluster
 from dkv.client import arguments
 from dkv.client.calls import CHANGE_TIMEOUT_S
 from dkv.client.dialling import tls_for
@@ -41,7 +42,7 @@ from dkv.errors import (
 )
 from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
-from dkv.runtime.command_line import Time
+from dkv.runtime.command_line import Time, output_option
 from dkv.runtime.user_files import expand_home
 
 FIRST_COLUMNS = (
@@ -360,7 +361,7 @@ _COMMON = (
         "addresses",
         default=DEFAULT_NODES,
         envvar="DKV_NODES",
-        show_default=True,
+        show_default=f"{DEFAULT_NODES}, with the other nodes of a `dkv-harness up` in this folder",
         show_envvar=True,
         metavar="HOST:PORT[,...]",
         callback=_check_nodes,
@@ -370,7 +371,7 @@ _COMMON = (
         "--timeout",
         type=Time(0, arguments.TIMEOUT_S_MAX, min_open=True),
         show_default=f"{TIMEOUT_S:g}s; {CHANGE_TIMEOUT_S:g}s for changes of the cluster",
-        help="The timeout of the whole command, with all retries: 500ms, 30s, 5m, or a number of seconds.",
+        help="The timeout of the whole command, with all retries: 500ms, 30s, 1m30s, or a number of seconds.",
     ),
     click.option(
         "--token-file",
@@ -388,13 +389,13 @@ _COMMON = (
         metavar="FILE",
         help="Use TLS, and trust the authorities in this file.",
     ),
-    click.option("--output", "-o", type=click.Choice(["text", "json"]), default="text", help="How to print [text]."),
+    output_option,
     click.option("--no-color", is_flag=True, help="Plain text (NO_COLOR does the same)."),
 )
 
 
 def client_command(
-    name: str, *, answers_no: bool = False, timeout_help: str = ""
+    name: str, *, answers_no: bool = False, timeout_help: str = "", cls: type[click.Command] = click.Command
 ) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
     """Turn a function into a click command with the common options, which it receives as ``Options``.
 
@@ -409,11 +410,16 @@ def client_command(
             timeout: float | None,
             access_token: str | None,
             tls_ca: str | None,
-            output: str,
+            output: str | None,
             no_color: bool,
             *args: P.args,
             **more: P.kwargs,
         ) -> None:
+            is_default = click.get_current_context().get_parameter_source("addresses") is ParameterSource.DEFAULT
+            local = find_local_cluster() if is_default else None
+            if local is not None and DEFAULT_NODES in local.addresses:
+                addresses = ",".join(dict.fromkeys((DEFAULT_NODES, *local.addresses)))
+                access_token, tls_ca = access_token or _read_token(local.token_file), tls_ca or local.tls_ca
             try:
                 tls = tls_for([addresses], tls_ca)
             except ValueError as error:
@@ -423,14 +429,14 @@ def client_command(
                 try:
                     function(options, *args, **more)
                 except Unreachable as error:
-                    if addresses == DEFAULT_NODES:
-                        error.message += " A dkv serve without --rest is at --nodes 127.0.0.1:30000."
+                    if is_default or addresses == DEFAULT_NODES:
+                        error.message += _where_else(local)
                     raise
 
         command: Any = update_wrapper(run, function)
         for option in reversed(_COMMON):
             command = option(command)
-        made = click.command(name, epilog=exit_codes("dkv"))(command)
+        made = click.command(name, cls, epilog=exit_codes("dkv"))(command)
         names = [parameter.name for parameter in made.params]
         assert len(set(names)) == len(names), f"dkv {name}: a common option hides one of its own: {names}"
         if timeout_help:
@@ -440,6 +446,15 @@ def client_command(
         return made
 
     return decorate
+
+
+def _where_else(local: LocalCluster | None) -> str:
+    """Return advice for a user who found nothing at the default address."""
+    if local is None:
+        return " A dkv serve without --rest is at --nodes 127.0.0.1:30000."
+    if DEFAULT_NODES in local.addresses:
+        return " `dkv-harness status` tells why."
+    return f" The cluster in {local.run_dir} has other addresses: `{local.export}` selects it."
 
 
 @contextmanager

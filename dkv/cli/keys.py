@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from contextlib import suppress
 from dataclasses import replace
@@ -69,7 +70,23 @@ def _get(options: Options, key: str, level: str, meta: bool) -> None:
         print_value(row.value)
 
 
-@client_command("set")
+class _TakesNegativeNumbers(click.Command):
+    """A command whose arguments may be numbers such as ``-5``, which click would take for unknown options."""
+
+    _NEGATIVE = re.compile(r"-(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
+
+    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
+        """Parse once without these numbers, which refuses a mistyped flag, and then let unknown options pass."""
+        try:
+            self.make_parser(context).parse_args(["0" if self._NEGATIVE.fullmatch(word) else word for word in args])
+        except click.NoSuchOption as error:
+            advice = "A key or value that begins with a dash stands after --, as in: dkv set -- KEY -x"
+            raise click.UsageError(f"{error.format_message()} {advice}", context) from None
+        context.ignore_unknown_options = True
+        return super().parse_args(context, args)
+
+
+@client_command("set", cls=_TakesNegativeNumbers)
 @click.argument("key")
 @click.argument("value")
 @_cas
@@ -89,6 +106,7 @@ def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | N
     Examples:
       dkv set greeting hello
       dkv set lock me --cas 0 --ttl 30s    only if nobody has it; for 30 seconds
+      dkv set offset -5
       dkv set config - < config.json
       dkv set logo - < logo.png
     """

@@ -16,7 +16,7 @@ import click
 
 import dkv
 from dkv.errors import ClientExit, NodeExit, StartupError, exit_codes
-from dkv.runtime.command_line import CommandsByTask
+from dkv.runtime.command_line import HELP_OPTIONS, CommandsByTask
 
 
 class _Program(CommandsByTask):
@@ -85,7 +85,12 @@ TASKS = {
 }
 
 
-@click.group(cls=_Program, tasks=TASKS, epilog="dkv COMMAND --help has a command's options, examples and exit codes.")
+@click.group(
+    cls=_Program,
+    tasks=TASKS,
+    epilog="dkv COMMAND --help has a command's options, examples and exit codes.",
+    context_settings=HELP_OPTIONS,
+)
 @click.version_option(dkv.BUILD, prog_name="dkv")
 def program() -> None:
     """A replicated key-value store: run a node, or talk to one.

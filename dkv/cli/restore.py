@@ -22,6 +22,7 @@ from dkv.cli.commands import Unwritten, complain, print_json, print_line, print_
 from dkv.errors import ClientExit, FatalError, StartupError, exit_codes
 from dkv.notation import counted, quoted
 from dkv.protocol.backup_format import BadBackup
+from dkv.runtime.command_line import output_option
 from dkv.slots import HOME
 
 if TYPE_CHECKING:
@@ -47,9 +48,6 @@ class _DataDirectory(click.Path):
 
 
 _DIRECTORY = _DataDirectory(file_okay=False, path_type=Path)
-_output = click.option(
-    "--output", "-o", type=click.Choice(["text", "json"]), default="text", help="How to print [text]."
-)
 _above = click.option(
     "--revision-above",
     "above",
@@ -74,8 +72,10 @@ _partial = click.option("--partial", is_flag=True, help="Go on though keys or lo
 )
 @_partial
 @_above
-@_output
-def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str) -> None:
+@output_option
+def _restore(
+    sources: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str | None
+) -> None:
     """Make the first node of a new cluster from the backup FILE.
 
     Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
@@ -111,7 +111,7 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
                 found = stack.enter_context(survivors_in([Path(file) for file in sources], line.count))
                 state, more = restore.from_survivors(found), _describe_groups(found)
                 line.say("")
-                if output == "text":
+                if output != "json":
                     _warn_of_losses(found)
                 _require_whole(found, partial)
             founded = restore.restore(state, data_dir, name, above=above, wall_ms=_wall_ms())
@@ -133,9 +133,9 @@ def _restore(sources: tuple[str, ...], data_dir: Path, name: str, partial: bool,
 @click.option("--force", is_flag=True, help="Go on though a majority, or another cluster, seems to run.")
 @_partial
 @_above
-@_output
+@output_option
 def _recover(
-    data_dirs: tuple[Path, ...], dry_run: bool, yes: bool, force: bool, partial: bool, above: int, output: str
+    data_dirs: tuple[Path, ...], dry_run: bool, yes: bool, force: bool, partial: bool, above: int, output: str | None
 ) -> None:
     """Make one survivor a cluster of its own, after a majority is lost for good.
 
@@ -170,7 +170,7 @@ def _recover(
         objection = recover.objection(recover.startable(found), voters, signs)
         kept = str(recover.kept_folder(found.nodes[0]))
         report = {"survivor": _describe(found, signs), **_describe_groups(found), "kept": kept, "objection": objection}
-        if output == "text":
+        if output != "json":
             _warn(found, report["survivor"], kept)
         elif dry_run or not yes:
             print_json(report)
@@ -180,7 +180,7 @@ def _recover(
             return
         _require_whole(found, partial)
         if not yes:
-            _confirm(is_possible=output == "text")
+            _confirm(is_possible=output != "json")
         founded = recover.recover(found, above=above, wall_ms=_wall_ms())
         line.say("")
         _print_result(founded, data_dir, output, report)
@@ -299,7 +299,7 @@ def _confirm(*, is_possible: bool) -> None:
         raise KeyboardInterrupt from None
 
 
-def _print_result(founded: Founded, data_dir: Path, output: str, more: Mapping[str, Any]) -> None:
+def _print_result(founded: Founded, data_dir: Path, output: str | None, more: Mapping[str, Any]) -> None:
     if output == "json":
         print_json({**founded._asdict(), "data_dir": str(data_dir), **more})
         return

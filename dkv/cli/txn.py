@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import shlex
 from collections.abc import Mapping, Sequence
@@ -14,7 +15,7 @@ from dkv.cli.commands import Options, client_command, complain, json_value, prin
 from dkv.client.protocol import Answer
 from dkv.client.txn import Delete, Get, Set
 from dkv.errors import ClientExit
-from dkv.notation import quoted
+from dkv.notation import TIMES, quoted, seconds_in
 
 CONDITIONS: Final = "KEY exists · KEY absent · KEY = VALUE (or != < >) · KEY revision = NUMBER · KEY created = NUMBER"
 ACTIONS: Final = "set KEY VALUE [TTL] · get KEY · delete KEY"
@@ -51,8 +52,13 @@ def parse_action(text: str) -> dict[str, Any]:
     match _words(text):
         case ["set", key, value]:
             return Set(key, value)
-        case ["set", key, value, ttl] if ttl.replace(".", "", 1).isdecimal():
-            return Set(key, value, ttl=float(ttl))
+        case ["set", key, value, ttl]:
+            if not 0 <= (ttl_s := seconds_in(ttl)) < math.inf:
+                raise click.UsageError(
+                    f"{quoted(text)} is not a command: the word after the value is a time to live, written as {TIMES}. "
+                    "A value with blanks needs quotes."
+                )
+            return Set(key, value, ttl=ttl_s)
         case ["get", key]:
             return Get(key)
         case ["delete", key]:
@@ -104,7 +110,7 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
 
     \b
     Examples:
-      dkv txn --if "seat/12a absent" --then "set seat/12a alice" --else "get seat/12a"
+      dkv txn --if "seat/12a absent" --then "set seat/12a alice 15m" --else "get seat/12a"
       dkv txn --if "stock revision = 41" --then "set stock 7" --then "set order/9 'two chairs'"
       dkv txn --if "config absent" --then 'set config {"host": "db1"}'
     """

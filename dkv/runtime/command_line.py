@@ -1,7 +1,8 @@
-"""What the command lines of ``dkv`` and ``dkv-harness`` share: options for a time, and the list of commands."""
+"""What the command lines of ``dkv`` and ``dkv-harness`` share: options for a time and for the output, and help."""
 
 from __future__ import annotations
 
+import difflib
 import math
 import re
 from collections.abc import Mapping
@@ -9,7 +10,20 @@ from typing import Any
 
 import click
 
-from dkv.notation import quoted, seconds_in
+from dkv.notation import TIMES, quoted, seconds_in
+
+HELP_OPTIONS = {"help_option_names": ["-h", "--help"]}
+"""The ``context_settings`` of a program, which its commands inherit."""
+
+output_option = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["text", "table", "json"]),
+    metavar="text|json",
+    callback=lambda context, parameter, name: "text" if name == "table" else name,
+    help="Text for people (the default, also called table), or JSON for programs.",
+)
+"""Its value is "text", "json", or None if the option was not given."""
 
 
 class Time(click.types.FloatParamType):
@@ -25,8 +39,8 @@ class Time(click.types.FloatParamType):
         if not self._least_s <= seconds <= self._most_s or (self._min_open and seconds == self._least_s):
             least = f"{'above' if self._min_open else 'from'} {self._least_s:g}"
             most = f", at most {self._most_s:,.0f}" if self._most_s < math.inf else ""
-            units = "nor such a time with a unit: ms, s, m or h"
-            self.fail(f"{quoted(value)} is not a number of seconds {least}{most}, {units}.", parameter, context)
+            forms = f"A time is written as {TIMES}."
+            self.fail(f"{quoted(value)} is not a number of seconds {least}{most}. {forms}", parameter, context)
         return seconds
 
 
@@ -40,6 +54,16 @@ class CommandsByTask(click.Group):
     def __init__(self, *arguments: Any, tasks: Mapping[str, str] | None = None, **more: Any) -> None:
         super().__init__(*arguments, **more)
         self._tasks = tasks
+
+    def resolve_command(
+        self, context: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Suggest the nearest commands for a typo. click's own suggestions miss commands that load lazily."""
+        name = args[0]
+        if not (context.resilient_parsing or name.startswith("-") or self.get_command(context, name)):
+            close = " or ".join(map(repr, difflib.get_close_matches(name, self.list_commands(context))))
+            context.fail(f"No such command {quoted(name)}." + (f" Did you mean {close}?" if close else ""))
+        return super().resolve_command(context, args)
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         tasks = self._tasks or {"Commands": " ".join(self.commands)}

@@ -62,9 +62,10 @@ def test_any_query_is_parsed_or_refused(raw: str) -> None:
 )
 def test_durations(text: str, seconds: float) -> None:
     assert parameters.parse_duration("x", text) == pytest.approx(seconds)
+    assert parameters.parse_duration("x", "2d1m30s") == 172_890
 
 
-@pytest.mark.parametrize("text", ["", "s", "-1", "1e3", "1 s", "1d", "inf", "nan", "1.", ".5", "١", "1s ", "9" * 13])
+@pytest.mark.parametrize("text", ["", "s", "-1", "1e3", "1 s", "1w", "inf", "nan", "1.", ".5", "١", "1s ", "9" * 13])
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(BadRequest):
         parameters.parse_duration("x", text)

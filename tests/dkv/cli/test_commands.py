@@ -51,6 +51,17 @@ def test_text_and_json(node: Any, args: list[str], text: str, document: Any) -> 
     assert (as_json.exit_code, json.loads(as_json.stdout)) == (0, document)
 
 
+@pytest.mark.parametrize("number", ["-5", "-0.25", "-1e3"])
+def test_set_stores_a_negative_number(node: Any, number: str) -> None:
+    assert run("set", "offset", number, "--ttl", "1m30s", "-n", node.address).exit_code == 0
+    assert number.encode() in node.seen[-1].body
+
+
+@pytest.mark.parametrize("words", ["k -x", "k --tll", "k -5 --tll 3", "k -5x", "k v -5", "k v --ttl -5"])
+def test_set_still_refuses_a_mistyped_flag(node: Any, words: str) -> None:
+    assert (run("set", *words.split(), "-n", node.address).exit_code, node.seen) == (2, [])
+
+
 @pytest.mark.parametrize("may_read", [True, False])
 def test_incr_shows_the_value_that_is_no_integer(node: Any, may_read: bool) -> None:
     refuse(node, 409, "NOT_AN_INTEGER")

@@ -191,6 +191,7 @@ def test_a_value_is_taken_as_it_was_typed_but_for_quotes_around_it(typed, stored
     value = typed if stored is None else stored
     assert parse_action(f"set k {typed}") == Set("k", value)
     assert parse_action(f" set k {typed} 5 ") == Set("k", value, ttl=5)
+    assert parse_action(f"set k {typed} 1m30s") == Set("k", value, ttl=90)
     assert parse_condition(f"k = {typed}")["value"] == value
 
 

@@ -1,0 +1,78 @@
+"""Finds the cluster that ``dkv-harness up`` runs in the run directory, for a command that was given no ``--nodes``.
+
+Only the directory's files are read, so the testbed need not be importable. Anything unexpected counts as no cluster.
+
+A directory counts only while its cluster runs, and only if no other user can have written it. Otherwise a folder that
+was left in ``/tmp``, or came with a checkout, could send the user's token and values to any address.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import stat
+from dataclasses import dataclass
+from pathlib import Path
+
+from dkv.client.nodes import parse_address
+
+ROSTER_BYTES_MAX = 1024 * 1024
+"""The roster of the largest cluster, with 99 nodes, has less than a tenth of this."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalCluster:
+    """A running cluster of the testbed: its nodes' addresses, and the files of the credentials that they demand."""
+
+    run_dir: Path
+    addresses: tuple[str, ...]
+    token_file: str | None
+    tls_ca: str | None
+
+    @property
+    def export(self) -> str:
+        """The shell command after which ``dkv`` reaches this cluster from any folder."""
+        values = {"DKV_NODES": ",".join(self.addresses), "DKV_TLS_CA": self.tls_ca, "DKV_TOKEN_FILE": self.token_file}
+        return " ".join(["export", *(f"{name}={shlex.quote(value)}" for name, value in values.items() if value)])
+
+
+def find_local_cluster() -> LocalCluster | None:
+    """Return the dkv cluster that runs in ``DKV_RUN_DIR``, or else in ``.dkv``, if that is the user's own."""
+    try:
+        run_dir = Path(os.environ.get("DKV_RUN_DIR") or ".dkv").resolve()
+        roster_file, lock = run_dir / "cluster.json", run_dir / "lock"
+        if not (all(map(_is_own, (run_dir, roster_file, lock))) and _is_held(lock)):
+            return None
+        with roster_file.open("rb") as file:
+            roster = json.loads(file.read(ROSTER_BYTES_MAX))
+        if roster.get("system", "dkv") != "dkv":
+            return None
+        return LocalCluster(
+            run_dir,
+            tuple(parse_address(node["rest"]) for node in roster["nodes"]),
+            token_file=str(run_dir / "cluster.secrets" / "root.token") if roster.get("tokens") else None,
+            tls_ca=str(run_dir / "cluster.secrets" / "ca.pem") if roster.get("tls") else None,
+        )
+    except (OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError):
+        return None
+
+
+def _is_own(path: Path) -> bool:
+    """Whether the path is this user's, and not everybody may write it. A group may, as under the umask 002."""
+    found = path.stat()
+    return os.name == "posix" and found.st_uid == os.geteuid() and not found.st_mode & stat.S_IWOTH
+
+
+def _is_held(lock: Path) -> bool:
+    """Whether a process holds this lock, as the parent of the nodes does for as long as it lives."""
+    import fcntl  # Imported late: Windows has none, and no testbed either.
+
+    descriptor = os.open(lock, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(descriptor)
+    return False

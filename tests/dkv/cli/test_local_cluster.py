@@ -1,0 +1,84 @@
+"""``dkv`` finds the testbed's cluster in the run directory. The testbed's own code writes that directory here."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+
+import click
+import pytest
+from click.testing import CliRunner
+from dkv_harness.cluster import ports, roster
+from dkv_harness.cluster.rundir import RunDir
+
+from dkv.cli import commands
+from dkv.errors import Unreachable
+
+OWN = ["127.0.0.1:30001", "127.0.0.1:30002", "127.0.0.1:30003"]
+DEFAULT = ([commands.DEFAULT_NODES], None, None)
+
+
+@pytest.fixture
+def run_dir(tmp_path, monkeypatch):
+    """A running cluster of three with TLS and tokens, in ``.dkv``."""
+    monkeypatch.chdir(tmp_path)
+    for name in ("DKV_NODES", "DKV_RUN_DIR", "DKV_TOKEN_FILE", "DKV_TLS_CA"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(commands, "tls_for", lambda addresses, ca: ca)
+    made = RunDir(tmp_path / ".dkv")
+    made.save(replace(roster.new_roster(3, 0, ("dkv",)), tls=True, tokens=True))
+    made.secrets.mkdir()
+    made.root_token.write_text("the-root-token-of-the-testbed-0123456789\n")
+    lock = made.take_lock()
+    yield made
+    os.close(lock)
+
+
+def reached(*words: str, **env: str):
+    """The addresses, token and authority that a command gets."""
+    seen = []
+    command = commands.client_command("probe")(lambda options: seen.append(options))
+    CliRunner().invoke(command, words, env=env, catch_exceptions=False)
+    return seen[0].nodes, seen[0].token, seen[0].tls
+
+
+def test_the_cluster_beside_it_is_used_with_its_credentials(run_dir, tmp_path, monkeypatch):
+    assert ports.DEFAULT_ADDRESS == commands.DEFAULT_NODES
+    found = (OWN, run_dir.root_token.read_text().strip(), str(run_dir.authority))
+    assert reached() == found
+    monkeypatch.chdir(run_dir.secrets)
+    assert (reached(), reached(DKV_RUN_DIR=str(run_dir.path))) == (DEFAULT, found)
+
+
+def test_given_nodes_get_no_credentials_and_given_credentials_win(run_dir, tmp_path):
+    assert reached("-n", commands.DEFAULT_NODES) == DEFAULT
+    assert reached(DKV_NODES="127.0.0.1:1") == (["127.0.0.1:1"], None, None)
+    (tmp_path / "mine").write_text("my-own-token-0123456789-0123456789-01234")
+    assert reached("--token-file", "mine", DKV_TLS_CA="my.pem") == (OWN, (tmp_path / "mine").read_text(), "my.pem")
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda run_dir, patch: (run_dir.path / "lock").unlink() or (run_dir.path / "lock").touch(),
+        lambda run_dir, patch: run_dir.path.chmod(0o777),
+        lambda run_dir, patch: (run_dir.path / "cluster.json").chmod(0o666),
+        lambda run_dir, patch: patch.setattr(os, "geteuid", lambda: os.getuid() + 1),
+        lambda run_dir, patch: (run_dir.path / "cluster.json").write_text('{"nodes": [7]}'),
+        lambda run_dir, patch: run_dir.save(replace(run_dir.load(), system="etcd")),
+        lambda run_dir, patch: run_dir.save(roster.without_node(run_dir.load(), "n1")),
+    ],
+    ids=["stopped", "open folder", "open file", "another user's", "damaged", "etcd", "without the default address"],
+)
+def test_any_other_directory_is_left_alone(run_dir, monkeypatch, spoil):
+    spoil(run_dir, monkeypatch)
+    assert reached() == DEFAULT
+
+
+def test_a_cluster_on_other_ports_is_named_in_the_error(run_dir):
+    def fail(options):
+        raise Unreachable("No node answered.")
+
+    run_dir.save(roster.new_roster(2, 100, ("dkv",)))
+    command: click.Command = commands.client_command("probe")(fail)
+    assert "`export DKV_NODES=127.0.0.1:30101,127.0.0.1:30102`" in CliRunner().invoke(command).stderr
